@@ -1,4 +1,4 @@
-//! The settings of `eggs-blockd`: its disks, and what they can fail together with.
+//! Command-line settings of `eggs-blockd`: its disks and their failure domain.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -33,17 +33,17 @@ pub struct BlockdArgs {
     pub index: IndexArgs,
 }
 
-/// The memory of the disks' indexes.
+/// Memory settings for the disk indexes.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct IndexArgs {
-    /// Memory for the indexes of all disks, as in 32G. It sets how many blocks they take: 8 million for each
+    /// Memory for the indexes of all disks, such as 32G. This limits the number of blocks to 8 million per
     /// GiB, divided among the disks [default: half of the host's memory, and at least 2G for each disk]
     #[arg(long, value_name = "SIZE", value_parser = eggs_daemon::memory::size)]
     pub index_memory: Option<u64>,
 }
 
 impl IndexArgs {
-    /// Sets the limit of blocks of `disks`, which are among the `all` disks of this process.
+    /// Sets the block limit of each of `disks`. `all` is the total number of disks in this process.
     pub fn limit(self, mut disks: Vec<DiskConfig>, all: usize) -> Vec<DiskConfig> {
         let blocks_max = crate::limits::blocks_max(self.index_memory, all);
         for disk in &mut disks {
@@ -67,17 +67,17 @@ pub struct InspectArgs {
 pub struct DisksArgs {
     /// A disk: its directory and its storage class (HDD, FLASH or a number from 2), as in /disks/0:HDD. Can
     /// be repeated. An empty or missing directory becomes a new disk, unless the cluster remembers a disk
-    /// there. That one is then lost until it is back, for example mounted. A bucket is a disk, too:
-    /// s3://bucket/prefix:CLOUD
+    /// there. In that case the disk counts as lost until it returns, for example by being mounted. A bucket
+    /// can also be a disk: s3://bucket/prefix:CLOUD
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     pub disk: Vec<DiskSpec>,
 
-    /// What these disks can fail together with, such as a host or a rack. The blocks of a file go to
-    /// different ones [default: the host's name, see --host]
+    /// The failure domain of these disks, such as a host or a rack. The blocks of a file are placed in
+    /// different failure domains [default: the host's name, see --host]
     #[arg(long, value_name = "NAME", value_parser = domain)]
     pub failure_domain: Option<String>,
 
-    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be
+    /// The id of a disk that is permanently lost, so that a new one can take its place immediately. Can be
     /// repeated, and can stay in the settings, since it has no effect on the new disk. `eggsctl disk forget`
     /// does the same for a disk that was repaired
     #[arg(long, value_name = "ID")]
@@ -121,16 +121,17 @@ impl DiskSpec {
 /// Parses `s3://bucket/prefix:CLOUD`.
 ///
 /// # Errors
-/// For people: what is expected.
+/// Returns a human-readable description of the expected format.
 pub fn bucket(text: &str) -> Result<Address, String> {
     let found = text.rsplit_once(':').filter(|(_, class)| class.eq_ignore_ascii_case("CLOUD"));
     found.ok_or("a bucket has the class CLOUD, as in s3://bucket/prefix:CLOUD")?.0.parse()
 }
 
-/// Takes the credentials for these buckets from the environment.
+/// Opens these buckets with credentials from the environment.
 ///
 /// # Errors
-/// For people: which ones are missing, or why the key for encryption is invalid.
+/// Returns a human-readable message that says which credentials are missing, or why the encryption key is
+/// invalid.
 pub fn open_buckets(
     addresses: &[Address],
     settings: &eggs_cloud::Settings,
@@ -148,10 +149,10 @@ pub fn open_buckets(
     addresses.iter().enumerate().map(open).collect()
 }
 
-/// A storage class by name or number.
+/// Parses a storage class from its name or number.
 ///
 /// # Errors
-/// For people: what it may be.
+/// Returns a human-readable description of the valid values.
 pub fn storage_class(text: &str) -> Result<u8, String> {
     match text.to_ascii_uppercase().as_str() {
         "HDD" => return Ok(CLASS_HDD),
@@ -170,16 +171,16 @@ pub fn storage_class(text: &str) -> Result<u8, String> {
 /// Checks the name of a failure domain.
 ///
 /// # Errors
-/// For people: what is allowed.
+/// Returns a human-readable description of the allowed names.
 pub fn domain(text: &str) -> Result<String, String> {
     failure_domain(text).map(|()| text.to_owned()).map_err(str::to_owned)
 }
 
 impl DisksArgs {
-    /// The disks. Their failure domain is `host` if the settings name none.
+    /// Returns the configuration of each disk. The failure domain defaults to the name of `host`.
     ///
     /// # Errors
-    /// If the host has no name that can be a failure domain.
+    /// Fails if the host has no name that is valid as a failure domain.
     pub fn configs(&self, host: &HostArgs) -> Result<Vec<DiskConfig>, String> {
         let failure_domain = match &self.failure_domain {
             Some(name) => name.clone(),
@@ -197,10 +198,10 @@ impl DisksArgs {
         Ok(self.disk.iter().filter(|spec| spec.address().is_none()).map(config).collect())
     }
 
-    /// The buckets among the disks.
+    /// Opens the disks that are buckets.
     ///
     /// # Errors
-    /// As [`open_buckets`].
+    /// Fails in the same cases as [`open_buckets`].
     pub fn buckets(&self) -> Result<Vec<eggs_cloud::Bucket>, String> {
         open_buckets(&self.disk.iter().filter_map(DiskSpec::address).collect::<Vec<_>>(), &self.cloud)
     }

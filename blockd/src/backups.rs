@@ -1,6 +1,6 @@
-//! The requests about the folder `backup` of a disk or a bucket. `rpc` lets only daemons send them.
+//! Handles requests for the `backup` folder of a disk or a bucket. `rpc` accepts them only from daemons.
 //!
-//! A failure here is an answer to the janitor, and never counts against the disk.
+//! A failure here is reported to the janitor, and never counts against the disk's health.
 
 use std::time::Instant;
 
@@ -18,12 +18,12 @@ use crate::store::{Store, StoreError};
 use crate::telemetry;
 use crate::transfer::outcome;
 
-/// What has become of a file that was sent.
+/// The outcome of storing a backup file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Put {
-    /// Now, or by an earlier attempt.
+    /// The file was stored, either now or by an earlier attempt.
     Stored,
-    /// Another file has its name, and stays.
+    /// A file with the same name but different contents exists, and is kept.
     HasOtherBytes,
 }
 
@@ -101,7 +101,7 @@ fn on_disk(store: &Store, request: Request) -> Result<pb::BackupFilesReply, Stor
         }
         Request::Get(name) => reply.data = store.get_backup(name)?,
         Request::List { page } => {
-            // A page is named by the last name before it.
+            // The page token is the last name of the previous page.
             let after = BackupFileName::parse(&page);
             if after.is_none() && !page.is_empty() {
                 return Err(BlockError::Malformed.into());

@@ -1,6 +1,6 @@
-//! Requests about several blocks. They are grouped by disk, with one thread and one sync for each disk. The
-//! answers have the order of the requests. A disk that is lost, busy or slow affects only the answers about
-//! its own blocks.
+//! Handles requests for several blocks. The blocks are grouped by disk, with one thread and one sync per
+//! disk. Results are returned in request order. A disk that is lost, busy or slow affects only the results
+//! for its own blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,18 +28,19 @@ use crate::store::{Store, StoreError, Wanted};
 use crate::telemetry;
 use crate::transfer::outcome;
 
-/// Short blocks that a hard disk checks in one pass. That takes about a second if they lie far apart.
+/// Maximum number of small blocks that a hard disk checks in one pass. A pass takes about a second if the
+/// blocks are far apart.
 const SWEEP_BLOCKS_MAX: usize = 128;
 const SWEEP_BLOCK_BYTES_MAX: u32 = 256 << 10;
 
 /// The result for one of several blocks.
 type Answer<T> = Result<T, Refusal>;
-/// From the disk's thread. `None` if there was no time for the block.
+/// The results from a disk's thread. An element is `None` if time ran out before its block was processed.
 type Answers<T> = Vec<Option<Result<T, StoreError>>>;
-/// The same work for one block of a bucket.
+/// The equivalent operation for one block of a bucket.
 type InBucket<I, T> = for<'a> fn(&'a Bucket, I) -> BoxFuture<'a, Answer<T>>;
 
-/// The kind of work on a disk. Each kind has its own places.
+/// The kind of work on a disk. Each kind has its own concurrency slots.
 #[derive(Debug, Clone, Copy)]
 enum Work {
     Write,
@@ -53,7 +54,8 @@ impl Service {
         let answers = async {
             let bytes = request.blocks.iter().map(|block| block.data.len()).sum();
             self.check_batch(request.header.as_ref(), request.blocks.len(), bytes)?;
-            // The memory is held as long as any disk works on it, since the request may be given up before.
+            // Keep the memory reserved as long as any disk uses it, because the request may be cancelled
+            // earlier.
             let memory = Arc::new(self.batch_memory(bytes)?);
             let meter = Arc::clone(self.meter());
             let work = move |store: &Arc<Store>, blocks| {
@@ -71,13 +73,13 @@ impl Service {
 
     /// Reads ranges of several blocks (BL-8).
     pub async fn fetch_many(&self, request: pb::FetchBlocksRequest) -> pb::FetchBlocksReply {
-        // Each length is limited to that of a block, so the sum does not overflow.
+        // Each length is capped at the maximum block size, so the sum does not overflow.
         let length = |range: &pb::BlockRange| range.length.min(BLOCK_BYTES_MAX) as usize;
         let bytes = request.ranges.iter().map(length).sum();
         let checked = self.check_batch(request.header.as_ref(), request.ranges.len(), bytes);
         // Reads fetch whole pages and their checksums.
         let held = bytes + request.ranges.len() * 3 * PAGE_BYTES as usize;
-        // The memory is held until the reply is made, and as long as any disk works on it.
+        // The memory stays reserved until the reply is built, and as long as any disk uses it.
         let memory = checked.and_then(|()| self.batch_memory(held)).map(Arc::new);
         let answers = async {
             let memory = memory.clone()?;
@@ -112,8 +114,8 @@ impl Service {
         pb::EraseBlocksReply { header: Some(reply_header()), error, results }
     }
 
-    /// Reads blocks on their disks and compares them with what the caller expects. Answers for as many, from
-    /// the first on, as it could read in its time.
+    /// Reads blocks from their disks and compares them with the caller's expectations. Returns results for
+    /// the leading blocks that could be read before the deadline.
     pub async fn check(&self, request: pb::CheckBlocksRequest) -> pb::CheckBlocksReply {
         let deadline = Instant::now() + CHECK_REQUEST_MAX;
         let answers = async {
@@ -146,7 +148,7 @@ impl Service {
         Ok(())
     }
 
-    /// Runs the work of each disk on a thread of its own. The answers have the order of the items.
+    /// Runs the work of each disk on its own thread. Returns the results in the order of `items`.
     async fn by_disk<I: Send + 'static, T: Send + 'static>(
         &self,
         items: Vec<I>,
@@ -223,7 +225,8 @@ impl Service {
     }
 }
 
-/// A block that a working disk cannot read must be rebuilt like a corrupt one.
+/// Reports an I/O error as corruption, because a block that a working disk cannot read must be rebuilt like a
+/// corrupt one.
 fn as_verdict(refusal: Refusal) -> Refusal {
     match refusal.code {
         BlockError::Io => Refusal { code: BlockError::Corrupt, ..refusal },
@@ -231,8 +234,8 @@ fn as_verdict(refusal: Refusal) -> Refusal {
     }
 }
 
-/// Waits for one of the few places to check a disk's blocks. The janitor waits its turn, so that readers need
-/// not wait for it.
+/// Waits for one of the disk's few slots for block checks. The janitor's checks queue here, so that they do
+/// not hold up readers.
 async fn check_place(disk: &Disk) -> Result<tokio::sync::OwnedSemaphorePermit, Refusal> {
     let busy = || Refusal::new(BlockError::Busy, "its blocks are being checked already");
     let place = timeout(WAIT_MAX, Arc::clone(&disk.checks).acquire_owned()).await;
@@ -318,7 +321,7 @@ fn check_blocks(store: &Arc<Store>, blocks: Vec<pb::ExpectedBlock>, deadline: In
     };
     let mut answers = Vec::with_capacity(blocks.len());
     let mut rest = &blocks[..];
-    // The first ones are always checked, so that callers that repeat the request make progress.
+    // Always check at least one batch, so that a caller that repeats the request makes progress.
     while !rest.is_empty() && (answers.is_empty() || Instant::now() < deadline) {
         let short =
             rest.iter().take(SWEEP_BLOCKS_MAX).take_while(|block| block.size <= SWEEP_BLOCK_BYTES_MAX);
@@ -331,8 +334,8 @@ fn check_blocks(store: &Arc<Store>, blocks: Vec<pb::ExpectedBlock>, deadline: In
     answers
 }
 
-/// Works on blocks in the order of their places, so that a hard disk passes over them once. The answers have
-/// the order of the items.
+/// Processes blocks in on-disk order, so that a hard disk needs only one pass. Returns the results in the
+/// order of `items`.
 fn in_disk_order<I, T>(
     store: &Store,
     items: &[I],
@@ -375,8 +378,8 @@ fn fetched(answer: Answer<pb::FetchedRange>) -> pb::FetchedRange {
     })
 }
 
-/// Runs a request and counts it. Returns the parts of its reply: the refusal of the whole, or a result for
-/// each block. `history` is for the requests that users wait for.
+/// Runs a request and records its metrics. Returns either an error for the whole request or a result for each
+/// block. `history` records the latency of requests that users wait for.
 async fn measured<T, R>(
     operation: &'static str,
     history: Option<&Latencies>,

@@ -1,8 +1,8 @@
-//! A bucket as a block service: each block is one object, `blocks/ID`. Nothing of it is on this host, so
-//! several hosts may serve it.
+//! A bucket as a block service. Each block is one object, `blocks/ID`. No state is stored on this host, so
+//! several hosts may serve the same bucket.
 //!
-//! This file has the requests. `bucket/watch` finds out which block service the bucket is, and whether it
-//! answers. `bucket/owner` finds out whether this cluster may change it, and `bucket/coding` encrypts.
+//! This file handles the requests. `bucket/watch` determines which block service the bucket is and whether it
+//! responds. `bucket/owner` determines whether this cluster may modify it, and `bucket/coding` encrypts.
 
 pub(crate) mod backups;
 mod coding;
@@ -45,7 +45,7 @@ use crate::telemetry;
 use crate::transfer::next_part;
 
 const BLOCKS: &str = "blocks/";
-/// The name of a block's CRC in the metadata of its object.
+/// The object metadata key that holds a block's CRC.
 const CRC: &str = "crc32";
 
 type Answer<T> = Result<T, Refusal>;
@@ -55,13 +55,13 @@ pub(crate) struct Bucket {
     objects: eggs_cloud::Bucket,
     identity: OnceLock<Identity>,
     expected: OnceLock<ExpectedIdentity>,
-    /// Known once the object `identity` was read.
+    /// The object encoding, set once the `identity` object has been read.
     coding: OnceLock<Coding>,
     registry: OnceLock<Registry>,
     state: Mutex<State>,
-    /// When the last look at the owner began, and its outcome.
+    /// The start time and outcome of the last ownership check.
     owner_look: tokio::sync::Mutex<Option<(Instant, Result<(), Unusable>)>>,
-    /// Bytes that streams of blocks hold until the bucket has them.
+    /// Limits the bytes that streamed writes buffer until the bucket has stored them.
     uploads: Semaphore,
     requests: Semaphore,
     meter: Arc<Meter>,
@@ -69,21 +69,22 @@ pub(crate) struct Bucket {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Why nothing is asked of the bucket for now.
+    /// The reason why no requests are currently sent to the bucket.
     problem: Option<String>,
-    /// By the last listing, and what this host has written and erased since.
+    /// Usage according to the last listing, adjusted for this host's writes and erases since then.
     used_bytes: u64,
     blocks: u64,
-    /// The cluster has not accepted it, so it is not served. Heartbeats leave it out until then.
+    /// Set if the cluster has rejected the bucket, which is then not served. Heartbeats omit the bucket until
+    /// this time.
     refused_until: Option<Instant>,
-    /// Those of this cluster's registry.
+    /// The fingerprints of this cluster's registry.
     birthmarks: BTreeSet<u64>,
     reigns: Vec<pb::Reign>,
-    /// The object `identity` at the last look.
+    /// The contents of the `identity` object at the last check.
     seen: Option<BucketIdentity>,
-    /// Why this cluster does not own it, and only reads.
+    /// The reason why this cluster does not own the bucket and may only read it.
     foreign: Option<String>,
-    /// A block that two clusters have written, until the bucket has a record of that.
+    /// A block that two clusters have written. Kept here until the conflict is recorded in the bucket.
     conflict: Option<u64>,
     erased_blocks: pb::ErasedBlocks,
 }
@@ -92,7 +93,7 @@ fn path(block: u64) -> String {
     format!("{BLOCKS}{block:016x}")
 }
 
-/// A block on its way to the bucket.
+/// A block that is being uploaded to the bucket.
 struct Sending {
     admission: WriteAdmission,
     encoder: Encoder,
@@ -130,7 +131,7 @@ impl Bucket {
         self.identity.get().map(|identity| identity.service)
     }
 
-    /// `None` until it is known which block service it is.
+    /// Returns the report for the registry, or `None` until the bucket's block service id is known.
     pub fn report(&self) -> Option<pb::BlockServiceReport> {
         let (identity, state) = (self.identity.get()?, self.state.lock());
         Some(pb::BlockServiceReport {
@@ -149,7 +150,7 @@ impl Bucket {
         })
     }
 
-    /// Takes the cluster's answer to a report.
+    /// Records the cluster's reply to a report.
     pub fn answered(&self, refusal: Option<&str>) {
         let until = refusal.map(|_| Instant::now() + REFUSED_PAUSE);
         self.state.lock().refused_until = until;
@@ -162,8 +163,8 @@ impl Bucket {
         self.state.lock().refused_until.is_some_and(|until| until > Instant::now())
     }
 
-    /// Writes a block from the data of a stream. The object appears only if size and CRC are right, and the
-    /// proof follows it (BL-1).
+    /// Writes a block from a stream. The object is created only if size and CRC are correct, and the proof is
+    /// returned only after that (BL-1).
     pub async fn write<S, E>(
         &self,
         start: &pb::WriteStart,
@@ -259,7 +260,7 @@ impl Bucket {
         Ok(bytes.into())
     }
 
-    /// `give` returns whether the reader still listens.
+    /// Streams a range of a block to `give`, which returns whether the reader is still listening.
     async fn read<F: Future<Output = bool>>(
         &self,
         block: u64,
@@ -323,19 +324,20 @@ impl Bucket {
 
     async fn delete(&self, path: String) -> Answer<()> {
         let _place = self.take(&self.requests, 1).await?;
-        // A restore may just have taken the bucket over, or another host may have met a conflict about this
+        // A restore may just have taken over the bucket, or another host may have found a conflict on this
         // block.
         self.confirm_owner().await?;
         self.objects.delete(&path).await.map_err(|error| self.failure(&error))
     }
 
-    /// Compares the size and the noted CRC, since a cloud charges for reading the bytes.
+    /// Checks only the size and the recorded CRC of a block, because cloud providers charge for reading the
+    /// data.
     pub async fn check(&self, expected: pb::ExpectedBlock) -> Answer<()> {
         self.identity()?;
         let coding = self.coding()?;
         let path = path(expected.block);
         let _place = self.take(&self.requests, 1).await?;
-        // The answers of the disks in the same request wait for this one.
+        // Use a short timeout, because the results for the disks in the same request wait for this one.
         let found = self.objects.within(2 * CHECK_REQUEST_MAX).head(&path).await;
         let Some(found) = found.map_err(|error| self.failure(&error))? else {
             return Err(self.damage(BlockError::UnknownBlock, &path).await);
@@ -350,7 +352,8 @@ impl Bucket {
         }
     }
 
-    /// The sizes are those of the blocks, except for objects that cannot be one.
+    /// Lists a page of block objects. Each size is the size of the block, or the stored size if the object
+    /// cannot be a valid block.
     pub async fn list(&self, page: String) -> Answer<pb::ListObjectsReply> {
         let coding = self.coding()?;
         let page = self
@@ -369,8 +372,8 @@ impl Bucket {
         })
     }
 
-    /// An object counts as missing or corrupt only if the bucket is still the same. Otherwise all of them
-    /// would, and the janitor would drop their copies.
+    /// Reports an object as missing or corrupt, but only after confirming that the bucket is still the same
+    /// one. Otherwise all objects would seem damaged, and the janitor would drop their copies.
     async fn damage(&self, code: BlockError, path: &str) -> Refusal {
         match self.look().await {
             Ok(()) => self.refusal(code, path),
@@ -400,7 +403,8 @@ impl Bucket {
         Refusal::new(code, format!("{}: {what}", self.objects.address()))
     }
 
-    /// No failure of a request says that blocks are lost, so the caller may try again.
+    /// Converts a failed request into a retryable error, because a failed request never proves that blocks
+    /// are lost.
     fn failure(&self, error: &eggs_cloud::Error) -> Refusal {
         self.refusal(if error.kind() == ErrorKind::Away { BlockError::Busy } else { BlockError::Io }, error)
     }

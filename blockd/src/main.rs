@@ -14,7 +14,7 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, GroupId, pb};
 
-/// The pause between two questions whether the registry has other replicas.
+/// The interval between checks for changes to the registry's replicas.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(5);
 
 #[global_allocator]
@@ -33,12 +33,12 @@ fn main() -> ExitCode {
 
 async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
-    // Formatted disks are served even if shuckle does not answer: the secret knows whether the cluster is
-    // closed.
+    // Formatted disks are served even if shuckle does not answer, because the secret records whether the
+    // cluster is closed.
     let mut result = serve_cluster(&args, known_cluster(&disks), &stop).await;
     if matches!(join_error(&result), Some(JoinError::AnotherCluster { .. })) {
-        // That cluster takes the disks over if it was restored from theirs. Otherwise the refusal names the
-        // first of them.
+        // Shuckle's cluster takes over the disks if it was restored from the disks' cluster. Otherwise the
+        // error names the first disk.
         result = serve_cluster(&args, None, &stop).await;
     }
     match join_error(&result) {
@@ -51,11 +51,11 @@ fn join_error(result: &anyhow::Result<()>) -> Option<&JoinError> {
     result.as_ref().err()?.downcast_ref()
 }
 
-/// Learns the registries of hosts that have joined later, which heartbeats need when the listed ones are
-/// down. It never ends.
+/// Keeps track of the registry replicas on hosts that joined later. Heartbeats need those replicas when the
+/// configured ones are down. Never returns.
 ///
-/// The whole map of a busy cluster changes all the time, and its routes do not. So the map is fetched only
-/// when the voters have changed.
+/// The full map of a busy cluster changes constantly, but its routes do not. The map is therefore fetched
+/// only when the voters have changed.
 async fn follow_registries(registry: &Registry) {
     let mut known_version = 0;
     let mut learned: Vec<String> = Vec::new();
@@ -80,7 +80,7 @@ fn registry_voters(routes: &pb::ClusterMapReply) -> Vec<String> {
     routes.stores.iter().filter(votes).map(|store| store.address.clone()).collect()
 }
 
-/// Serves the disks for the cluster `known`, or else for that of shuckle.
+/// Serves the disks for the cluster `known`, or for shuckle's cluster if `known` is `None`.
 async fn serve_cluster(
     args: &BlockdArgs,
     known: Option<ClusterId>,
@@ -124,7 +124,7 @@ async fn serve_cluster(
             return Ok(());
         };
         opened?;
-        // With --failure-domain, the host needs no name.
+        // The host needs no name if `--failure-domain` is given.
         let host = args.host.name().unwrap_or_default();
         tokio::select! {
             ended = service.run_registration(&registry, host, advertised, stop.clone()) => Ok(ended?),

@@ -1,4 +1,4 @@
-//! Reads a trace: how the run was made, the order of its requests, and its stale answers.
+//! Reads a trace: the settings of the run, the order of its requests, and its stale answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -11,7 +11,7 @@ use crate::error::{Error, Result, WithSubject as _};
 use crate::hunt::CLIENTS_MAX;
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// A replay has all requests in memory, at some 200 bytes each.
+/// Maximum number of trace lines. A replay keeps all requests in memory, at about 200 bytes each.
 pub(crate) const LINES_MAX: usize = 5_000_000;
 /// Ten years. Sums of recorded times must not overflow.
 const TIME_US_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
@@ -24,7 +24,7 @@ pub(crate) struct Recording {
     pub schedule: Schedule,
     /// Whether only the first [`LINES_MAX`] lines were read. Such a recording cannot be replayed.
     pub is_cut: bool,
-    /// The last answer of each cause, which is nearest to a failure: its line, and what the log says of it.
+    /// The last answer for each cause, which is the closest to a failure: its line number and its log text.
     causes: BTreeMap<Cause, (usize, String)>,
 }
 
@@ -48,7 +48,7 @@ impl Recording {
                 }
                 Line::Run(plan) => recording.plan = plan,
                 Line::Mount { client, knobs } => recording.mounts.push((client, knobs)),
-                // The command does that again.
+                // The replayed command repeats these itself.
                 Line::Set { .. } | Line::Settle => {}
                 Line::Request(record) if record.time_us > TIME_US_MAX => {
                     return Err(wrong(&"its time is too late"));

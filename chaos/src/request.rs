@@ -1,5 +1,5 @@
-//! What the kernel asks, and what it is answered. A request can be kept, because it may have to wait for its
-//! turn.
+//! Requests from the kernel, and the replies to them. A request can be stored, because it may have to wait
+//! for its turn.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -8,60 +8,61 @@ use std::path::PathBuf;
 use eggs_chaos_core::{Attributes, ClientId, Entry, FileId, Lock, Op, Reach};
 use rustix::fs::{FallocateFlags, OFlags, RenameFlags, StatVfs, Timestamps, XattrFlags};
 
-/// A mount of one server. Several may be the same client.
+/// Identifies a mount of one server. Several mounts may belong to the same client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MountId(pub u64);
 
-/// Who asks.
+/// The mount, client and thread that a request comes from.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caller {
     pub mount: MountId,
     pub client: ClientId,
-    /// The thread.
+    /// The id of the calling thread.
     pub pid: u32,
-    /// Whether other users may use the mount. Then the kernel checks their rights, and not the backing.
+    /// Whether other users may use the mount. If so, the kernel checks their permissions instead of the
+    /// backing.
     pub allow_other: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     pub caller: Caller,
-    /// For an operation on a name, the directory.
+    /// The target file, or the directory for an operation on a name.
     pub file: FileId,
     pub what: What,
-    /// What is written. It stays in the kernel's message unless the request waits.
+    /// The data to write. Borrowed from the kernel's message unless the request has to wait.
     pub bytes: Cow<'a, [u8]>,
 }
 
 #[derive(Debug)]
 pub(crate) enum What {
-    /// Finds what a name leads to.
+    /// Looks up a name.
     Lookup { name: OsString },
-    /// Makes a name. `owner`: user and group of the program.
+    /// Creates a name. `owner` is the user and group of the calling program.
     Make { name: OsString, new: New, mode: u32, owner: (u32, u32) },
     /// Gives `target` one more name.
     Link { name: OsString, target: FileId },
     /// unlink(2) or rmdir(2).
     Remove { name: OsString, is_directory: bool },
-    /// `to`: the directory of the new name.
+    /// Renames a name. `to` is the directory of the new name.
     Rename { name: OsString, to: FileId, new_name: OsString, flags: RenameFlags },
-    /// `offset` counts names. At 0 the directory is read again.
+    /// Lists a directory. `offset` counts names, and at offset 0 the directory is read again.
     List { handle: u64, offset: u64 },
-    /// With a handle, the kernel asks for an open file.
+    /// Gets attributes. `handle` is set if the kernel asks about an open file.
     Stat { handle: Option<u64> },
-    /// With a size, it is a truncation.
+    /// Sets attributes. Setting the size is a truncation.
     SetAttr { handle: Option<u64>, wanted: Wanted },
     /// access(2), which the backing answers.
     Access(rustix::fs::Access),
     /// The target of a symbolic link.
     ReadLink,
-    /// The space of the backing.
+    /// Gets the space usage of the backing.
     StatFs,
     /// Opens a file or a directory.
     Open(OFlags),
-    /// Gets fewer than `size` bytes only at the end that the client sees.
+    /// Reads from a file. Returns fewer than `size` bytes only at the end of file that the client sees.
     Read { handle: u64, offset: u64, size: usize },
-    /// Without an offset, it appends. `clears_set_id`: the writer is not root.
+    /// Writes to a file, or appends if there is no offset. `clears_set_id` is true if the writer is not root.
     Write { handle: u64, offset: Option<u64>, clears_set_id: bool },
     /// fallocate(2).
     Allocate { handle: u64, offset: u64, length: u64, flags: FallocateFlags },
@@ -69,28 +70,28 @@ pub(crate) enum What {
     Sync { handle: u64, only_data: bool },
     /// One descriptor is closed.
     Close { handle: u64, owner: u64 },
-    /// The last descriptor is gone.
+    /// The last descriptor of an open file was closed.
     Release { handle: u64 },
-    /// Asks for a lock that is in the way of this one.
+    /// Asks for a lock that conflicts with this one.
     TestLock(Lock),
-    /// If another lock is in the way, it `waits` or fails with `EAGAIN`.
+    /// Takes a lock. On a conflict, the request waits if `waits` is set, and otherwise fails with `EAGAIN`.
     Lock { lock: Lock, waits: bool },
-    /// Takes a range out of the locks of its owner.
+    /// Unlocks a range for its owner.
     Unlock(Lock),
-    /// Without a name, the list of all names.
+    /// Gets an extended attribute, or lists all attribute names if `name` is `None`.
     GetXattr { name: Option<OsString> },
-    /// Without flags, it is removed.
+    /// Sets an extended attribute, or removes it if `flags` is `None`.
     SetXattr { name: OsString, flags: Option<XattrFlags> },
 }
 
-/// What a new name leads to.
+/// The kind of node that a request creates.
 #[derive(Debug)]
 pub(crate) enum New {
     /// A file that is also opened.
     File(OFlags),
     Directory,
     Symlink(PathBuf),
-    /// The mode says of which kind.
+    /// A node created by `mknod`. The mode gives its type.
     Node {
         device: u32,
     },
@@ -151,7 +152,7 @@ impl What {
         }
     }
 
-    /// `None`: it succeeds also if the file is gone.
+    /// Returns how the operation refers to its file, or `None` if it succeeds even when the file is gone.
     pub fn reach(&self) -> Option<Reach> {
         match self {
             What::Close { .. } | What::Release { .. } | What::Unlock(_) | What::Sync { .. } => None,
@@ -182,8 +183,8 @@ pub(crate) enum Answer {
     /// The names from this offset on.
     Names(u64, Vec<(OsString, Entry)>),
     Space(StatVfs),
-    /// The lock that is in the way.
+    /// The conflicting lock, if any.
     Conflict(Option<Lock>),
-    /// There is no answer until another lock is given up.
+    /// The reply is delayed until another lock is released.
     Waits,
 }

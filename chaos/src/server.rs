@@ -1,8 +1,8 @@
-//! All mounts of one backing, in one process: how they join and leave, and the orders that come through the
-//! socket.
+//! The server that runs all mounts of one backing in one process. Handles mounts joining and leaving, and the
+//! commands that arrive on the socket.
 //!
-//! No thread of a server touches one of its mounts. If the process were killed meanwhile, that thread would
-//! wait for ever.
+//! No thread of a server accesses one of the server's own mounts. If the process were killed during such an
+//! access, that thread would hang forever.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,20 +28,22 @@ use crate::mountpoints;
 use crate::request::{Caller, MountId};
 use crate::socket::{Order, POLL, Response, TIMEOUT, Wire};
 
-/// Lines of a log that wait for a terminal.
+/// Maximum number of log lines that are buffered for a terminal.
 pub(crate) const LOG_LINES_MAX: usize = 10_000;
 const MOUNTS_MAX: usize = 256;
-/// Each mount may have one in the foreground, and one that waits for its end.
+/// Maximum number of connections. Each mount may have one in the foreground, and one that waits for the mount
+/// to end.
 const CONNECTIONS_MAX: usize = 4 * MOUNTS_MAX;
 const UNNAMED: &str = "client";
-/// How long the end of a server waits for its mounts to answer their last releases.
+/// How long a stopping server waits for its mounts to answer their last releases.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 
-/// How to mount.
+/// Options for one mount.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MountOptions {
     pub mountpoint: PathBuf,
-    /// Mounts with the same name share caches and knobs. Those without one are numbered.
+    /// The client name. Mounts with the same name share caches and knobs. Mounts without a name get a
+    /// numbered one.
     pub client: Option<String>,
     pub knobs: Knobs,
     pub allow_other: bool,
@@ -60,10 +62,10 @@ pub struct Joined {
     pub pid: u32,
 }
 
-/// Checks the name of a client, which is also that of its log.
+/// Validates a client name, which is also used as the name of the client's log.
 ///
 /// # Errors
-/// What is expected, for people.
+/// Returns a human-readable description of the expected format.
 pub fn parse_client(text: &str) -> Result<String, String> {
     let is_fit = (1..=100).contains(&text.len())
         && !text.contains(|letter: char| letter == '/' || letter.is_control());
@@ -78,12 +80,12 @@ pub fn parse_client(text: &str) -> Result<String, String> {
 struct Mounts {
     live: BTreeMap<MountId, (ClientId, Mounted)>,
     made: u64,
-    /// The last mount has left, and no other may join.
+    /// Whether the last mount has left, so that no other may join.
     is_ending: bool,
 }
 
 impl Mounts {
-    /// `client`, `client-2` …: the first that has no mount.
+    /// Returns the first name of `client`, `client-2` and so on that has no mount.
     fn free_name(&self, world: &World) -> String {
         let name = |number| if number == 1 { UNNAMED.to_owned() } else { format!("{UNNAMED}-{number}") };
         let is_free = |name: &String| self.live.values().all(|(client, _)| world.name(*client) != name);
@@ -96,15 +98,15 @@ pub(crate) struct Server {
     name: String,
     listener: UnixListener,
     pub engine: Arc<SharedEngine>,
-    /// It is locked before the engine, never after.
+    /// Lock order: this mutex is locked before the engine, never after.
     mounts: Mutex<Mounts>,
     left: Condvar,
-    /// Whether the process ends after the last mount. That of a run goes on.
+    /// Whether the process exits after the last mount. The process of a run keeps going.
     ends_process: bool,
 }
 
 impl Server {
-    /// Serves a backing until [`Server::close`]. `name`: that of the listener.
+    /// Serves a backing until [`Server::close`]. `name` is the name of the listener's socket.
     pub fn start(
         root: File,
         name: String,
@@ -131,20 +133,20 @@ impl Server {
         started.inspect_err(|_| drop(server.close())).map(|()| server)
     }
 
-    /// Waits until the mounts are as wanted, for `limit` at most. Returns whether they are.
+    /// Waits up to `limit` for the mounts to satisfy `is_wanted`. Returns whether they do.
     fn wait(&self, limit: Duration, is_wanted: impl Fn(&Mounts) -> bool) -> bool {
         let mut mounts = self.mounts.lock();
         self.left.wait_while_for(&mut mounts, |mounts| !is_wanted(mounts), limit);
         is_wanted(&mounts)
     }
 
-    /// Waits a while for the last mount to leave. Returns whether it has, or whether none has come and
-    /// `is_late`.
+    /// Waits up to `limit` for the last mount to leave. Returns true if it has left, or if `is_late` is set
+    /// and no mount has joined.
     pub fn has_ended(&self, limit: Duration, is_late: bool) -> bool {
         self.wait(limit, |mounts| mounts.is_ending || (is_late && mounts.live.is_empty()))
     }
 
-    /// Mounts. `None`: the server is ending, and the next one must do it.
+    /// Adds a mount. Returns `None` if the server is stopping, in which case the next server must mount it.
     pub fn mount(
         self: &Arc<Server>,
         options: &MountOptions,
@@ -233,7 +235,7 @@ impl Server {
             mounts.is_ending = true;
             mounts.live.values().rev().map(|(_, mounted)| mounted.clone()).collect()
         };
-        // What cannot be unmounted is left to a sweep.
+        // A later sweep cleans up any mounts that cannot be unmounted now.
         live.iter().for_each(|mounted| drop(mountpoints::detach(mounted)));
         self.wait(LAST_REQUESTS, |mounts| mounts.live.is_empty());
         self.engine.close()
@@ -245,7 +247,7 @@ impl Server {
             let wire = match self.listener.accept() {
                 Ok((stream, _)) => Wire::new(stream),
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => return,
-                // Descriptors may be short for a while.
+                // The process may be temporarily out of file descriptors.
                 Err(error) => Err(error).inspect_err(|_| thread::sleep(POLL)),
             };
             if let Some(wire) = wire.ok().filter(|_| Arc::strong_count(&connections) <= CONNECTIONS_MAX) {
@@ -296,7 +298,7 @@ impl Server {
         }
     }
 
-    /// Waits until a mount has ended. If the process ends with it, only that ends the wait.
+    /// Waits until a mount has ended. If the process exits with that mount, the wait lasts until the exit.
     fn linger(&self, mount: Option<MountId>) {
         self.wait(TIMEOUT, |mounts| {
             !(mounts.is_ending && self.ends_process)
@@ -304,7 +306,7 @@ impl Server {
         });
     }
 
-    /// Of several that were at one place, the last.
+    /// Returns the mount at `mountpoint`. If there were several, returns the most recent one.
     fn mount_at(&self, mountpoint: &Path) -> Option<(MountId, ClientId)> {
         let mounts = self.mounts.lock();
         mounts
@@ -335,7 +337,7 @@ impl Server {
     }
 }
 
-/// Adds a client, or gives it new knobs. A new trace begins with the clients that are there.
+/// Adds a client, or updates its knobs. A new trace begins with a line for each existing client.
 fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) {
     let world = &mut engine.filesystem.world;
     let journal = &mut engine.journal;
@@ -359,8 +361,8 @@ fn forward(lines: &Receiver<String>, wire: &mut Wire) -> std::io::Result<()> {
     }
 }
 
-/// These threads are not joined: that of a mount lives as long as a program keeps the mount, and the others
-/// end with the server.
+/// Spawns a detached thread. A mount's thread lives as long as a program uses the mount, and the other
+/// threads end with the server.
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
     thread::Builder::new().name(name.to_owned()).spawn(work).map(drop).at("a new thread")
 }

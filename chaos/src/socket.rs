@@ -1,8 +1,8 @@
-//! The socket of a server, and the messages on it: one line of JSON each.
+//! The control socket of a server, and its messages. Each message is one line of JSON.
 //!
-//! Its name is abstract, so a killed server leaves nothing behind, and of two that start at once only one
-//! gets it. Such a name has no permissions: both ends check that the other one is of the same user, and the
-//! server that its peer is in its mount namespace.
+//! The socket has an abstract name, so a killed server leaves nothing behind, and if two servers start
+//! concurrently only one gets the name. Abstract names have no permissions, so both ends check that the peer
+//! runs as the same user. The server also checks that its peer is in the same mount namespace.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
@@ -20,17 +20,20 @@ use serde::{Deserialize, Serialize};
 use crate::{Joined, MountOptions, Stop};
 
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// How often a wait looks whether it should end.
+/// The interval at which a wait checks whether it should end.
 pub(crate) const POLL: Duration = Duration::from_millis(50);
-/// How long the other end may take for what needs no waiting. A busy machine needs that.
+/// The timeout for operations of the peer that should not block. The value is generous to allow for a busy
+/// machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a server is asked. A connection carries one order.
+/// A command to a server. Each connection carries one command.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// In the foreground the log follows the answer, and the mount ends with the connection.
+    /// Adds a mount. In the foreground, log lines follow the response, and the mount ends with the
+    /// connection.
     Mount { options: Box<MountOptions>, foreground: bool },
-    /// The connection ends when this mount has ended, and the server too if it was the last.
+    /// Keeps the connection open until this mount has ended. If it was the last mount, also waits for the
+    /// server to end.
     Watch { mountpoint: PathBuf },
     /// Changes the knobs of the client that has this mount.
     Set { mountpoint: PathBuf, settings: Settings },
@@ -46,7 +49,7 @@ pub(crate) enum Response {
     Log(String),
 }
 
-/// The name of the socket for a backing. The table of mounts shows it as the source of each mount.
+/// Returns the name of the socket for a backing. The mount table shows it as the source of each mount.
 pub(crate) fn name(backing: &str) -> String {
     // A server can mount only in its own namespace.
     format!("chaos-{}-{:x}-{backing}", geteuid().as_raw(), mount_namespace("self").unwrap_or(0))
@@ -64,7 +67,7 @@ pub(crate) fn listen(name: &str) -> io::Result<UnixListener> {
 #[derive(Debug)]
 pub(crate) struct Wire {
     stream: BufReader<UnixStream>,
-    /// What has come of the next line.
+    /// The part of the next line that has been received so far.
     line: Vec<u8>,
 }
 
@@ -97,8 +100,8 @@ impl Wire {
         self.stream.get_mut().write_all((serde_json::to_string(message)? + "\n").as_bytes())
     }
 
-    /// The next message, or `None` when the connection has ended. Fails with `Interrupted` or `TimedOut` if
-    /// it does not wait for it.
+    /// Returns the next message, or `None` when the connection has ended. Fails with `Interrupted` if `stop`
+    /// fires, or with `TimedOut` after `limit`.
     pub fn receive<T: DeserializeOwned>(&mut self, limit: Duration, stop: Stop<'_>) -> io::Result<Option<T>> {
         let began = Instant::now();
         while !stop() {
@@ -119,7 +122,7 @@ impl Wire {
         Err(io::Error::new(io::ErrorKind::Interrupted, "interrupted"))
     }
 
-    /// Whether the other end is gone. It must have nothing more to say.
+    /// Returns whether the peer has disconnected. Only valid when the peer has nothing more to send.
     pub fn has_ended(&self) -> bool {
         let flags = rustix::net::RecvFlags::PEEK | rustix::net::RecvFlags::DONTWAIT;
         !matches!(rustix::net::recv(self.stream.get_ref(), &mut [0], flags), Err(rustix::io::Errno::AGAIN))

@@ -1,4 +1,4 @@
-//! One run of a command, over a fresh backing with mounts of its own. This process is their server.
+//! One run of a command, on a fresh backing with its own mounts. This process acts as their server.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::error::{Error, Result, WithSubject as _};
 use crate::server::{LOG_LINES_MAX, Server};
 use crate::{LogPlace, MountOptions, Stop, mountpoints, random_seed, socket};
 
-/// What a run leaves in its folder.
+/// The names of the files that a run leaves in its folder.
 pub(crate) const BACKING: &str = "backing";
 pub(crate) const TRACE: &str = "trace.jsonl";
 pub(crate) const OUTPUT: &str = "output";
@@ -48,15 +48,15 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// What became of one run.
+/// The outcome of one run.
 #[derive(Debug, Clone)]
 pub struct Ending {
     pub verdict: Verdict,
     /// How many answers were stale or failed.
     pub stale: u64,
-    /// Where a replay has left its trace.
+    /// The point at which a replay deviated from its trace, if it did.
     pub departure: Option<String>,
-    /// Whether a replay has ended before its trace.
+    /// Whether a replay ended before the end of its trace.
     pub is_early: bool,
 }
 
@@ -67,18 +67,19 @@ pub(crate) struct Trial<'a> {
     /// Client and knobs of each mount.
     pub mounts: Vec<(String, Knobs)>,
     pub schedule: Option<Schedule>,
-    /// Whether the command has the output of this process, and not a file.
+    /// Whether the command writes to this process's output instead of a file.
     pub is_shown: bool,
     pub log: Option<LogPlace>,
 }
 
 impl Trial<'_> {
-    /// Runs the command, with `folder` made for it. `show` gets the lines of the logs.
+    /// Runs the command in a newly created `folder`. `show` receives the log lines.
     pub fn run(self, folder: &Path, stop: Stop<'_>, show: &mut dyn FnMut(&str)) -> Result<Ending> {
         let backing = folder.join(BACKING);
         fs::create_dir_all(&backing).at(&backing)?;
         self.plan.from.as_ref().map_or(Ok(()), |from| copy(from, &backing))?;
-        // Not by the inode of the backing: the next run may get the same one before this socket is closed.
+        // Do not name the socket after the backing's inode, because the next run may reuse that inode before
+        // this socket is closed.
         let name = socket::name(&format!("run-{}-{}", std::process::id(), random_seed()));
         let root = open_root(&backing).at(&backing)?;
         let listener = socket::listen(&name).at(&name)?;
@@ -131,8 +132,8 @@ impl Trial<'_> {
         self.mounts.iter().zip(1..).map(mount).collect()
     }
 
-    /// Starts the command once, or once in each mount. Each gets a process group, so that all it starts can
-    /// be ended.
+    /// Starts the command once, or once in each mount. Each child gets its own process group, so that all its
+    /// descendants can be killed.
     fn start(&self, folder: &Path, mountpoints: &[PathBuf], children: &mut Vec<Child>) -> Result<()> {
         let (program, arguments) =
             self.command.split_first().ok_or_else(|| Error("there is no command".to_owned()))?;
@@ -145,7 +146,7 @@ impl Trial<'_> {
                 let is_path = program.as_encoded_bytes().contains(&b'/');
                 let program =
                     if is_path { std::path::absolute(program).at(program)?.into() } else { program.clone() };
-                // Until its exec, a child has this server's descriptors. So it may enter the mount only
+                // A child holds this server's descriptors until its exec, so it may enter the mount only
                 // afterwards.
                 command.args(["-c", r#"cd "$CHAOS_MOUNT" && exec "$@""#, "sh"]).arg(program);
                 command.env("CHAOS_MOUNT", mountpoint).env("CHAOS_CLIENT", number.to_string());
@@ -166,7 +167,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Waits until all have passed, or the first has not.
+    /// Waits until all children have passed, or one has failed.
     fn wait(
         &self,
         children: &[Child],
@@ -190,7 +191,8 @@ impl Trial<'_> {
     }
 }
 
-/// The child is not reaped, so that its number stays that of its group.
+/// Returns the child's verdict if it has exited. The child is not reaped, so that its pid keeps identifying
+/// its process group.
 fn verdict(child: &Child) -> Result<Option<Verdict>> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     Ok(waitid(WaitId::Pid(Pid::from_child(child)), options).at("the command")?.map(|status| {
@@ -202,10 +204,10 @@ fn verdict(child: &Child) -> Result<Option<Verdict>> {
     }))
 }
 
-/// Kills all that the command has left, and unmounts.
+/// Kills all processes that the command has left, and unmounts.
 fn end(children: &mut Vec<Child>, server: &Server) -> Option<Engine> {
     children.iter().for_each(|child| _ = kill_process_group(Pid::from_child(child), Signal::KILL));
-    // A program that waits for an answer ends only when it has got one.
+    // A program that is blocked on a request exits only after it gets a reply.
     let engine = server.close();
     let began = Instant::now();
     children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
@@ -232,7 +234,7 @@ fn copy(from: &Path, backing: &Path) -> Result<()> {
     }
 }
 
-/// A directory for the folders of runs. It is removed unless it is kept.
+/// A directory for the folders of runs. Removed on drop unless `is_kept` is set.
 #[derive(Debug)]
 pub(crate) struct Workplace {
     pub path: PathBuf,
@@ -240,7 +242,8 @@ pub(crate) struct Workplace {
 }
 
 impl Workplace {
-    /// Makes one in `above`, or among the temporary files. `from`: what the backings will be copies of.
+    /// Creates the directory in `above`, or in the temporary directory. `from` is the directory that the
+    /// backings will be copied from.
     pub fn new(above: Option<&Path>, from: Option<&Path>) -> Result<Workplace> {
         let above =
             mountpoints::outside_mounts(&above.map_or_else(std::env::temp_dir, Path::to_owned), None)?;
@@ -263,8 +266,8 @@ impl Drop for Workplace {
     }
 }
 
-/// Removes the folder of a run, if there is one. Refuses if something is mounted in it, whose files are not
-/// ours.
+/// Removes the folder of a run, if it exists. Fails if something is mounted in it, because those files are
+/// not ours.
 pub(crate) fn remove(folder: &Path) -> Result<()> {
     let mut mounts = eggs_mount_point::Mounted::all().at(folder)?.into_iter();
     if let Some(mounted) = mounts.find(|mounted| mounted.mountpoint.starts_with(folder)) {
@@ -273,7 +276,7 @@ pub(crate) fn remove(folder: &Path) -> Result<()> {
     if !folder.exists() || fs::remove_dir_all(folder).is_ok() {
         return Ok(());
     }
-    // The command may have left directories that cannot be changed.
+    // The command may have left read-only directories.
     let _ = Command::new("chmod").args(["-R", "u+rwX", "--"]).arg(folder).output();
     fs::remove_dir_all(folder).at(folder)
 }

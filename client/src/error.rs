@@ -1,4 +1,4 @@
-//! Errors in the words of POSIX, with the path that each is about.
+//! Errors in POSIX terms, each with the path that it concerns.
 
 use std::fmt;
 use std::path::Path;
@@ -17,7 +17,7 @@ const SHUT_OUT: &str =
     "permission denied: this cluster is closed; log in with `eggsctl login`, or ask an admin for a login";
 const OTHER_CLUSTER: &str = "permission denied: the host that answers is not of the cluster of this";
 
-/// Ends every reason which says that a part of the past was purged or collected.
+/// The suffix of every reason which says that part of the history was purged or collected.
 pub(crate) const NOT_KEPT: &str = "not kept any more";
 
 pub(crate) use eggs_proto::credit::OVER_QUOTA;
@@ -25,13 +25,13 @@ pub(crate) use eggs_proto::credit::OVER_QUOTA;
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    /// The cluster refused. Asking again gives the same answer until something changes.
+    /// The cluster refused the operation. Retrying gives the same result until something changes.
     #[error("{reason}: {path}")]
     Refused {
         kind: Refusal,
-        /// The reason in the words of POSIX: "no such file or directory".
+        /// The reason in POSIX wording, such as "no such file or directory".
         reason: String,
-        /// What the refusal is about: a path, or an inode id.
+        /// The subject of the refusal: a path, or an inode id.
         path: String,
     },
     /// There was no answer in time.
@@ -44,8 +44,8 @@ pub enum ClientError {
     /// Too many blocks of a span are missing or damaged.
     #[error("data lost: {path} ({file}), span at {offset}: {missing}")]
     DataLost { file: InodeId, path: String, offset: u64, missing: String },
-    /// The bytes that were read have another checksum than those that were written, and the client cannot
-    /// repair them.
+    /// The bytes that were read do not match the checksum that was written, and the client cannot repair
+    /// them.
     #[error("corrupt: {path} ({file}): {what}")]
     Corrupt { file: InodeId, path: String, what: String },
     /// A block could not be written anywhere.
@@ -62,7 +62,7 @@ pub enum ClientError {
     Local { what: String, error: Arc<std::io::Error> },
 }
 
-/// What a refusal means to a program.
+/// The kind of a refusal, for programs to act on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Refusal {
     NotFound,
@@ -73,12 +73,12 @@ pub enum Refusal {
     InvalidName,
     NameTooLong,
     TooLarge,
-    /// The name leads to another inode now.
+    /// The name now refers to another inode.
     Changed,
-    /// A directory operation held the name until the deadline.
+    /// A directory operation kept the name locked until the deadline.
     Busy,
     NoAttribute,
-    /// The inode of a dead name lives: it was moved away, or undeleted since.
+    /// The inode of a dead name is still alive, because it was moved away or has been undeleted.
     NotOwned,
     /// The root directory cannot be moved or removed.
     IsRoot,
@@ -87,18 +87,19 @@ pub enum Refusal {
     /// Too many levels of directories or of symbolic links.
     TooDeep,
     NoSpace,
-    /// The writer was silent for so long that the cluster gave up the file. Its machine slept, or lost its
-    /// connection.
+    /// The writer was silent for so long that the cluster discarded the file. The writer's machine was
+    /// suspended, or lost its connection.
     Expired,
     PermissionDenied,
     /// The cluster says that the request is invalid.
     Invalid,
-    /// Anything else: version, cluster, internal.
+    /// Any other refusal, such as a wrong version, a wrong cluster or an internal error.
     Other,
 }
 
-// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full` and the like compare the reason
-// with the constant from which this file has made it. No other code looks at the words of an error.
+// `Refusal` is released and cannot get new variants. `is_not_kept`, `is_full` and similar methods therefore
+// compare the reason with the constant that this file built it from. No other code inspects the text of an
+// error.
 impl ClientError {
     /// Why the cluster refused. `None` for all other errors.
     pub fn refusal(&self) -> Option<Refusal> {
@@ -116,20 +117,21 @@ impl ClientError {
         self.refusal() == Some(Refusal::Exists)
     }
 
-    /// Whether it is about a time of which something was purged or collected, so that the cluster does not
-    /// know what was there.
+    /// Returns whether the error concerns a time whose history was purged or collected, so that the cluster
+    /// does not know what existed then.
     pub fn is_not_kept(&self) -> bool {
         matches!(self, ClientError::Refused { kind: Refusal::Other, reason, .. } if reason.ends_with(NOT_KEPT))
     }
 
-    /// Whether a disk is full. [`Refusal::NoSpace`] also stands for too few disks that take blocks, which may
-    /// only be down.
+    /// Returns whether a disk is full. [`Refusal::NoSpace`] alone can also mean that too few disks accept
+    /// blocks, perhaps only because they are down.
     pub fn is_full(&self) -> bool {
         let full = ShardError::NoSpace.to_string();
         matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(&full))
     }
 
-    /// Whether a [`Quota`](crate::Quota) has no room for the change. The refusal is [`Refusal::NoSpace`].
+    /// Returns whether the change would exceed a [`Quota`](crate::Quota). The refusal is
+    /// [`Refusal::NoSpace`].
     pub fn is_over_quota(&self) -> bool {
         matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(OVER_QUOTA))
     }
@@ -140,13 +142,14 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::Expired, reason, .. } if *reason == ended)
     }
 
-    /// Whether a name cannot be moved or linked to a directory that is in other areas, as with `EXDEV`. A
-    /// copy can be made there.
+    /// Returns whether a name cannot be moved or linked because the target directory is in different areas,
+    /// as with `EXDEV`. Copying to that directory is still possible.
     pub fn is_other_area(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::OtherArea.to_string())
     }
 
-    /// Whether the user's grants do not allow this in that inode, although they do elsewhere.
+    /// Returns whether the user's grants forbid the operation on this inode, although they allow it
+    /// elsewhere.
     pub fn is_outside_grants(&self) -> bool {
         matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.ends_with(IN_AREA))
     }
@@ -158,7 +161,7 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.starts_with(&locked))
     }
 
-    /// Whether a file was purged from which another one takes bytes.
+    /// Returns whether a file that another file borrows bytes from was purged.
     pub(crate) fn is_lender_gone(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::NoLender.to_string())
     }
@@ -172,7 +175,7 @@ impl ClientError {
         ClientError::Refused { kind, reason: reason.to_string(), path: path.to_string() }
     }
 
-    /// The refusal that a shard would give, for what the client finds out itself.
+    /// Creates the refusal that a shard would return, for a condition that the client detects itself.
     pub(crate) fn of(code: ShardError, path: impl fmt::Display) -> ClientError {
         ClientError::from_shard(&code.bare(), path)
     }
@@ -189,7 +192,7 @@ impl ClientError {
         ClientError::Protocol(what.to_string())
     }
 
-    /// A closed cluster does not know who asks.
+    /// Creates the error for an unauthenticated caller of a closed cluster.
     pub(crate) fn shut_out() -> ClientError {
         ClientError::refused(Refusal::PermissionDenied, SHUT_OUT, "cluster")
     }
@@ -198,7 +201,8 @@ impl ClientError {
         matches!(self, ClientError::Refused { reason, .. } if reason == SHUT_OUT)
     }
 
-    /// A closed cluster does not know who asks. The login in this file is for another cluster.
+    /// Creates the error for an unauthenticated caller of a closed cluster, when the login in `file` is for
+    /// another cluster.
     pub(crate) fn login_elsewhere(addresses: &[String], file: &Path) -> ClientError {
         let reason = format!(
             "permission denied: this cluster is closed; your login is for another cluster at {}, or from before a new secret, so {} was not sent; log in with `eggsctl login`",
@@ -208,13 +212,14 @@ impl ClientError {
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
 
-    /// A closed cluster does not know who asks, and this process has no home directory to find a login in.
+    /// Creates the error for an unauthenticated caller of a closed cluster, when the process has no home
+    /// directory in which to find a login.
     pub(crate) fn login_without_home() -> ClientError {
         let reason = "permission denied: this cluster is closed, and HOME is not set (mount(8) removes it), so what `eggsctl login` has stored is not found; name the login's file in EGGS_LOGIN_FILE";
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
 
-    /// A closed cluster does not accept the login of this user.
+    /// Creates the error for a login that a closed cluster does not accept.
     pub(crate) fn login_refused(name: &str) -> ClientError {
         let reason = format!(
             "permission denied: this cluster is closed and does not accept the login of {name}, which has expired or was ended; ask an admin for a new one and run `eggsctl login`, or remove it with `eggsctl logout`"
@@ -222,7 +227,7 @@ impl ClientError {
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
 
-    /// The same error, if it is why a user whose pass has ended gets no other one.
+    /// Adds to an `Unreachable` error that it prevented the renewal of a user's expired pass.
     #[must_use]
     pub(crate) fn without_pass(mut self, name: &str) -> ClientError {
         if let ClientError::Unreachable { tried, .. } = &mut self {
@@ -231,7 +236,7 @@ impl ClientError {
         self
     }
 
-    /// The hosts there are not those of the cluster that has given out a login or an invitation.
+    /// Creates the error for hosts that do not belong to the cluster that issued a login or an invitation.
     pub(crate) fn other_cluster(given: &str) -> ClientError {
         let reason =
             format!("{OTHER_CLUSTER} {given}, or the cluster has a new secret; ask for a new {given}");
@@ -242,7 +247,7 @@ impl ClientError {
         matches!(self, ClientError::Refused { reason, .. } if reason.starts_with(OTHER_CLUSTER))
     }
 
-    /// The same error, with `path` as its subject.
+    /// Replaces the error's `path` with `on`.
     #[must_use]
     pub(crate) fn on(mut self, on: impl fmt::Display) -> ClientError {
         match &mut self {
@@ -275,7 +280,7 @@ impl ClientError {
             E::NoAttribute => Refusal::NoAttribute,
             E::NotOwned => Refusal::NotOwned,
             E::IsRoot => Refusal::IsRoot,
-            // Of a file that has expired nothing may be left: then it is not known any more.
+            // An expired file may be gone entirely, in which case the shard no longer knows its writer.
             E::Expired | E::NotWriter => {
                 let hours = EDEN_DEADLINE.as_secs_f64() / 3600.0;
                 let reason = format!(
@@ -284,14 +289,15 @@ impl ClientError {
                 return ClientError::refused(Refusal::Expired, reason, path);
             }
             E::NoBlockServices => {
-                // Which disks there are too few of, and why: space may not be what lacks.
+                // Keep the shard's message, which says which disks are lacking and why. The cause may not be
+                // free space.
                 let code = format!(": {code}");
                 let reason = shortened(error.message.strip_suffix(&code).unwrap_or(&error.message));
                 return ClientError::refused(Refusal::NoSpace, reason, path);
             }
             E::NoSpace if error.message.contains(OVER_QUOTA) => return ClientError::over_quota(error, path),
             E::NoSpace => {
-                // Of which host, as far as the shard said.
+                // Include which host is full, if the shard said so.
                 let said = error.message.strip_suffix(&format!(": {code}")).unwrap_or_default();
                 let reason = match said.split_once(": ") {
                     Some((_, what)) => format!("{code} ({})", shortened(what)),
@@ -312,14 +318,14 @@ impl ClientError {
         ClientError::refused(kind, code, path)
     }
 
-    /// The past of a name is gone. `oldest`: the first instant that can still be read, in nanoseconds; 0 if
-    /// that is not known.
+    /// Creates the error for a name whose history is gone. `oldest` is the first instant that can still be
+    /// read, in nanoseconds, or 0 if that is unknown.
     pub(crate) fn collected(oldest: u64, path: impl fmt::Display) -> ClientError {
         if oldest == 0 {
             let reason = format!("that version is {NOT_KEPT}");
             return ClientError::refused(Refusal::Other, reason, path);
         }
-        // The next whole second, in a form that people can ask for.
+        // Round up to a whole second, in a format that users can pass back to a command.
         let oldest = Duration::from_secs(oldest.div_ceil(1_000_000_000));
         let oldest = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + oldest);
         ClientError::refused(Refusal::Other, format_args!("history before {oldest} is {NOT_KEPT}"), path)
@@ -352,19 +358,19 @@ impl ClientError {
         ClientError::refused(kind, code, path)
     }
 
-    /// A server has refused for a quota. Its message names the limit in parentheses.
+    /// Converts a server's quota refusal. The server's message names the limit in parentheses.
     fn over_quota(error: &pb::Error, path: impl fmt::Display) -> ClientError {
         let said = error.message.find(OVER_QUOTA).map_or(OVER_QUOTA, |at| &error.message[at..]);
         let reason = said.split_inclusive(')').next().unwrap_or(OVER_QUOTA);
         ClientError::refused(Refusal::NoSpace, shortened(reason), path)
     }
 
-    /// The message says until when the file is locked.
+    /// Converts an object lock refusal. The server's message says until when the file is locked.
     fn object_locked(error: &pb::Error, path: impl fmt::Display) -> ClientError {
         ClientError::refused(Refusal::PermissionDenied, shortened(&error.message), path)
     }
 
-    /// A closed cluster says which role is missing.
+    /// Converts an authorization refusal. A closed cluster's message says which role is missing.
     fn unauthorized(error: &pb::Error, code: impl fmt::Display, path: impl fmt::Display) -> ClientError {
         let code = code.to_string();
         let is_plain = error.message.is_empty() || error.message.ends_with(&code);
@@ -381,7 +387,7 @@ impl ClientError {
         ClientError::refused(kind, shortened(&error.message), "registry")
     }
 
-    /// A reply of another kind than was asked for.
+    /// Creates the error for a reply whose kind does not match the request.
     pub(crate) fn other_reply(what: &str) -> ClientError {
         ClientError::Protocol(format!("{what}: unexpected reply"))
     }
@@ -400,7 +406,7 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// What a block service refused, for people.
+/// Returns a human-readable message for an error from a block service.
 pub(crate) fn block_error_message(error: &pb::Error) -> String {
     match BlockError::from_code(error.code) {
         Some(code) => code.to_string(),
@@ -447,7 +453,7 @@ mod tests {
         assert_eq!(error.refusal(), Some(Refusal::Other));
         assert_eq!(error.to_string(), "history before 2023-11-14T22:13:21Z is not kept any more: /d");
         assert!(error.is_not_kept() && ClientError::collected(0, "/d").is_not_kept());
-        // A refusal for another reason says nothing of the past, whatever its words are.
+        // A refusal for another reason is not about lost history, whatever its message says.
         let internal =
             ClientError::from_shard(&ShardError::Internal.with("the row is not kept any more"), "/d");
         assert!(!internal.is_not_kept() && !ClientError::not_found("/d").is_not_kept());

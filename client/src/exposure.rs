@@ -1,5 +1,5 @@
-//! What can delete the files at a path, and who can see them without a login. Doors compare this before and
-//! after they move files.
+//! The exposure of a path: which policies can delete its files, and who can see them without a login.
+//! Interfaces compare the exposure before and after they move files.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,18 +13,20 @@ use crate::internal::{Exposure, Internal};
 use crate::upkeep::Upkeep;
 use crate::{Client, Resolved};
 
-/// A move takes one step at any size, so only the directories nearest to its top are searched.
+/// Maximum number of directories to search. A move takes one step regardless of the tree's size, so only the
+/// directories nearest to its top are searched.
 const DIRECTORIES_MAX: usize = 1024;
 const PAGES_AT_ONCE: usize = 32;
 
 impl<'a> Internal<'a> {
-    /// A failure gives the default, since it must fail no command.
+    /// Returns the exposure of `path`. On failure returns the default, since this check must not make a
+    /// command fail.
     pub fn exposure(self, path: &'a [u8]) -> BoxFuture<'a, Exposure> {
         Box::pin(async move { self.0.exposure(path).await.map(|(_, exposure)| exposure).unwrap_or_default() })
     }
 
-    /// For people: what is new for the files at `path`, which had the exposure `before`. What they have
-    /// carried there counts as new.
+    /// Returns human-readable notes on how the exposure of the files at `path` has changed from `before`.
+    /// Policies and links that moved along with the files count as new.
     pub fn exposure_notes(self, path: &'a [u8], before: &'a Exposure) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let client = self.0;
@@ -80,7 +82,7 @@ impl Client {
         Ok(found)
     }
 
-    /// The links of the directories `above`, and all links in a `tree`.
+    /// Returns notes on the share links of the directories `above`, and on all share links in `tree`.
     async fn link_notes(&self, above: &[InodeId], tree: &[InodeId]) -> Result<Vec<String>> {
         let directories = above.iter().chain(tree).map(|directory| directory.0).collect::<Vec<_>>();
         if directories.is_empty() || !self.is_closed() || !self.shared.map().has_level_needs {

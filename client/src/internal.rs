@@ -1,14 +1,16 @@
-//! Calls for the other crates of EggsFS. They change with those crates, and no release promises them.
+//! Internal calls for the other EggsFS crates. These calls change with those crates, and are not a stable
+//! API.
 
 use eggs_proto::{Date, InodeId};
 
 use crate::Client;
 
-/// Each module adds its own methods.
+/// A wrapper that exposes the internal calls of a client. Each module adds its own methods.
 #[derive(Debug, Clone, Copy)]
 pub struct Internal<'a>(pub &'a Client);
 
-/// What a place passes on to its files. The default is that of deleted files.
+/// The expiry policy and visibility that a location gives to its files. The default value is the exposure of
+/// deleted files.
 #[derive(Debug, Clone, Default)]
 pub struct Exposure {
     pub(crate) expire_ns: Option<u64>,
@@ -16,7 +18,7 @@ pub struct Exposure {
     pub(crate) above: Vec<InodeId>,
 }
 
-/// While this lives, the client may copy within some quotas although they are full, because it will delete
+/// A guard that lets the client copy within some quotas even if they are full, because the client will delete
 /// the original.
 #[derive(Debug)]
 pub struct MoveWithin {

@@ -16,7 +16,7 @@ use crate::locks::Guard;
 use crate::names::by_path::done_at;
 use crate::{Client, Directory};
 
-/// The name of a key, which may not exist ([`Client::key`]), with options for changing it.
+/// A handle to a key that may not exist ([`Client::key`]), with options for changing it.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Key {
@@ -32,13 +32,13 @@ pub struct Key {
 pub struct KeyValue {
     pub name: Bytes,
     pub value: Bytes,
-    /// Every put gives the key a higher number, also after it was removed.
+    /// The key's version number. Every put gives the key a higher number, even after it was removed.
     pub number: u64,
-    /// As it was put; not the time that is left.
+    /// The lifetime that the key was put with, not the remaining time.
     pub lifetime: Option<Duration>,
 }
 
-/// What a [`KeyWatch`] has seen.
+/// A change that a [`KeyWatch`] has observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyChange {
     Put(KeyValue),
@@ -46,12 +46,12 @@ pub enum KeyChange {
     Removed(Bytes),
 }
 
-/// Follows one key or all keys of a directory. Keys have no past, so of changes in quick succession it may
-/// see only the last.
+/// Watches one key or all keys of a directory. Keys have no history, so the watch may see only the last of
+/// several changes in quick succession.
 #[derive(Debug)]
 pub struct KeyWatch {
     directory: Directory,
-    /// Empty: all.
+    /// The name of the watched key, or empty to watch all keys.
     name: Bytes,
     seen: Option<u64>,
     numbers: BTreeMap<Bytes, u64>,
@@ -80,7 +80,7 @@ impl Client {
 
 /// # Keys
 impl Directory {
-    /// The key of this name. This sends no request.
+    /// Returns a handle to the key with this name, without sending a request.
     pub fn key(&self, name: impl AsRef<[u8]>) -> Result<Key> {
         Ok(Key {
             directory: self.clone(),
@@ -95,12 +95,12 @@ impl Directory {
         Ok(self.read_keys(Bytes::new()).await?.0)
     }
 
-    /// Follows all keys.
+    /// Watches all keys.
     pub fn watch_keys(&self) -> KeyWatch {
         KeyWatch { directory: self.clone(), name: Bytes::new(), seen: None, numbers: BTreeMap::new() }
     }
 
-    /// One key, or with an empty name all, and the version of the first page.
+    /// Reads one key, or all keys if `name` is empty. Also returns the version of the first page.
     fn read_keys(&self, name: Bytes) -> BoxFuture<'_, Result<(Vec<KeyValue>, u64)>> {
         Box::pin(async move {
             self.client.need_leases(&self.text).await?;
@@ -142,9 +142,9 @@ impl Key {
         self.if_number(0)
     }
 
-    /// The key goes after this time: from a second to a week. It never goes early, but the time starts again
-    /// when its shard gets a new leader. Default: [`put`](Self::put) keeps it, and [`hold`](Self::hold) takes
-    /// 30 s.
+    /// Makes the key expire after this time, which must be between a second and a week. The key never expires
+    /// early, but the timer restarts when its shard gets a new leader. By default, [`put`](Self::put) keeps
+    /// the key forever, and [`hold`](Self::hold) uses 30 s.
     pub fn lifetime(self, lifetime: Duration) -> Key {
         Key { lifetime: Some(lifetime), ..self }
     }
@@ -175,7 +175,7 @@ impl Key {
         self.change(Op::RemoveKey(op)).await.map(drop)
     }
 
-    /// Follows the key.
+    /// Watches the key.
     pub fn watch(&self) -> KeyWatch {
         KeyWatch { name: self.name.clone(), ..self.directory.watch_keys() }
     }
@@ -205,7 +205,7 @@ impl Key {
         Ok(Op::PutKey(pb::PutKey { directory, name, value, expected, lifetime_ms }))
     }
 
-    /// Returns the instant of the change.
+    /// Applies a change to the key, and returns the instant of the change.
     fn change(&self, op: Op) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let client = &self.directory.client;
@@ -222,7 +222,7 @@ impl Key {
         self.directory.what(&self.name)
     }
 
-    /// The refusals of shards speak of files.
+    /// Rewords a shard's refusal, whose message refers to files, so that it refers to keys.
     fn reworded(&self, error: ClientError) -> ClientError {
         match error.refusal() {
             Some(kind @ Refusal::Exists) => ClientError::refused(kind, "key exists", self.what()),
@@ -233,8 +233,8 @@ impl Key {
 }
 
 impl KeyWatch {
-    /// The first call returns the keys that are there. Each further one waits for changes. After an error, or
-    /// if it is dropped, the next call misses nothing.
+    /// Returns the existing keys on the first call. Each later call waits for changes. If a call fails or is
+    /// cancelled, the next call misses nothing.
     ///
     /// # Errors
     /// `NotFound`: the directory was removed.
@@ -254,8 +254,8 @@ impl KeyWatch {
         })
     }
 
-    /// Keys that are gone may have moved to the directory that has taken the place of this one. Then the
-    /// watch follows them.
+    /// Waits for a change and reads the keys. Missing keys may have moved to a directory that has replaced
+    /// this one, in which case the watch follows them.
     async fn next_keys(&mut self) -> Result<(Vec<KeyValue>, u64)> {
         let mut read = match self.wait().await {
             Ok(()) => self.directory.read_keys(self.name.clone()).await,

@@ -24,11 +24,11 @@ mod settings;
 
 mod admin;
 mod compat;
-// The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other
-// programs need nothing of it, and it changes with the janitor.
+// This module is public because the janitor and `eggsctl` are separate crates. It is hidden because other
+// programs do not need it, and because it changes with the janitor.
 #[doc(hidden)]
 pub mod upkeep;
-// The same for gateways and servers.
+// This module is public but hidden, because only gateways and servers need it.
 #[doc(hidden)]
 pub mod internal;
 
@@ -162,15 +162,15 @@ pub struct Client {
 /// All snapshots, and when they were read.
 type Pinned = (Instant, Arc<Keepers>);
 
-/// A directory that was found once ([`Client::directory`]), so that calls need no look-up. It stays the same
-/// directory whatever happens to its name.
+/// A handle to a resolved directory ([`Client::directory`]), so that calls need no lookup. The handle keeps
+/// referring to the same directory whatever happens to its name.
 #[derive(Debug, Clone)]
 pub struct Directory {
     client: Client,
     inode: InodeId,
     policies: Arc<Policies>,
     rules: Arc<Rules>,
-    /// Its path when it was found, for people.
+    /// The directory's path when it was resolved, for display.
     text: Arc<str>,
 }
 
@@ -180,9 +180,8 @@ impl Client {
         Client { shared, pinned: Arc::default() }
     }
 
-    /// Moves the connections for metadata to another runtime. One thread of its own answers a lone request
-    /// sooner than a runtime whose workers wake each other. Connections for blocks stay on the current
-    /// runtime.
+    /// Moves the metadata connections to another runtime. A dedicated thread answers a single request sooner
+    /// than a runtime whose workers have to wake each other. Block connections stay on the current runtime.
     #[doc(hidden)]
     pub fn make_calls_on(&self, runtime: tokio::runtime::Handle) {
         self.shared.make_calls_on(vec![runtime]);
@@ -193,34 +192,35 @@ impl Client {
         self.shared.cluster
     }
 
-    /// The cluster's time, which is later than everything that this client has seen. It does not depend on
-    /// the clock of this host, which may be wrong.
+    /// Returns the cluster's time, which is later than everything that this client has seen. The value does
+    /// not depend on this host's clock, which may be wrong.
     pub fn now(&self) -> Time {
         self.shared.now()
     }
 
-    /// The time from which locks and other deadlines count. It is [`Client::now`], unless a wrong clock has
-    /// once moved that ahead.
+    /// Returns the date on which locks and other deadlines are based. This equals [`Client::now`], unless a
+    /// wrong clock has at some point moved the cluster's time ahead.
     pub fn date(&self) -> Time {
         self.date_of(self.now())
     }
 
-    /// Keeps at most this many reads of contents in flight, and as many writes. Each asks the disks of one
-    /// span. Only the first call counts.
+    /// Limits the number of content reads in flight, and separately the number of writes. Each read or write
+    /// accesses the disks of one span. Only the first call has an effect.
     pub fn limit_requests(&self, most: std::num::NonZeroU16) {
         self.shared.read_limit.set(most);
         self.shared.write_limit.set(most);
     }
 
-    /// Locks have ended up to this date. It is before [`Client::date`] while the clocks may be ahead.
+    /// Returns the date up to which locks have expired. This is earlier than [`Client::date`] while the
+    /// clocks may be ahead.
     pub fn lock_date(&self) -> Time {
         internal::Internal(self).lock_date().as_time()
     }
 
-    /// [`Client::date`], for a lock that is to last for a given time.
+    /// Returns [`Client::date`], for computing the end of a lock that should last for a given time.
     ///
     /// # Errors
-    /// While the cluster doubts its clocks, since the lock could end much too early or late.
+    /// Fails while the cluster doubts its clocks, since the lock could end much too early or too late.
     pub async fn sure_date(&self) -> Result<Time> {
         use eggs_rules::doubt::{self, Doubt};
         let mut doubts = doubt::all(&self.cluster_map().await?).into_iter();
@@ -232,12 +232,12 @@ impl Client {
         }
     }
 
-    /// What a right clock showed at an instant of the cluster.
+    /// Converts an instant of the cluster to the date that a correct clock showed at that instant.
     pub fn date_of(&self, instant: Time) -> Time {
         self.shared.map().calendar.date(instant).as_time()
     }
 
-    /// The instant of the cluster at which a right clock showed this date.
+    /// Returns the instant of the cluster at which a correct clock showed this date.
     pub fn instant_at(&self, date: Time) -> Time {
         self.shared.map().calendar.instant(Date(date.0))
     }
@@ -247,14 +247,15 @@ impl Client {
         &self.shared.options
     }
 
-    /// What this client and its clones have done since it connected: requests, their latencies, and bytes.
+    /// Returns the metrics of this client and its clones since it connected: requests, their latencies, and
+    /// bytes.
     pub fn metrics(&self) -> Metrics {
         let cache = self.shared.partition.get().map(|partition| partition.cache.metrics());
         self.shared.counters.snapshot(cache.unwrap_or_default())
     }
 
-    /// Waits for background work: giving up the files of dropped writers and reserved places, reporting
-    /// damaged blocks, and filling the cache.
+    /// Waits for background work: discarding the files of dropped writers, releasing reserved places,
+    /// reporting damaged blocks, and filling the cache.
     pub async fn close(&self) {
         self.shared.tasks.close();
         self.shared.tasks.wait().await;

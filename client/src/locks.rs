@@ -1,4 +1,4 @@
-//! Locks on whole files, and semaphores: those that flock(2) takes in a mount.
+//! Whole-file locks and semaphores. These are the same locks that flock(2) takes in a mount.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 use crate::types::{Metadata, NewAttributes};
 
-/// How long a request that must not wait gives a mount to say whether it still uses a lock.
+/// How long a non-blocking request waits for a mount to say whether it still uses a lock.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// A lock that is about to be taken ([`Client::lock`]). Set its options, then call [`take`](Self::take).
@@ -32,8 +32,7 @@ pub struct NewLock<'a> {
     attributes: Option<NewAttributes>,
 }
 
-/// A lock or key that this process holds. It is renewed in the background, and given back when this is
-/// dropped.
+/// A lock or key that this process holds. The guard renews it in the background, and releases it on drop.
 #[derive(Debug)]
 #[must_use = "it is given back when it is dropped"]
 pub struct Guard {
@@ -46,7 +45,7 @@ pub struct Guard {
 /// # Locks
 impl Client {
     /// Begins to lock the file at a path, which is created if it is missing. The lock stays with the file
-    /// when that is saved or renamed. It is advisory: it only keeps out others that lock.
+    /// when that is saved or renamed. The lock is advisory: it only excludes other callers that also lock.
     ///
     /// ```no_run
     /// # async fn example(client: eggs_client::Client) -> eggs_client::Result<()> {
@@ -69,17 +68,18 @@ impl Client {
         }
     }
 
-    /// Waits until all that earlier holders have sent to this directory under their [`Fence`] has happened,
-    /// or never will. `number` is that of the new [`Guard`]. Taking a lock does this for the directory of its
-    /// file.
+    /// Waits until every write that earlier holders sent to this directory under their [`Fence`] has either
+    /// taken effect or never will. `number` is the number of the new [`Guard`]. Taking a lock does this for
+    /// the directory of its file.
     pub fn settle(&self, directory: InodeId, number: u64) -> BoxFuture<'_, Result<()>> {
         // A shard answers for an instant only once its clock has passed it.
         let stat = pb::Stat { inode: directory.0, at: number };
         Box::pin(async move { if_found(self.shared.ask_about(directory, stat).await).map(drop) })
     }
 
-    /// Asks the shard of a file for the ticket that a user with grants needs to lock it. What was answered
-    /// from memory has brought none. Returns the identity of the file, if the user may read it.
+    /// Fetches from a file's shard the ticket that a user with grants needs in order to lock the file.
+    /// Requests that were answered from memory did not fetch one. Returns the identity of the file, if the
+    /// user may read it.
     #[doc(hidden)]
     pub fn fetch_lock_ticket(&self, file: InodeId) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
@@ -90,9 +90,9 @@ impl Client {
         })
     }
 
-    /// The area of the grant by which this user locks a file. A lease ends with each grant that it has used,
-    /// so a caller that locks in several areas takes a lease for each. 0 if the user needs only one. `None`:
-    /// call [`Client::fetch_lock_ticket`] first.
+    /// Returns the area of the grant under which this user locks a file, or 0 if the user needs only one
+    /// lease. A lease ends when any grant that it has used ends, so a caller that locks in several areas
+    /// takes a lease for each. `None` means that the caller must call [`Client::fetch_lock_ticket`] first.
     #[doc(hidden)]
     pub fn lock_area(&self, identity: u64) -> Option<u64> {
         let grants = self.shared.rights().map_or(0, |(_, grants)| grants.len());
@@ -115,7 +115,8 @@ impl Client {
 }
 
 impl<'a> Internal<'a> {
-    /// Whether the file has a lock of [`Client::lock`] or flock(2). Other locks need an open file.
+    /// Returns whether the file is locked through [`Client::lock`] or flock(2). Other kinds of lock need an
+    /// open file.
     pub fn has_lock(self, file: &pb::Attributes) -> BoxFuture<'a, Result<bool>> {
         let identity = if file.identity == 0 { file.inode } else { file.identity };
         let range = Some(pb::LockRange { first: 0, last: u64::MAX, exclusive: true, any_byte: false });
@@ -136,7 +137,7 @@ impl<'a> NewLock<'a> {
         NewLock { slots: Some(slots), ..self }
     }
 
-    /// How long to wait for other holders. Default: for ever, also while the cluster is away.
+    /// How long to wait for other holders. Default: forever, even while the cluster is offline.
     pub fn wait(self, wait: Duration) -> Self {
         NewLock { wait, ..self }
     }
@@ -152,10 +153,10 @@ impl<'a> NewLock<'a> {
         NewLock { attributes: Some(attributes), ..self }
     }
 
-    /// Takes the lock. Callers that wait get it in the order in which they came.
+    /// Takes the lock. Waiting callers get the lock in FIFO order.
     ///
     /// # Errors
-    /// `Busy`: the time to wait has passed; the message names a holder. `IsDirectory`: only files are locked.
+    /// `Busy`: the wait timed out; the message names a holder. `IsDirectory`: only files can be locked.
     pub fn take(self) -> BoxFuture<'a, Result<Guard>> {
         Box::pin(async move {
             let what = String::from_utf8_lossy(&self.path).into_owned();
@@ -187,7 +188,8 @@ impl<'a> NewLock<'a> {
         }
     }
 
-    /// `None`: the file was removed or replaced meanwhile, so those that come later would not meet this lock.
+    /// Makes one attempt to take the lock. Returns `None` if the file was removed or replaced in the
+    /// meantime, because later callers would not see this lock.
     async fn take_once(&self, range: pb::LockRange, deadline: Deadline, what: &str) -> Result<Option<Guard>> {
         let (_, identity) = self.file().await?;
         let lease = self.client.lease(shard_of(identity), self.lifetime, &holder(), false).await?;
@@ -202,7 +204,7 @@ impl<'a> NewLock<'a> {
             None => ask(&lease, pb::LockAction::Try, lock, Deadline::new(ANSWER_MAX)).await?,
         };
         if let Some(blocker) = reply.blocker {
-            // If this fails, the request lapses.
+            // If this fails, the request expires by itself.
             let _ = lease.end().await;
             let reason = format!("locked by {}", shortened(&blocker.holder));
             return Err(ClientError::refused(Refusal::Busy, reason, what));
@@ -212,7 +214,7 @@ impl<'a> NewLock<'a> {
             lease.end().await?;
             return Ok(None);
         }
-        // A file with hard links is published on its own shard, which may not be that of this directory.
+        // A file with hard links is published on its own shard, which may differ from the directory's shard.
         for place in places {
             if place.shard() == shard_of(identity) {
                 continue;
@@ -223,7 +225,7 @@ impl<'a> NewLock<'a> {
         Guard::new(self.client, lease, reply.number, slot, what.to_owned()).await.map(Some)
     }
 
-    /// The directory and inode, and the identity of the file, which is created if it is missing.
+    /// Returns the file's directory, inode and identity. Creates the file if it is missing.
     async fn file(&self) -> Result<([InodeId; 2], u64)> {
         let deadline = self.client.shared.deadline();
         loop {
@@ -243,7 +245,7 @@ impl<'a> NewLock<'a> {
     }
 }
 
-/// Sends a request again and again, until it is no longer queued or the deadline has passed.
+/// Repeats a lock request until it is no longer queued or the deadline has passed.
 async fn ask(
     lease: &Lease,
     action: pb::LockAction,
@@ -273,7 +275,7 @@ async fn hear(lease: &Lease, seen: &mut u64) {
     }
 }
 
-/// This process, for those that find the lock taken.
+/// Returns a description of this process, which is shown to callers that find the lock taken.
 fn holder() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("process {} on {}", std::process::id(), host.trim())
@@ -299,35 +301,36 @@ impl Guard {
         }
     }
 
-    /// The fencing number, which is higher than that of every earlier holder. Pass it to other systems, so
-    /// that they can refuse a holder that was stopped and has lost its turn.
+    /// Returns the fencing number, which is higher than any earlier holder's. Pass it to other systems, so
+    /// that they can reject a holder that was paused and has lost the lock.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Which slot of a semaphore this is, from 0.
+    /// Returns the index of the semaphore slot that this guard holds, counted from 0.
     pub fn slot(&self) -> Option<u32> {
         self.slot
     }
 
-    /// For files that must get their names only while this is held. It does not cover a key that another
-    /// process replaces or removes.
+    /// Returns a fence for files that must be published only while this guard is held. The fence does not
+    /// cover the case that another process replaces or removes a key.
     pub fn fence(&self) -> Fence {
         self.lease.fence()
     }
 
-    /// Whether it was renewed within 4/5 of its lifetime. After an outage this becomes true again, unless it
-    /// has expired.
+    /// Returns whether the lease was renewed within 4/5 of its lifetime. After an outage this becomes true
+    /// again, unless the lease has expired.
     pub fn is_held(&self) -> bool {
         self.lease.is_trusted()
     }
 
-    /// Ends when work should begin to stop: it was not renewed for 3/5 of its lifetime, or it is gone.
+    /// Completes when work should begin to stop, because the lease was not renewed for 3/5 of its lifetime or
+    /// is gone.
     pub fn at_risk(&self) -> BoxFuture<'_, ()> {
         self.until(Tenure::at_risk_from)
     }
 
-    /// Ends when [`is_held`](Self::is_held) becomes false.
+    /// Completes when [`is_held`](Self::is_held) becomes false.
     pub fn lost(&self) -> BoxFuture<'_, ()> {
         self.until(Tenure::trusted_until)
     }
@@ -347,11 +350,11 @@ impl Guard {
         })
     }
 
-    /// Gives it back, and waits until the cluster knows. If a fenced publication got no answer, it is left to
-    /// expire instead.
+    /// Releases the lock or key, and waits for the cluster to confirm. If a fenced publication got no reply,
+    /// the lease is left to expire instead.
     ///
     /// # Errors
-    /// [`ClientError::is_lease_lost`]: it was gone already.
+    /// [`ClientError::is_lease_lost`]: the lease was already gone.
     pub async fn release(self) -> Result<()> {
         self.lease.end().await.map_err(|error| error.on(&self.what))
     }

@@ -1,7 +1,7 @@
-//! What a client has done so far: counters, and a tracing span for each request.
+//! Client metrics: counters, and a tracing span for each request.
 //!
-//! The counters belong to the client, not to a global recorder, so a program gets them without installing
-//! one, and the clients of one process do not mix.
+//! The counters belong to the client, not to a global recorder. A program therefore gets them without
+//! installing a recorder, and the clients of one process are counted separately.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -40,15 +40,15 @@ const KINDS: [&str; 8] = [
     "block_erase",
 ];
 
-/// The counters of a client and its clones at one moment ([`Client::metrics`](crate::Client::metrics)). They
-/// only grow.
+/// A snapshot of the counters of a client and its clones ([`Client::metrics`](crate::Client::metrics)). The
+/// counters only grow.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// One for each kind of request.
+    /// The metrics for each kind of request.
     pub requests: Vec<RequestMetrics>,
-    /// Bytes fetched from disks, with parity and what was read ahead. Tiny files are stored with their
-    /// metadata, and do not count.
+    /// Bytes fetched from disks, including parity and read-ahead. Tiny files are stored with their metadata,
+    /// and do not count.
     pub block_bytes_read: u64,
     /// Bytes written to disks, with parity and copies.
     pub block_bytes_written: u64,
@@ -57,12 +57,12 @@ pub struct Metrics {
     /// Reads that computed data from parity, because a block was late, damaged or unreachable.
     pub reconstructions: u64,
     pub cache: CacheMetrics,
-    /// Look-ups that were answered from memory because the cluster was away
+    /// Lookups that were answered from memory because the cluster was offline
     /// ([`Client::answer_offline`](crate::Client::answer_offline)).
     pub offline_answers: u64,
 }
 
-/// What a client has had of its [`Cache`](crate::Cache). All is 0 without one.
+/// A client's use of its [`Cache`](crate::Cache). All fields are 0 if the client has no cache.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct CacheMetrics {
@@ -71,7 +71,7 @@ pub struct CacheMetrics {
     pub hit_bytes: u64,
     /// Reads of a span that the cache did not have, and that were fetched for it.
     pub misses: u64,
-    /// Reads for which the cluster was asked, too, because the cache was slow.
+    /// Reads that were also sent to the cluster, because the cache was slow.
     pub late: u64,
     pub written_bytes: u64,
     /// Bytes that were not written because the cache's disk did not keep up.
@@ -79,27 +79,30 @@ pub struct CacheMetrics {
     pub evicted_bytes: u64,
     /// Failures of the cache's disk.
     pub errors: u64,
-    /// Pieces that [peers](crate::Client::use_peers) had, and those that they have fetched.
+    /// Pieces that [peers](crate::Client::use_peers) had cached. `peer_misses` counts the pieces that they
+    /// had to fetch.
     pub peer_hits: u64,
     pub peer_misses: u64,
-    /// The bytes of both.
+    /// Bytes read from peers, for both hits and misses.
     pub peer_bytes: u64,
     /// Pieces for which a peer was late, or has failed.
     pub peer_failures: u64,
-    /// These two are of the whole directory when it was last used, and may shrink.
+    /// The size of the whole cache directory when it was last used. Unlike the counters, this and
+    /// `capacity_bytes` may shrink.
     pub used_bytes: u64,
     pub capacity_bytes: u64,
 }
 
-/// The finished requests of one kind. A request that is dropped before its end, as the loser of a hedge is,
-/// does not count.
+/// The finished requests of one kind. A request that is cancelled, such as the loser of a hedge, does not
+/// count.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RequestMetrics {
     /// `shard_read`, `shard_write`, `coordinator`, `registry`, `block_fetch`, `block_write`, `block_check` or
     /// `block_erase`.
     pub kind: &'static str,
-    /// A request counts once, however many operations or blocks it has and however often it is sent.
+    /// The number of requests. Each counts once, however many operations or blocks it has and however often
+    /// it is sent.
     pub count: u64,
     /// Requests that failed. An answer about a name, such as "no such file or directory", is not a failure.
     pub errors: u64,
@@ -107,12 +110,13 @@ pub struct RequestMetrics {
     pub retries: u64,
     /// The sum of all latencies, with retries.
     pub time: Duration,
-    /// Growing latencies, each with the number of requests that took at most that long.
+    /// A cumulative histogram: latency bounds in ascending order, each with the number of requests that took
+    /// at most that long.
     pub latencies: Vec<(Duration, u64)>,
 }
 
 impl Metrics {
-    /// The Prometheus text format. All names begin with `eggs_client_`.
+    /// Renders the metrics in the Prometheus text format. All names begin with `eggs_client_`.
     pub fn to_prometheus(&self) -> String {
         let mut text = String::new();
         let mut family = |name: &str, kind: &str, help: &str, samples: Vec<String>| {
@@ -186,7 +190,7 @@ impl Counter {
     }
 }
 
-/// What [`Metrics`] is a copy of.
+/// The live counters from which [`Metrics`] is copied.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     requests: [RequestCounters; KINDS.len()],
@@ -209,7 +213,8 @@ struct RequestCounters {
     errors: Counter,
     retries: Counter,
     time_us: Counter,
-    /// Each request is in one bucket. The last one has no bound.
+    /// The latency histogram. Each request is counted in exactly one bucket, and the last bucket is
+    /// unbounded.
     buckets: [Counter; BUCKETS_US.len() + 1],
 }
 
@@ -235,8 +240,8 @@ impl Counters {
         self.requests[kind as usize].retries.add(1);
     }
 
-    /// The numbers of a report of activity, since the client began. Requests to the registry do not count,
-    /// because reports are such.
+    /// Returns the totals for an activity report, since the client was created. Registry requests are
+    /// excluded, because the reports themselves are registry requests.
     pub fn activity(&self) -> pb::Activity {
         let sum = |kinds: &[Kind], of: fn(&RequestCounters) -> u64| -> u64 {
             kinds.iter().map(|&kind| of(&self.requests[kind as usize])).sum()
@@ -262,7 +267,7 @@ impl Counters {
         }
     }
 
-    /// `cache`: what the cache counts itself.
+    /// Returns a snapshot of the counters. `cache` holds the values that the cache counts itself.
     pub fn snapshot(&self, cache: CacheMetrics) -> Metrics {
         let of_kind = |(counters, kind): (&RequestCounters, _)| {
             let mut count = 0;

@@ -1,5 +1,5 @@
-//! Takes credit for what a transaction brings under quotas, before it begins. [`eggs_crossdir_core::quota`]
-//! says what that is.
+//! Takes quota credit for what a transaction adds, before it begins. [`eggs_crossdir_core::quota`] computes
+//! the amounts.
 
 use eggs_crossdir_core::quota::{self, Arrival, Entry};
 use eggs_daemon::registry::Registry;
@@ -8,11 +8,11 @@ use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, Time, pb};
 use eggs_replica::{Quotas, WriteIds};
 
-/// Times that the registry is asked for one entry while it counts. Then the answer is `Busy`, and the client
-/// asks again.
+/// Maximum number of registry requests for one entry while the registry is still counting usage. After that
+/// the reply is `Busy`, and the client retries.
 const ASKS_MAX: usize = 8;
 
-/// The questions of one request.
+/// Context for the quota checks of one request.
 struct Admission<'a> {
     quotas: &'a Quotas,
     registry: &'a Registry,
@@ -56,7 +56,8 @@ impl Admission<'_> {
         if self.take(self.wanted(entry, amount, Time::ZERO).await?).await?.is_none() {
             return Ok(());
         }
-        // Only a refusal needs to know what is replaced, and where the directories are right now.
+        // Look up the replaced entry and the directories' current positions only now, because they matter
+        // only before refusing a request.
         let replaced =
             self.measure(pb::Measure { inode: entry.directory.0, name: entry.name.clone() }).await?;
         let growth = entry.growth(amount, replaced);
@@ -93,7 +94,7 @@ impl Admission<'_> {
         Ok(self.quotas.ask(self.registry, op).await.map_err(busy)?.measured.pop().unwrap_or_default())
     }
 
-    /// `None`: all is granted.
+    /// Takes the wanted credit. Returns the quota that is full, or `None` if all credit was granted.
     async fn take(&self, wanted: Vec<pb::WantedCredit>) -> Result<Option<pb::FullQuota>, pb::Error> {
         if wanted.is_empty() {
             return Ok(None);

@@ -1,9 +1,9 @@
-//! The task that owns the driver. It makes one when this store becomes the leader of the coordinator, passes
-//! events to it in order, performs its outputs, and drops it when this store no longer leads.
+//! The task that owns the driver. It creates a driver when this store becomes the leader of the coordinator,
+//! passes events to it in order, performs its outputs, and drops it when this store stops leading.
 //!
-//! A driver knows nothing that is not also in the rows and the shards. So it can be dropped at any point, and
-//! another one can be made here or elsewhere, in any number of terms. Waiting callers then get no answer.
-//! They ask the next leader, which finds their call by session and sequence.
+//! All of a driver's state can be recovered from the rows and the shards. A driver can therefore be dropped
+//! at any point, and another created here or elsewhere, across any number of terms. Waiting callers then get
+//! no reply. They retry with the next leader, which finds their call by session and sequence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,21 +22,20 @@ use tokio_util::task::TaskTracker;
 
 use crate::shards::Shards;
 
-/// The most transactions in a list.
+/// Maximum number of transactions in a listing.
 const LIST_MAX: usize = 1000;
-/// How long making a driver may take. Then it is tried again.
+/// Timeout for creating a driver, after which the attempt is repeated.
 const RECOVER_MAX: Duration = Duration::from_secs(10);
 /// The pause between attempts.
 const RECOVER_PAUSE: Duration = Duration::from_millis(100);
-/// While there is something to drive, the task wakes at least this often …
+/// Maximum interval between wake-ups of the task while there are transactions to drive.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
-/// … and if it notices that it slept for longer than this, the process was stopped or the machine was
-/// suspended. Another store may have led meanwhile, so it continues only with a new driver, which a quorum
-/// must confirm.
+/// If the task slept for longer than this, the process was stopped or the machine was suspended. Another
+/// store may have led meanwhile, so the task continues only with a new driver, which a quorum must confirm.
 const HELD_MAX: Duration = Duration::from_secs(4);
 
-/// Where the answer for a waiting caller goes. `None` if the driver does not know the transaction, or not any
-/// more. If the sender is dropped, this store does not lead any more.
+/// The channel for a waiting caller's reply. `None` is sent if the driver does not know the transaction, or
+/// no longer does. A dropped sender means that this store is no longer the leader.
 pub(crate) type Caller = oneshot::Sender<Option<Answer>>;
 
 /// The messages to the task.
@@ -45,7 +44,7 @@ pub(crate) enum Event {
     /// Effects of applied commands, and changes of the leader, in the order in which they happened.
     Consensus(ConsensusEvent<Effect>),
     Input(Box<Input>),
-    /// Asks whether one more transaction like this may begin.
+    /// Asks whether one more transaction like the given one may begin.
     Admit(Box<pb::BeginTransaction>, oneshot::Sender<Result<(), pb::Error>>),
     Wait(Awaited, Caller),
     List(oneshot::Sender<Vec<pb::TransactionInfo>>),
@@ -62,8 +61,8 @@ pub(crate) struct Driving {
 /// The group of the coordinator.
 pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
 
-/// The channel has no bound of its own. The driver limits effects and waits by admission, and answers by its
-/// requests in flight.
+/// Creates the task's event channel. The channel is unbounded, because the driver limits effects and waits
+/// through admission, and replies through its number of requests in flight.
 pub(crate) fn channel() -> (Driving, mpsc::UnboundedReceiver<Event>) {
     let (events, receiver) = mpsc::unbounded_channel();
     (Driving { events, unfinished: Arc::default() }, receiver)
@@ -110,9 +109,9 @@ pub(crate) async fn drive(
 
 struct Task {
     stopwatch: Stopwatch,
-    /// While this store leads.
+    /// The driver, present while this store is the leader.
     driver: Option<Driver>,
-    /// Set if this store leads and a driver must be made.
+    /// When to try creating a driver. Set if this store is the leader and needs one.
     recover_at: Option<Time>,
     callers: Callers<Caller>,
     driving: Driving,
@@ -143,7 +142,7 @@ impl Task {
             // There is no other group here.
             Event::Consensus(_) => {}
             Event::Input(input) => self.step(*input),
-            // Without a driver the sender is dropped, which the caller notices.
+            // If there is no driver, the sender is dropped, which the caller notices.
             Event::Admit(begin, answer) => {
                 if let Some(driver) = &self.driver {
                     let _ = answer.send(driver.admit(&begin));
@@ -160,7 +159,7 @@ impl Task {
 
     fn on_role(&mut self, role: Role) {
         match role {
-            // This is another term, and only the rows have what happened between the two.
+            // A new term has begun, and only the rows record what happened since the previous one.
             Role::Leader { term } => {
                 tracing::debug!(term, "this store leads the coordinator");
                 self.make_anew();
@@ -182,15 +181,15 @@ impl Task {
 
     fn drop_driver(&mut self) {
         self.driver = None;
-        // The callers ask the new leader.
+        // The dismissed callers retry with the new leader.
         self.callers.dismiss();
         self.driving.unfinished.store(0, Ordering::Relaxed);
     }
 
-    /// Makes a driver from the rows that a quorum confirms, once no decisions of earlier drivers can be
-    /// recorded any more. Commands that are applied between that and now arrive as effects. Effects that the
-    /// rows contain already do no harm (the driver's first rule). If a later role says that this store does
-    /// not lead, the driver is dropped again.
+    /// Creates a driver from rows confirmed by a quorum, once decisions of earlier drivers can no longer be
+    /// recorded. Commands applied after that read arrive as effects. Effects that the rows already contain
+    /// are harmless, as the driver's documentation states. If a later role change says that this store is not
+    /// the leader, the driver is dropped again.
     async fn recover(&mut self) -> Result<(), String> {
         let now = self.stopwatch.now();
         let consensus = self.consensus.clone();
@@ -238,7 +237,7 @@ impl Task {
 
     fn wait(&mut self, awaited: Awaited, caller: Caller) {
         let Some(driver) = &self.driver else { return };
-        // A caller that asks again has given up its earlier wait.
+        // A caller that retries has abandoned its earlier wait.
         self.callers.give_up(awaited, Caller::is_closed);
         match self.callers.wait(driver, awaited, caller) {
             Wait::Over(caller, answer) => drop(caller.send(Some(answer))),
@@ -277,7 +276,7 @@ impl Task {
                         }
                     });
                 }
-                // The callers have it already.
+                // The reply was already sent to the callers in `step`.
                 Output::Answer { .. } => {}
                 Output::Replaced => return self.make_anew(),
             }
@@ -287,7 +286,7 @@ impl Task {
     }
 }
 
-/// The number of the new driver.
+/// Extracts the new driver's number from the takeover reply.
 fn number_of(taken: Applied) -> Option<u64> {
     let Applied::Reply(reply) = taken else { return None };
     pb::TransactionAccepted::decode(reply).ok().map(|accepted| accepted.driver)

@@ -1,4 +1,4 @@
-//! Answers requests, whatever transport they came by.
+//! Handles requests, independently of the transport.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -33,10 +33,10 @@ use crate::credit;
 use crate::driving::{Driving, Event, GROUP};
 use crate::shards::Shards;
 
-/// A heartbeat does not wait longer than this for the transactions.
+/// Maximum time that a heartbeat waits for the transaction list.
 const LIST_MAX: Duration = Duration::from_millis(100);
 
-/// How the service answers when consensus does not.
+/// The consensus timeout, and the errors returned when consensus gives no reply.
 pub(crate) const SHELL: ShellOptions =
     ShellOptions { agree_max: Duration::from_secs(5), refusal: unanswered };
 
@@ -53,7 +53,7 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    /// Answers one request. Failures are answers, too.
+    /// Handles one request. Failures are returned as replies too.
     pub(crate) async fn call(&self, request: pb::CrossdirRequest, caller: &Caller) -> pb::CrossdirReply {
         let asked = request.op.as_ref().map(|op| (operation(op), object(op), op.needs()));
         let name = asked.as_ref().map(|(name, ..)| *name);
@@ -62,16 +62,17 @@ impl Handler {
         let result = self.answer_recorded(request, caller).await.unwrap_or_else(Answer::Error);
         let error = if let Answer::Error(error) = &result { Some(error) } else { None };
         measured.end(error.is_some());
-        // The janitor purges directories all the time.
+        // Daemons' requests are not audited, because the janitor purges directories all the time.
         if let Some((name, object, needs)) = asked.filter(|_| !caller.is_daemon()) {
-            // What others than admins may change is named only if it was refused.
+            // For operations that non-admins may perform, the object is logged only if the request was
+            // refused.
             let named = Some(object).filter(|_| error.is_some() || needs == Needs::ADMIN);
             audit::answered(caller, name, named.as_slice(), error);
         }
         pb::CrossdirReply { header: self.shell.header(), result: Some(result) }
     }
 
-    /// Answers a request, and has the purge of an admin recorded in the audit log (ADR 0078).
+    /// Handles a request, and records it in the audit log if it is a purge by an admin (ADR 0078).
     async fn answer_recorded(
         &self,
         request: pb::CrossdirRequest,
@@ -116,8 +117,8 @@ impl Handler {
             }
             Op::ReadLog(op) => self.shell.read_log(GROUP, op).await.map(Answer::ReadLog),
             Op::ResolveMove(op) => {
-                // This store leads at some moment after the request, so no other store has made an earlier
-                // decision that this driver does not know.
+                // Confirm that this store is the leader at some moment after the request arrived. Then no
+                // other store can have made an earlier decision that this driver does not know about.
                 self.shell.agreed(GROUP, self.shell.consensus.read(vec![GROUP], |_, _| ())).await?;
                 self.wait(Awaited::Move(TransactionId(op.transaction)), session, sequence).await
             }
@@ -127,8 +128,8 @@ impl Handler {
                     let message = eggs_proto::backups::READ_ONLY.to_owned();
                     return Err(pb::Error { message, ..CrossdirError::Unauthorized.bare() });
                 }
-                // Clients ask the followers while the leader is slow. The checks below would load the shards
-                // for nothing.
+                // Clients try the followers while the leader is slow. Refuse early, because the checks below
+                // would put needless load on the shards.
                 if self.shell.consensus.followed(GROUP).is_some() {
                     return Err(self.shell.not_leader(GROUP).await);
                 }
@@ -150,8 +151,8 @@ impl Handler {
         }
     }
 
-    /// Refuses a user with grants to purge what is still needed (GC-13), and an admin of the cluster what a
-    /// locked snapshot has (BK-7).
+    /// Prevents a user with grants from purging data that is still needed (GC-13), and a cluster admin from
+    /// purging data in a locked snapshot (BK-7).
     async fn check_purge(&self, op: &mut Op, caller: &Caller, level: u32) -> Result<(), pb::Error> {
         let is_limited = areas::check_role(op, caller, &[]).is_err();
         let Op::PurgeInode(op) = op else { return Ok(()) };
@@ -161,7 +162,7 @@ impl Handler {
         }
         let entries = vec![purges::entry(op)];
         let checked = if is_limited {
-            // Only the collector gives other grounds.
+            // Only the collector may supply its own grounds for a removal.
             op.removal = None;
             registry.check_purge(entries, caller.grants()).await
         } else {
@@ -192,21 +193,22 @@ impl Handler {
     }
 
     async fn check_quotas(&self, op: &Op, write: (u64, u64)) -> Result<(), pb::Error> {
-        // Credit that another replica took would be wasted.
+        // Only the leader takes credit, because credit taken by another replica would be wasted.
         if self.shell.consensus.leader(GROUP) != Some(self.shell.consensus.store()) {
             return Err(self.shell.not_leader(GROUP).await);
         }
         credit::admit(&self.quotas, self.registry.get().ok_or(CrossdirError::Busy)?, op, write).await
     }
 
-    /// The transactions for the heartbeat.
+    /// Returns the transaction statistics for the heartbeat.
     pub(crate) async fn reported(&self) -> Reported {
         let unfinished = self.driving.unfinished.load(Ordering::Relaxed);
         if unfinished == 0 {
             return Reported::default();
         }
         let (answer, answered) = oneshot::channel();
-        // Without an answer, this store does not lead any more, or it is busy and reports next time.
+        // No reply means that this store is no longer the leader, or that it is busy and will report next
+        // time.
         let _ = self.driving.events.send(Event::List(answer));
         let slow = tokio::time::timeout(LIST_MAX, answered).await;
         let mut slow = slow.ok().and_then(Result::ok).unwrap_or_default();
@@ -229,8 +231,8 @@ impl Handler {
         room: Room,
         (by, areas): (Arc<str>, Result<Vec<u64>, pb::Error>),
     ) -> Result<Answer, pb::Error> {
-        // No queue can be longer than the number of unfinished transactions, so asking is necessary only if
-        // that is high.
+        // No lock queue can be longer than the number of unfinished transactions, so the driver only has to
+        // be consulted when that number is high.
         if self.driving.unfinished.load(Ordering::Relaxed) >= QUEUE_MAX {
             let begin = Box::new(pb::BeginTransaction { op: intent(&op), ..pb::BeginTransaction::default() });
             self.ask(|answer| Event::Admit(begin, answer)).await??;
@@ -243,11 +245,11 @@ impl Handler {
                         Ok(areas) => areas,
                         Err(error) => return Err(unless_repeated(view, session, sequence, &error)),
                     };
-                    // The rows of older replicas would lack it.
+                    // Older replicas cannot store the caller's login in their rows.
                     if let Some(pb::crossdir_command::Command::Begin(begin)) = &mut command.command
                         && level >= eggs_proto::limits::LEVEL_TOTALS
                     {
-                        // No directory has areas below that level.
+                        // No directory has areas below that protocol level, so none are lost.
                         (begin.by, begin.areas) = (by.to_string(), areas);
                     }
                     Ok(Bytes::from(command.encode_to_vec()))
@@ -311,7 +313,8 @@ impl Handler {
         known.map_err(|error| internal(&error))
     }
 
-    /// Returns the answer of the driving task. There is none if this store does not lead, or not any more.
+    /// Sends an event to the driver task and returns its reply. Fails if this store is not, or is no longer,
+    /// the leader.
     async fn ask<R>(&self, event: impl FnOnce(oneshot::Sender<R>) -> Event) -> Result<R, pb::Error> {
         let (answer, answered) = oneshot::channel();
         if self.driving.events.send(event(answer)).is_err() {
@@ -327,11 +330,11 @@ impl Handler {
     }
 }
 
-/// The refusal of a new request, or nothing for a repeated one, whose directories may have changed since it
-/// was accepted.
+/// Returns the encoded error for a new request. Returns empty bytes for a retried request, because its
+/// directories may have changed since it was accepted.
 ///
-/// Neither is logged. The session of a repeated request can expire before its command is applied, and that
-/// would then run as a new one.
+/// The request is not logged in either case. The session of a retried request could expire before its command
+/// is applied, and the command would then run as a new one.
 fn unless_repeated(view: &dyn Table, session: SessionId, sequence: u64, error: &pb::Error) -> Bytes {
     match eggs_crossdir_core::answer(view, session, sequence) {
         Ok(Known::Unknown) => Bytes::from(error.encode_to_vec()),
@@ -365,7 +368,7 @@ async fn list_of(directory: InodeId, shards: &Shards) -> Result<Option<Vec<u64>>
 async fn attributes_of(directory: InodeId, shards: &Shards) -> Result<Option<pb::Attributes>, pb::Error> {
     match shards.stat(directory).await {
         Received::Answer(stat) => Ok(stat.attributes),
-        // What is wrong with an invalid id is said by `prepare`.
+        // Invalid IDs are reported by `prepare`.
         Received::Refused(error)
             if error.code == ShardError::NotFound.code() || !directory.is_directory() =>
         {
@@ -377,7 +380,7 @@ async fn attributes_of(directory: InodeId, shards: &Shards) -> Result<Option<pb:
     }
 }
 
-/// What a request is about, for the audit log.
+/// Returns the object of a request, for the audit log.
 fn object(op: &Op) -> Object {
     match op {
         Op::Mkdir(op) => audit::entry(op.parent, &op.name),
@@ -405,7 +408,7 @@ fn intent(op: &Op) -> Option<Intent> {
     }
 }
 
-/// The answer to a request that consensus has not answered.
+/// Returns the error for a request that consensus did not answer.
 fn unanswered(_: GroupId, why: Unanswered) -> pb::Error {
     match why {
         Unanswered::NotLeader { why: Some(why), .. } => {

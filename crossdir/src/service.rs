@@ -1,4 +1,4 @@
-//! The coordinator's life: open, join the cluster, drive while it leads, stop.
+//! The coordinator's lifecycle: open, join the cluster, drive transactions while leading, and stop.
 
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -36,7 +36,7 @@ impl StoreService for Service {
         let (driving, events) = driving::channel();
         let told = driving.events.clone();
         let on_event = move |event| {
-            // Without a task there is nothing to drive. It will start from the rows.
+            // If the task is not running, the event can be dropped, because the task starts from the rows.
             let _ = told.send(Event::Consensus(event));
         };
         let machine = |group: GroupId| (group == GROUP).then_some(CrossdirMachine);
@@ -63,7 +63,7 @@ impl StoreService for Service {
         server::grpc(service)
     }
 
-    /// Its work is to run transactions while it leads.
+    /// Runs the service, driving transactions while this store is the leader.
     fn run<'a>(
         &'a self,
         advertised: &'a str,
@@ -94,7 +94,7 @@ impl StoreService for Service {
         })
     }
 
-    /// The next leader continues transactions in progress.
+    /// Stops the service. The next leader resumes any transactions in progress.
     fn stop(self) {
         self.store.stop();
     }

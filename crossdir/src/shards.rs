@@ -1,4 +1,4 @@
-//! What the coordinator knows of the shards, and how it sends them its steps.
+//! The coordinator's view of the shards, and the client that sends steps to them.
 
 use std::sync::Arc;
 
@@ -24,9 +24,9 @@ pub(crate) struct Shards {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The latest map that was taken in.
+    /// The latest cluster map that was processed.
     map: Arc<pb::ClusterMapReply>,
-    /// What the map says of the shards, and what they have got since.
+    /// The shards' directory counts according to the map, plus the directories placed since.
     balance: Balance,
     full: FullHosts,
     /// Counts the requests for new directories.
@@ -35,7 +35,7 @@ struct Known {
 
 impl Shards {
     pub(crate) fn new(map: MapWatch, client: ShardClient) -> Self {
-        // The first shard in turn is another one after each start.
+        // Start at a random turn, so that the first shard chosen differs after each restart.
         let known = Known { turn: entropy(), ..Known::default() };
         Shards { map, client, known: Arc::new(Mutex::new(known)) }
     }
@@ -48,7 +48,7 @@ impl Shards {
         Some(shard)
     }
 
-    /// [`Room::of`], by the latest map.
+    /// Calls [`Room::of`] with the latest map.
     pub(crate) fn room(&self, op: &CrossdirOp, shard: Option<ShardId>, is_full_here: bool) -> Room {
         Room::of(op, shard, &self.known().full, is_full_here)
     }
@@ -87,7 +87,7 @@ impl Shards {
         }
     }
 
-    /// What is known, by the latest map.
+    /// Returns the placement state, updated to the latest map.
     fn known(&self) -> MutexGuard<'_, Known> {
         let map = self.map.get();
         let mut known = self.known.lock();

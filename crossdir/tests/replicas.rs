@@ -1,6 +1,6 @@
-//! Shards and coordinators of three hosts in one process, under a fake registry that only founds groups. The
-//! leader answers, and the other hosts name it. One host can stop without harm. If two are away, the third
-//! names them.
+//! Runs the shards and coordinators of three hosts in one process, with a fake registry that only founds
+//! groups. The leader serves requests, and the other hosts redirect to it. One host can stop without harm. If
+//! two are offline, the third reports which ones are missing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,13 +25,13 @@ use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status};
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
-/// Enough time for everything that must happen by itself.
+/// Timeout for anything that should happen automatically.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// The shard of the root, and others for directories.
+/// Number of shards: the root's shard, plus others for directories.
 const SHARDS: u16 = 4;
 
-/// Keeps the reports of stores, and founds the groups of a kind once there are as many stores of it as
-/// replicas.
+/// A registry that stores the stores' reports, and founds the groups of a kind once there are as many stores
+/// of that kind as replicas.
 #[derive(Clone)]
 struct FakeRegistry {
     replicas: Arc<AtomicU32>,
@@ -167,7 +167,8 @@ impl Host {
         let life = tokio::spawn(async move {
             let close = CancellationToken::new();
             let served = tokio::spawn(server::serve(listener, routes, close.clone()));
-            // If one of them fails, that is said at once, and not when the other ends.
+            // Unwrap each result separately, so that a failure is reported immediately instead of when the
+            // other service ends.
             let run_shard = async { shard.run(&advertised, stopped.clone()).await.unwrap() };
             let run_crossdir = async { crossdir.run(&advertised, stopped.clone()).await.unwrap() };
             tokio::join!(run_shard, run_crossdir);
@@ -224,7 +225,7 @@ fn list(at: u64) -> shard_request::Op {
     shard_request::Op::List(pb::List { directory: InodeId::ROOT.0, limit: 100, at, ..pb::List::default() })
 }
 
-/// Asks one host after the other until one answers. Returns its address and the answer.
+/// Tries the hosts in turn until one replies. Returns its address and the reply.
 async fn somebody(
     hosts: &[Host],
     op: impl Fn() -> shard_request::Op,
@@ -246,7 +247,7 @@ async fn somebody(
 
 async fn mkdir(hosts: &[Host], name: &str, sequence: u64) -> Result<u64, pb::Error> {
     let deadline = Instant::now() + PATIENCE;
-    // What each host has said last.
+    // The last error from each host.
     let mut said = BTreeMap::new();
     while Instant::now() < deadline {
         for host in hosts {
@@ -307,7 +308,8 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
             ShardError::NotLeader.code()
         );
     }
-    // Also when they are asked again and again: then they say why there is no leader, if there is none.
+    // After repeated requests, followers start explaining why a leader is missing. They must not do so while
+    // the group has a leader.
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(4) {
         for host in &hosts {
@@ -321,7 +323,7 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     assert_eq!(mkdir(&hosts, "directory", 1).await.unwrap(), first);
     assert_eq!(mkdir(&hosts, "directory", 2).await.unwrap_err().code, CrossdirError::Exists.code());
 
-    // A time in the past: once the leader has settled it, every replica that has passed it can answer.
+    // Read at a past time. Once the leader has settled that time, every replica that has passed it can reply.
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let at = u64::try_from(now.as_nanos()).unwrap();
     somebody(&hosts, || put("later"), 3).await;
@@ -338,7 +340,7 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
         assert_eq!(names(&answer), ["directory", "one"], "{}", host.address);
     }
 
-    // The leader stops in order. Another host takes its place, and knows the earlier requests.
+    // The leader stops cleanly. Another host takes over, and still knows the earlier requests.
     let at = hosts.iter().position(|host| host.address == leader).unwrap();
     let names_of = ["a", "b", "c"];
     let gone = names_of[at];

@@ -1,8 +1,8 @@
-//! The walk through a tree whose files come of age, for tiering and for expiry.
+//! Walks a tree to find files that have become old enough for tiering or expiry.
 //!
-//! The first walk lists the whole tree. Later ones list only the directories that have changed, and those in
-//! which a file has come of age. Nothing of that is stored: every step can be repeated, and a walk that
-//! begins again only looks at what is done.
+//! The first walk lists the whole tree. Later walks list only the directories that have changed, or in which
+//! a file has become due. This state is not persisted: every step can be repeated, and a restarted walk only
+//! re-examines finished work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,19 +14,19 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::context::Context;
 
-/// A tree is walked whole after this many intervals, a day by default, in case a change was missed.
+/// The whole tree is walked again after this many intervals, a day by default, in case a change was missed.
 pub(crate) const WHOLE_INTERVALS: u32 = 1440;
-/// The most directories of a tree that are remembered for having something to do later (JA-5).
+/// Maximum number of directories per tree that are remembered as having work due later (JA-5).
 const DUE_MAX: usize = 1 << 16;
-/// The most large directories of a tree that get glances (JA-5).
+/// Maximum number of large directories per tree that get partial scans, called glances (JA-5).
 const GLANCES_MAX: usize = 1 << 12;
 
-/// Whether another client has removed or replaced what a request was about.
+/// Returns whether another client has removed or replaced the target of a request.
 pub(crate) fn is_gone(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Changed))
 }
 
-/// The directories of a shard that have policies of their own, and that `is_top` accepts.
+/// Returns the directories of a shard that have their own policies and that `is_top` accepts.
 pub(crate) async fn tops_of(
     context: &Context,
     shard: ShardId,
@@ -42,23 +42,23 @@ pub(crate) async fn tops_of(
     Ok(tops)
 }
 
-/// What the last walk has left of a tree.
+/// The state that one walk of a tree passes on to the next.
 pub(crate) struct Walked {
     /// Changes after this instant may not have been seen.
     at: Time,
-    /// From then on, the whole tree must be walked.
+    /// The time at which the next full walk is due.
     whole_at: Time,
     due: BTreeMap<InodeId, Time>,
     glances: BTreeMap<InodeId, Glance>,
 }
 
 impl Walked {
-    /// When the tree needs a walk, even if nothing changes in it.
+    /// Returns when the tree needs a walk, even if nothing changes in it.
     pub fn next_at(&self) -> Time {
         self.due.values().copied().fold(self.whole_at, Time::min)
     }
 
-    /// Forgets the later half of `due`, which a whole walk finds again in time.
+    /// Forgets the later half of `due`. A full walk finds those directories again in time.
     fn make_room(&mut self) {
         let mut times = self.due.values().copied().collect::<Vec<_>>();
         let middle = times.len() / 2;
@@ -68,13 +68,14 @@ impl Walked {
     }
 }
 
-/// How much of a directory a walk looks at.
+/// How much of a directory a walk scans.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Extent {
     Whole,
     ChangedSince(Time),
     OwnFiles,
-    /// The same, because a file has come of age. The directory may have been moved to other policies since.
+    /// Only the directory's own files, because one of them has become due. The directory may have been moved
+    /// under other policies since the last scan.
     Due,
 }
 
@@ -85,18 +86,18 @@ pub(crate) struct Stop {
     pub extent: Extent,
 }
 
-/// What the caller has found there.
+/// The result of scanning one directory.
 #[derive(Default)]
 pub(crate) struct Found {
-    /// The directories in it, and the anchors of its hard links.
+    /// The subdirectories, and the anchors of the directory's hard links.
     below: Vec<InodeId>,
-    /// When it has something to do next.
+    /// The time at which the directory next has work due.
     next_at: Option<Time>,
-    /// What the next look can leave out.
+    /// State that lets the next scan skip entries.
     glance: Option<Glance>,
 }
 
-/// One walk through a tree. It leaves out the other `tops`, which have policies of their own.
+/// One walk through a tree. The walk skips the other `tops`, which have their own policies.
 pub(crate) struct Walk<'a> {
     census: &'a Census,
     tops: &'a BTreeSet<InodeId>,
@@ -105,7 +106,8 @@ pub(crate) struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// The census has all changes until `at`. `before` must have been made under the same settings.
+    /// Starts a walk. The census must contain all changes until `at`. `before` must have been produced with
+    /// the same settings.
     pub fn new(
         context: &Context,
         top: InodeId,
@@ -124,7 +126,7 @@ impl<'a> Walk<'a> {
         Walk { census, tops, waiting, walked: Walked { at, ..before } }
     }
 
-    /// The next directory, and what the last look at it has left.
+    /// Returns the next directory to scan, and the state from its last scan.
     pub async fn next(&mut self) -> Result<Option<(Stop, Option<Glance>)>, ClientError> {
         while let Some((directory, mut extent)) = self.waiting.pop() {
             if let Extent::ChangedSince(since) = extent {
@@ -171,19 +173,20 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// One look at a directory. A large one gets only a glance, which may list only some names (TI-6).
+/// One scan of a directory. A large directory gets a partial scan (a glance), which may list only some names
+/// (TI-6).
 pub(crate) struct Look {
     began: Time,
     pub glance: Option<Glance>,
-    /// The only names to list. `None`: all.
+    /// The names to list, or `None` to list all names.
     pub only: Option<SomeNames>,
     pub listed: u64,
-    /// As in [`Found`].
+    /// The subdirectories and hard link anchors found so far, for [`Found`].
     pub below: Vec<InodeId>,
 }
 
 impl Look {
-    /// Also returns the agenda of the names that are not listed.
+    /// Starts a scan. Returns it together with the agenda of the names that it does not list.
     pub async fn begin(
         context: &Context,
         directory: InodeId,
@@ -203,8 +206,8 @@ impl Look {
         Ok((look, Agenda::default()))
     }
 
-    /// `unfinished` are the files that need another look for a reason other than their age. `interval` sets
-    /// the rate of thorough looks.
+    /// Finishes the scan. `unfinished` are the files that must be examined again for a reason other than
+    /// their age. `interval` sets the rate of thorough scans.
     pub fn end(self, agenda: Agenda, unfinished: BTreeSet<InodeId>, interval: Duration) -> Found {
         let Look { began, glance, only, listed, below } = self;
         let thorough_at = glance.as_ref().map(|glance| glance.thorough_at);

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 
 use crate::context::Context;
 
-/// How often the registry is asked. `eggsctl grant` waits for the result.
+/// Interval for polling the registry. It is short because `eggsctl grant` waits for the result.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// By the number and state of their areas.
+/// Markings in progress, keyed by the number and state of their area.
 type Markings = BTreeMap<(u64, AreaState), Marking>;
 
 pub(crate) async fn run(context: &Context) {
@@ -24,7 +24,7 @@ pub(crate) async fn run(context: &Context) {
     tokio::join!(mark(context, &due), check::run(context, to_check));
 }
 
-/// `due` gets the areas that are marked, and not checked yet.
+/// Marks and clears areas in a loop. Sends the areas that are marked but not checked yet to `due`.
 async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
     let mut markings = Markings::new();
     loop {
@@ -44,8 +44,8 @@ async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
     }
 }
 
-/// The areas take turns, so a small one does not wait for a large one. Returns whether there was one to mark
-/// or clear.
+/// Runs one round of marking. The areas take turns, so a small one does not wait for a large one. Returns
+/// whether there was an area to mark or clear.
 async fn round(
     context: &Context,
     markings: &mut Markings,
@@ -71,7 +71,7 @@ async fn round(
             if let Some((_, Err(error))) =
                 answers.first().filter(|_| answers.iter().all(|(_, reply)| reply.is_err()))
             {
-                // A name that is locked or held is free in a moment.
+                // A name that is locked or delegated is released soon.
                 let is_brief = error.refusal() == Some(Refusal::Busy);
                 if !is_brief {
                     tracing::warn!(area = key.0, %error, "cannot go on with the tree of an area; trying again");

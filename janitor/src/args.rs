@@ -25,31 +25,31 @@ pub struct JanitorArgs {
     pub settings: Settings,
 }
 
-/// How fast the janitor works, how often, and what it does without being asked.
+/// Settings for how fast and how often the janitor works, and what it does automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct Settings {
-    /// The most that repair and balancing of all janitors together may write, in MB (10⁶ bytes) per second;
-    /// 0: no limit
+    /// Maximum write rate for repair and balancing of all janitors together, in MB (10⁶ bytes) per second; 0:
+    /// no limit
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub repair_rate: u64,
 
-    /// How much of the time each repair may keep its disks busy, in percent; it leaves the rest to other work
+    /// Percentage of the time that each repair may keep its disks busy; the rest is left for other work
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub disk_share: u32,
 
-    /// Spans that each janitor repairs at the same time
+    /// Number of spans that each janitor repairs concurrently
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub repairs_in_flight: u32,
 
-    /// MiB of blocks that are held in memory at the same time; at least one block of the largest size
+    /// Memory for blocks in flight, in MiB; at least one block of the largest size
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub repair_memory: u32,
 
-    /// Every block is checked once in this time, as in 30days or 12h; 0s: never
+    /// Period in which every block is checked once, such as 30days or 12h; 0s: never
     #[arg(long, value_name = "TIME", default_value = "30days", value_parser = period)]
     pub scrub_period: Duration,
 
-    /// The most that all janitors together check, in MB per second; 0: as much as the period needs
+    /// Maximum scrub rate of all janitors together, in MB per second; 0: as fast as the period requires
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub scrub_rate: u64,
 
@@ -58,14 +58,14 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = duration)]
     pub lost_after: Duration,
 
-    /// The most disks that the janitor removes at the same time. If more are down, an operator must decide.
-    /// One host that is down with all of its disks counts as one disk, as long as most disks of the cluster
-    /// are up
+    /// Maximum number of disks that the janitor removes at the same time. If more are down, an operator must
+    /// decide. One host that is down with all of its disks counts as one disk, as long as most disks of the
+    /// cluster are up
     #[arg(long, value_name = "N", default_value_t = Limits::default().disks)]
     pub lost_max: u32,
 
-    /// The same limit as a share of all disks, and of all hosts, in percent. It counts if it is more than
-    /// --lost-max
+    /// Maximum percentage of all disks, and of all hosts, that the janitor removes at the same time. Applies
+    /// if it allows more than --lost-max
     #[arg(long, value_name = "PERCENT", default_value_t = Limits::default().share_percent, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub lost_share: u32,
 
@@ -74,8 +74,8 @@ pub struct Settings {
     pub garbage_interval: Duration,
 
     /// How often to look for deleted files and old versions that no policy and no snapshot keeps any more.
-    /// Where nothing is due, the janitor looks less often. For each such time that it is late, it works twice
-    /// as hard
+    /// Where nothing is due, the janitor looks less often. It doubles its effort for each interval by which
+    /// it is late
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub collect_interval: Duration,
 
@@ -88,16 +88,17 @@ pub struct Settings {
     #[arg(long)]
     pub no_rebalance: bool,
 
-    /// The pause between looks at what has changed in the trees with the policies cloud, local and expire. It
-    /// is longer after a long look that has found nothing to do
+    /// The pause between scans for changes in trees with the policies cloud, local and expire. It is longer
+    /// after a long scan that found nothing to do
     #[arg(long, value_name = "TIME", default_value = "1min", value_parser = duration)]
     pub tier_interval: Duration,
 
-    /// The most that these policies and backups send to buckets in a day (UTC), in GB; 0: no limit
+    /// Maximum data that tiering policies and backups send to buckets in a day (UTC), in GB; 0: no limit
     #[arg(long, value_name = "GB", default_value_t = 0)]
     pub cloud_daily_gb: u64,
 
-    /// The same in requests
+    /// Maximum number of requests that tiering policies and backups send to buckets in a day (UTC); 0: no
+    /// limit
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub cloud_daily_requests: u64,
 
@@ -128,7 +129,7 @@ impl Settings {
         Limits { after, disks: self.lost_max, share_percent: self.lost_share, ..Limits::default() }
     }
 
-    /// The settings as flags, to start this program again with them.
+    /// Returns the settings as command-line flags, for starting this program again with the same settings.
     pub fn to_flags(&self) -> Vec<String> {
         let time = |time: Duration| humantime::format_duration(time).to_string().replace(' ', "");
         let mut flags = Vec::new();

@@ -1,8 +1,8 @@
-//! Backs up the metadata. The chosen janitor keeps a task for each place: `disk` is that of a disk, and
-//! `bucket` that of a bucket.
+//! Backs up the metadata. The chosen janitor runs one task for each place (backup target): the `disk` module
+//! handles disks, and the `bucket` module handles the bucket.
 //!
-//! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] has what the tasks tell garbage
-//! collection and the registry.
+//! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] contains the state that the tasks
+//! share with garbage collection and the registry.
 
 mod bucket;
 mod changes;
@@ -33,11 +33,12 @@ use crate::context::Context;
 
 /// The time from one round of a disk to the next, while the metadata changes.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Disks are chosen this long after the janitor was. By then a cluster that starts knows all of them.
+/// Delay between this janitor being chosen and its first choice of disks. A starting cluster knows all of its
+/// disks by then.
 const FIRST_CHOICE: Duration = Duration::from_secs(1);
 /// A disk that has failed a round is the last choice for this long.
 const SHUNNED: Duration = Duration::from_secs(600);
-/// All files of a place are read this long after its first round, and then every day.
+/// Delay between a place's first round and the first scrub of all its files. Later scrubs run daily.
 const FIRST_SCRUB: Duration = Duration::from_secs(3600);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -60,7 +61,7 @@ fn makes_backups(context: &Context, map: &pb::ClusterMapReply) -> bool {
     context.is_chosen(map) && map.backup_settings.is_some()
 }
 
-/// Starts and ends the tasks of disks as the map changes. Does not end.
+/// Starts and stops the per-disk tasks as the map changes. Never returns.
 async fn keep_disks(context: &Context) {
     let mut maps = context.map.receiver();
     let mut tasks = FuturesUnordered::<Abortable<BoxFuture<'_, ()>>>::new();
@@ -102,7 +103,8 @@ fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::
     }
 }
 
-/// Reads the newest backup of a place every day. After damage, its writer begins afresh. Does not end.
+/// Reads the newest backup of a place every day. If it is damaged, the place's writer starts a new backup.
+/// Never returns.
 async fn scrub(context: &Context, id: BlockServiceId) {
     let mut pause = FIRST_SCRUB;
     loop {
@@ -124,8 +126,8 @@ async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), Backu
     place::scrub(&served, &manifest).await
 }
 
-/// Opens the writer of a place. It removes what failed rounds have left there, because the next round may
-/// need that room.
+/// Opens the writer for a place, and removes what failed rounds have left there, because the next round may
+/// need that space.
 async fn open(
     context: &Context,
     place: BlockServiceId,
@@ -148,8 +150,8 @@ async fn open(
     Ok(writer)
 }
 
-/// Puts the cluster in doubt if the error says that a backup has changes which it lacks. Returns whether the
-/// map shows that now.
+/// Marks the cluster as in doubt if the error says that a backup has changes that the cluster lacks. Returns
+/// whether the map now shows this.
 async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupError) -> bool {
     let &BackupError::Ahead(cut) = error else { return false };
     tracing::warn!(%place, %error, "a backup is kept for an admin");
@@ -160,7 +162,8 @@ async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupE
     is_noted && tokio::time::timeout(INTERVAL, is_known).await.is_ok()
 }
 
-/// A backup that people ask for continues none that is damaged, or that has failed its drill.
+/// Verifies the newest backup if a user has requested a new one. A requested backup must not build on one
+/// that is damaged or has failed its drill.
 async fn check_if_asked(
     context: &Context,
     id: BlockServiceId,

@@ -13,14 +13,14 @@ const UNIT: u64 = 1 << 10;
 pub(crate) struct Budget {
     throttle: Mutex<Throttle>,
     began: Instant,
-    /// In KiB.
+    /// Available memory, with one permit per KiB.
     memory: Semaphore,
     memory_units: u32,
     disk_share: u32,
 }
 
 impl Budget {
-    /// Rate in bytes per second, 0: no limit.
+    /// Creates a budget. `rate` is in bytes per second, and 0 means no limit.
     pub fn new(rate: u64, disk_share: u32, memory_mib: u32) -> Budget {
         let memory_units = memory_mib.saturating_mul(1 << 10);
         Budget {
@@ -45,19 +45,19 @@ impl Budget {
         }
     }
 
-    /// Returns a part of what was taken, because it was not moved.
+    /// Refunds bytes that were taken but not moved.
     pub fn give_back(&self, bytes: u64) {
         self.throttle.lock().give_back(bytes);
     }
 
-    /// Waits for room in memory. A request for more than the whole budget takes all of it.
+    /// Waits until enough memory is free. A request for more than the whole budget takes all of it.
     pub async fn memory(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         let units = u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).clamp(1, self.memory_units);
         // The semaphore is never closed.
         self.memory.acquire_many(units).await.ok()
     }
 
-    /// Rests after work, so that the disks have time for other requests.
+    /// Pauses after work, so that the disks have time for other requests.
     pub async fn rest(&self, busy: Duration) {
         let rest = rest_after(busy, self.disk_share);
         if !rest.is_zero() {

@@ -1,4 +1,4 @@
-//! Asks what the needs of a version claim, by snapshots and policies that were read a moment ago (JA-14).
+//! Finds the claims on a version, using recently read snapshots and policies (JA-14).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,19 +14,20 @@ use crate::context::Context;
 /// Work notices changed policies after this time at the latest.
 pub(crate) const POLICIES_FRESH: Duration = Duration::from_secs(10);
 
-/// Each job and each round has its own, so it sees what was changed before it began.
+/// A short-lived cache for finding claims. Each job and each round has its own, so it sees all changes made
+/// before it began.
 #[derive(Debug, Default)]
 pub(crate) struct RecentClaims(Mutex<Option<(Instant, Arc<ClaimFinder>)>>);
 
 impl RecentClaims {
-    /// As [`ClaimFinder::on`].
+    /// Returns the claims on a version, like [`ClaimFinder::on`].
     pub async fn on(
         &self,
         context: &Context,
         version: InodeId,
         listed: Option<(InodeId, &Entry)>,
     ) -> Result<Vec<Claim>, ClientError> {
-        // Hosts of 0.1.0 know no snapshots, former names, links or loans.
+        // Hosts running 0.1.0 have no snapshots, former names, links or shared references.
         if context.map.get().level < LEVEL_PAST {
             return Ok(Vec::new());
         }

@@ -3,9 +3,9 @@
 //!
 //! `janitor/core` decides which entries are removed (GC-1 …) and how fast, and the shards check every
 //! removal. This file finds the directories in the shards of this janitor's share (JA-15). Regular rounds ask
-//! the shards which ones are due, and a `job` looks at all directories below one. `round` looks at them,
-//! `look` at the entries of one, and `count` tells people how much is left. `limit` runs rounds of its own
-//! where a quota limits history.
+//! the shards which directories are due, and a `job` scans all directories below a given one. `round` scans a
+//! set of directories, `look` scans the entries of one directory, and `count` reports how much is left.
+//! `limit` runs its own rounds where a quota limits history.
 
 mod attributes;
 pub(crate) mod count;
@@ -28,14 +28,14 @@ use self::round::Round;
 use crate::context::Context;
 use crate::jobs;
 
-/// The pause between looks at the map for jobs.
+/// Interval for checking the map for jobs.
 const LOOK: Duration = Duration::from_secs(1);
-/// While the collector works, it asks for the map this often, so that it soon hears of a pause.
+/// While the collector works, it refreshes the map this often, so that it soon learns of a pause.
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
 /// If nothing is due, the pause grows in steps up to this many intervals, so that an idle cluster does
 /// little.
 const AT_REST: u32 = 12;
-/// The most directories of one host that a round begins with.
+/// Maximum number of directories per host that a round starts with.
 const DIRECTORIES: u32 = 512;
 const HOSTS_IN_FLIGHT: usize = 16;
 const WAITS: &str = "waits for a directory operation that does not finish (`eggsctl txn list`)";
@@ -97,8 +97,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Waits until this janitor has a share or is the chosen one, which ends jobs. Returns false while nothing
-/// may be collected.
+/// Waits until this janitor has a share or is the chosen one, which ends jobs. Returns false while collection
+/// is not allowed.
 async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
     let takes_part = |map: &pb::ClusterMapReply| {
         context.is_chosen(map) || Share::of_upkeep(map, context.boot) != Share::NONE
@@ -124,8 +124,8 @@ async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
     false
 }
 
-/// Whether work that began under `share` continues: people have neither paused collection nor cancelled or
-/// replaced the job, and the share is the same.
+/// Returns whether work that began under `share` may continue: collection is not paused, the job was neither
+/// cancelled nor replaced, and the share is unchanged.
 fn goes_on(context: &Context, share: Share, job: Option<&pb::Job>) -> bool {
     let is_open = job.is_none_or(|job| context.map.get().jobs.iter().any(|open| open.id == job.id));
     is_open && context.collects() && share != Share::NONE && context.upkeep_share() == share
@@ -134,7 +134,7 @@ fn goes_on(context: &Context, share: Share, job: Option<&pb::Job>) -> bool {
 /// Runs work of the collector, and keeps the map fresh meanwhile.
 async fn working<T>(context: &Context, work: impl Future<Output = T>) -> T {
     context.backlog.lock().begin(context.now());
-    // The task says how late the collector is, also if it cannot remove anything.
+    // Create the task now, so that it reports how late the collector is even if nothing can be removed.
     context.board.update(Collect, 0, context.now(), |_| {});
     let mut work = std::pin::pin!(work);
     loop {
@@ -145,8 +145,7 @@ async fn working<T>(context: &Context, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Looks at the directories that are due, on all hosts at the same time. Returns false if some of them stay
-/// due.
+/// Scans the directories that are due, on all hosts concurrently. Returns false if some of them stay due.
 async fn round(context: &Context, share: Share, due: Vec<pb::ListDueReply>) -> bool {
     context.momentum.lock().begin(context.now());
     match Round::begin(context, share, None).await {
@@ -173,16 +172,16 @@ fn first_due(context: &Context, share: Share) -> pb::ListDue {
     pb::ListDue { until, limit: DIRECTORIES, share_index, share_count, ..pb::ListDue::default() }
 }
 
-/// Hosts of 0.3.0 answer for all shares. If a page of theirs has nothing for this one, the other janitors
-/// must remove it first.
+/// Filters a reply down to `share`, because hosts running 0.3.0 reply for all shares. If such a page has
+/// nothing for this share, the other janitors must clear that page first.
 fn keep_share(reply: &mut pb::ListDueReply, share: Share) {
     reply.directories.retain(|&directory| share.owns(InodeId(directory).shard()));
     reply.attribute_shards.retain(|&shard| u8::try_from(shard).is_ok_and(|shard| share.owns(ShardId(shard))));
     reply.more &= !reply.directories.is_empty();
 }
 
-/// The directories that are due, for each host that has some, and whether all hosts have answered. Notes how
-/// long they have waited. The question wakes no sleeping group.
+/// Returns the due directories of each host that has some, and whether all hosts replied. Records how long
+/// the directories have waited. The request wakes no sleeping group.
 async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     let op = first_due(context, share);
     let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
@@ -200,18 +199,19 @@ async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
         keep_share(reply, share);
     }
     replies.retain(|reply| !reply.directories.is_empty() || !reply.attribute_shards.is_empty());
-    // A directory whose look has come and that is not due here was purged, or belongs to another janitor.
+    // A directory whose scan time has passed but that is not listed as due was purged, or belongs to another
+    // janitor.
     let listed = replies.iter().flat_map(|reply| reply.directories.iter().copied()).collect::<BTreeSet<_>>();
     context.pinned.lock().forget(|directory, next| {
         next.0 <= op.until && (!share.owns(directory.shard()) || is_listed && !listed.contains(&directory.0))
     });
-    // Shards of 0.2.0 tell only the last visit.
+    // Shards running 0.2.0 report only the last visit.
     let first =
         |reply: &pb::ListDueReply| if reply.first_visit == 0 { reply.last_visit } else { reply.first_visit };
     let visits = replies.iter().filter(|reply| !reply.directories.is_empty()).map(first);
     let due_at = visits.min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
-    // The host that is silent may be the one that is furthest behind. A job that makes no progress stays
-    // late, too.
+    // A host that did not reply may be the one that is furthest behind. A job that makes no progress also
+    // stays late.
     if is_whole && (due_at.is_some() || job::next(context).is_none()) {
         context.lateness.lock().found(due_at, context.now());
     } else {

@@ -1,4 +1,4 @@
-//! What all parts of the janitor have in common.
+//! State shared by all parts of the janitor.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ use crate::backups::Backups;
 use crate::budget::Budget;
 use crate::progress::Board;
 
-/// The files in one page of a listing. Their spans are read before the next page.
+/// Number of files in one page of a listing. Their spans are read before the next page.
 pub(crate) const PAGE: u32 = 512;
 const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -42,32 +42,32 @@ pub(crate) struct Context {
     pub registry: Registry,
     pub map: MapWatch,
     pub settings: Settings,
-    /// Random at each start, so that the registry can distinguish janitors.
+    /// An id chosen randomly at each start, so that the registry can distinguish janitors.
     pub boot: u64,
     pub board: Board,
     pub backups: Backups,
     pub repair: Budget,
     pub scrub: Budget,
-    /// What tiering and backups have sent to buckets today.
+    /// The bytes and requests that tiering and backups have sent to buckets today.
     spent: Mutex<Spent>,
     /// Signals that there is garbage, because blocks were replaced.
     pub garbage: Notify,
-    /// How often this janitor has left garbage, which may be in the shards of others.
+    /// Number of times that this janitor has created garbage, which may be in the shards of other janitors.
     garbage_made: AtomicU64,
-    /// What the rounds of garbage leave to the chosen janitor.
+    /// Work that garbage rounds pass on to the chosen janitor.
     pub referred: Mutex<Referred>,
     /// Signals that there may be something to repair.
     pub damage: Notify,
-    /// Signals that a shard may have lost loans.
+    /// Signals that a shard may have lost shared references (loans).
     pub unsure: Notify,
-    /// The shards that had marked versions in the last round of garbage.
+    /// The shards that had marked versions in the last garbage round.
     pub marked: watch::Sender<BTreeSet<ShardId>>,
-    /// The bytes of all blocks that it has written.
+    /// Total size of all blocks that this janitor has written.
     pub bytes_moved: AtomicU64,
     pub headway: Mutex<Headway>,
     /// Disks that this janitor has found empty.
     pub found_empty: Mutex<BTreeSet<BlockServiceId>>,
-    /// Reported objects with wrong bytes, and when they were read.
+    /// Reported objects with corrupt contents, and when they were read.
     pub corrupt_objects: Mutex<std::collections::BTreeMap<u64, std::time::Instant>>,
     /// Files without redundancy, while disks are missing.
     pub at_risk: Mutex<pb::FilesAtRisk>,
@@ -75,23 +75,23 @@ pub(crate) struct Context {
     pub lost_directories: Mutex<pb::LostDirectories>,
     /// Quotas that are nearly full, and directories without parity.
     pub limits: Mutex<pb::LimitsReport>,
-    /// What only snapshots keep.
+    /// History that only snapshots keep.
     pub pinned: Mutex<Pinned>,
-    /// What the collector has still to remove.
+    /// The entries that the collector still has to remove.
     pub backlog: Mutex<Backlog>,
-    /// How long that has waited.
+    /// How long the collector's backlog has been waiting.
     pub lateness: Mutex<Lateness>,
     pub momentum: Mutex<Momentum>,
     pub settled: Mutex<Settled>,
-    /// What looks at directories with an index go on from (GC-16).
+    /// The state from which scans of indexed directories continue (GC-16).
     pub last_looks: Mutex<LastLooks>,
     /// Large directories with versions that were read a short time ago (GC-18).
     pub rests: Mutex<Rests>,
-    /// What this janitor has finished of collection jobs that it shares.
+    /// The parts of shared collection jobs that this janitor has finished.
     pub parts: Mutex<Parts>,
     /// The progress of jobs, until the registry has it.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
-    /// Up to when totals are propagated.
+    /// The instant up to which totals have been propagated.
     pub propagated: Mutex<Propagated>,
 }
 
@@ -144,7 +144,7 @@ impl Context {
         Disks::of(&self.map.get())
     }
 
-    /// Whether blocks of files in writing can be moved.
+    /// Returns whether blocks of files that are still being written can be moved.
     pub fn moves_in_writing(&self) -> bool {
         self.map.get().level >= LEVEL_MOVES_IN_WRITING
     }
@@ -168,12 +168,12 @@ impl Context {
         self.map.get().level >= LEVEL_LOANS
     }
 
-    /// Whether the past is collected, because the cluster is not in doubt.
+    /// Returns whether history may be collected, which requires that the cluster is not in doubt.
     pub fn collects(&self) -> bool {
         self.has_past() && !DestructiveWork::Collection.waits(&self.map.get())
     }
 
-    /// How long everything is kept after its death.
+    /// Returns the grace period for which every dead entry is kept, in nanoseconds.
     pub fn grace_ns(&self) -> u64 {
         match self.map.get().grace_ns {
             0 => u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX),
@@ -195,14 +195,15 @@ impl Context {
         self.share()
     }
 
-    /// This janitor's part of collection, tiering, totals and exports now. While shares change, two janitors
-    /// may have the same part.
+    /// Returns this janitor's current share of collection, tiering, totals and exports. While shares change,
+    /// two janitors may have the same share.
     pub fn upkeep_share(&self) -> Share {
         Share::of_upkeep(&self.map.get(), self.boot)
     }
 
-    /// Waits until a job that can be postponed should begin its next round, which needs a map of which this
-    /// is true. It pauses while the cluster is short of CPU, so that maintenance leaves the CPU to users.
+    /// Waits until a job that can be postponed should begin its next round, which requires a map that
+    /// satisfies `holds`. Also pauses while the cluster is short of CPU, so that maintenance leaves the CPU
+    /// to users.
     pub async fn until_next_round(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
         let rest = self.registry.rest();
         if !rest.is_zero() {
@@ -211,7 +212,7 @@ impl Context {
         self.until(holds).await;
     }
 
-    /// Waits for a map of which this is true.
+    /// Waits for a map that satisfies `holds`.
     pub async fn until(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
         let mut maps = self.map.receiver();
         let over = maps.wait_for(|map| holds(map)).await.is_err();
@@ -221,7 +222,8 @@ impl Context {
         }
     }
 
-    /// Disks that should be emptied and have no blocks left, as this janitor or another one has found.
+    /// Returns the disks that should be emptied and that this janitor or another one has found to have no
+    /// blocks left.
     pub fn empty(&self) -> BTreeSet<BlockServiceId> {
         let mut empty = self.found_empty.lock().clone();
         let map = self.map.get();
@@ -230,8 +232,7 @@ impl Context {
         empty
     }
 
-    /// Whether there are disks that should be emptied and are not. Moves that are not necessary wait for
-    /// them.
+    /// Returns whether some disks still have to be emptied. Optional moves wait for these disks.
     pub fn is_repairing(&self) -> bool {
         let map = self.map.get();
         let empty = self.empty();
@@ -239,19 +240,19 @@ impl Context {
         emptied.any(|info| !empty.contains(&BlockServiceId(info.id)))
     }
 
-    /// Whether backups have failed for so long that garbage no longer waits for them. Moves that are not
-    /// necessary stop then, because each takes blocks from the last backup.
+    /// Returns whether backups have failed for so long that garbage no longer waits for them. Optional moves
+    /// then stop, because each one takes blocks away from the last backup.
     pub fn are_backups_overdue(&self) -> bool {
         eggs_proto::backups::are_overdue(&self.map.get())
     }
 
-    /// Whether the janitor makes moves that nobody has asked for and that add no safety. While nothing is
-    /// erased, they would fill the disks.
+    /// Returns whether the janitor may make moves that were not requested and add no safety. While erasure is
+    /// suspended, such moves would fill the disks.
     pub fn may_tidy(&self) -> bool {
         !self.are_backups_overdue() && !DestructiveWork::Erasure.waits(&self.map.get())
     }
 
-    /// Counts a step towards what may be sent to buckets in a day.
+    /// Charges a step to the daily budget for sending to buckets.
     pub fn spend(&self, step: Step, span: &pb::Span) -> Result<(), ClientError> {
         let bytes_max = self.settings.cloud_daily_gb.saturating_mul(1_000_000_000);
         let limits = (bytes_max, self.settings.cloud_daily_requests);
@@ -278,7 +279,8 @@ impl Context {
         report
     }
 
-    /// The horizons make every map longer, so a janitor that is alone leaves them out.
+    /// Builds the backup report. The horizons make every map larger, so they are omitted if this is the only
+    /// janitor.
     fn backup_report(&self) -> pb::BackupReport {
         let map = self.map.get();
         let now = self.now();
@@ -296,8 +298,8 @@ impl Context {
         self.settings.collect_interval.max(COLLECT_INTERVAL_MIN)
     }
 
-    /// Removes the reports about blocks that are right now, marks those that cannot be rebuilt, and returns
-    /// all that are left.
+    /// Removes the reports about blocks that are intact again, marks the blocks that cannot be rebuilt, and
+    /// returns all remaining reports.
     pub async fn bad_blocks(
         &self,
         changes: pb::ListBadBlocks,
@@ -308,7 +310,8 @@ impl Context {
         }
     }
 
-    /// Blocks that readers and scrub have reported. Empty if the registry does not answer.
+    /// Returns the blocks that readers and scrub have reported, or an empty list if the registry does not
+    /// reply.
     pub async fn reports(&self) -> Vec<pb::BadBlock> {
         self.bad_blocks(pb::ListBadBlocks::default()).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "what was reported is not known");
@@ -349,7 +352,7 @@ impl Context {
     }
 }
 
-/// What the janitors other than the one with this `boot` have reported.
+/// Returns the reports of all janitors except the one with this `boot`.
 pub(crate) fn others(map: &pb::ClusterMapReply, boot: u64) -> impl Iterator<Item = &pb::JanitorUpkeep> {
     let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
     members.filter(move |member| member.boot != boot).filter_map(|member| member.upkeep.as_ref())
@@ -361,8 +364,8 @@ pub(crate) fn disk_repairs(map: &pb::ClusterMapReply) -> impl Iterator<Item = &p
     tasks.filter(|task| task.kind() == JanitorTaskRepair && task.about != 0)
 }
 
-/// The progress of jobs to report. A janitor that does not work forgets it: another one has continued the
-/// jobs, and the registry's version counts.
+/// Returns the job progress to report. A janitor that is no longer the chosen one discards its progress,
+/// because another janitor has continued the jobs and the registry's version is authoritative.
 fn to_tell(jobs: &mut Vec<pb::JobProgress>, works: bool) -> Vec<pb::JobProgress> {
     if !works {
         jobs.clear();

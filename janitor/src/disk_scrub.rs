@@ -23,11 +23,11 @@ use crate::repair::span;
 use crate::scrub::{BATCH_BLOCKS, BATCH_BYTES, note_bad};
 use crate::unknown_blocks;
 
-/// Disks that are scrubbed at the same time.
+/// Number of disks that are scrubbed concurrently.
 const DISKS_IN_FLIGHT: usize = 8;
-/// The progress is stored this often. Disks that wait for their turn get it then.
+/// Length of one turn. Progress is stored after each turn, and waiting disks then get theirs.
 const TURN: Duration = Duration::from_secs(10);
-/// The pause after a turn without progress. It is doubled up to the longest.
+/// The pause after a turn without progress. It doubles up to `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &Context) {
         let is_overtaken = |now: &pb::ClusterMapReply| !has_urgent(&map) && has_urgent(now);
         let advanced: Vec<bool> = tokio::select! {
             advanced = turns.buffer_unordered(DISKS_IN_FLIGHT).collect() => advanced,
-            // The map that this janitor follows may be the older one.
+            // Wait first, because the janitor's watched map may be older than `map`.
             () = async { tokio::time::sleep(PAUSE).await; context.until(is_overtaken).await } => continue,
         };
         if advanced.contains(&true) {
@@ -62,7 +62,7 @@ fn has_urgent(map: &pb::ClusterMapReply) -> bool {
     map.block_services.iter().any(|disk| flags::readable(disk.flags) && disk.is_unverified())
 }
 
-/// The scrubs that can go on now. The others wait for the urgent ones.
+/// Returns the scrubs that can continue now. While there are urgent scrubs, the others wait.
 fn due(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::BlockServiceInfo, pb::DiskScrub)> {
     let has_urgent = has_urgent(map);
     let readable = map
@@ -73,7 +73,7 @@ fn due(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::BlockServiceInfo
     scrubs.filter(|(disk, scrub)| !scrub.is_checked() || gate::allows_sweep_of_disk(map) && !disk.read_only)
 }
 
-/// Works on a scrub for one turn, and stores the progress. Returns whether there was any.
+/// Works on a scrub for one turn, and stores the progress. Returns whether any progress was made.
 async fn take_turn(context: &Context, disk: &pb::BlockServiceInfo, before: pb::DiskScrub) -> bool {
     let mut scrub = before;
     let worked = if scrub.is_checked() {
@@ -137,7 +137,7 @@ async fn check_files(
     check_blocks(context, disk, batch, bytes).await
 }
 
-/// Succeeds once each block is right, repaired, or on record as bad.
+/// Checks a batch of blocks. Succeeds once each block is intact, repaired, or recorded as bad.
 async fn check_blocks(
     context: &Context,
     disk: BlockServiceId,
@@ -161,8 +161,8 @@ async fn check_blocks(
         let kind = match verdict {
             BlockVerdict::Right => continue,
             BlockVerdict::Missing => pb::BadBlockKind::BadBlockMissing,
-            // A refusal means other contents under this id, or a disk that is lost by now. A rebuild does no
-            // harm in either case.
+            // A refusal means that this id has different contents, or that the disk has been lost in the
+            // meantime. A rebuild is harmless in either case.
             BlockVerdict::Corrupt | BlockVerdict::Refused(_) => pb::BadBlockKind::BadBlockCorrupt,
             BlockVerdict::Unknown(why) => {
                 unchecked = Some(why);
@@ -177,8 +177,8 @@ async fn check_blocks(
     unchecked.map_or(Ok(()), Err)
 }
 
-/// Rebuilds bad blocks, and reports those that stay bad. A disk may lack far more blocks than the registry
-/// records.
+/// Rebuilds bad blocks, and reports only those that stay bad, because a disk may lack far more blocks than
+/// the registry can record.
 async fn repair(context: &Context, bad: BTreeMap<SpanKey, Vec<pb::BadBlock>>) -> Result<(), String> {
     let claims = &RecentClaims::default();
     let repairs = bad.into_iter().map(|(key, blocks)| async move {
@@ -203,8 +203,8 @@ async fn sweep(
     disk: &pb::BlockServiceInfo,
     scrub: &mut pb::DiskScrub,
 ) -> Result<(), String> {
-    // The backups of the cluster from which this one was restored may name its later blocks.
-    // `backups::leftovers` erases those.
+    // Spare the blocks that the cluster from which this one was restored wrote later, because its backups may
+    // reference them. `backups::leftovers` erases those blocks.
     let spared = context.read_registry(pb::ReadRegistry::default()).await?.skipped_blocks;
     let began = Instant::now();
     while scrub.shards_swept < SHARDS.into() && began.elapsed() < TURN {

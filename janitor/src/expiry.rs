@@ -1,10 +1,10 @@
-//! Deletes the files that are older than the policy `expire` allows (ADR 0082). They stay in history, as any
-//! deleted file does.
+//! Deletes the files that are older than the `expire` policy allows (ADR 0082). They stay in history, like
+//! any deleted file.
 //!
-//! The walk of `aging` only finds candidates. `directory` checks them again just before it unlinks them
-//! (JA-16), `prune` removes the directories that S3 made for them, and `uploads` ends multipart uploads.
+//! The walk in `aging` only finds candidates. `directory` checks them again just before it unlinks them
+//! (JA-16), `prune` removes the directories that S3 created for them, and `uploads` aborts multipart uploads.
 //!
-//! Only the chosen janitor does this, and only when a file is due or a shard has logged something. So an idle
+//! Only the chosen janitor does this, and only when a file is due or a shard has logged something, so an idle
 //! cluster stays asleep.
 
 mod directory;
@@ -63,7 +63,7 @@ fn is_top(place: &pb::DirectoryPlaces) -> bool {
     former.chain(own.kept).any(|kept| kept.expire_ns.is_some())
 }
 
-/// The age in force in a directory. Asks for the directories above it that `places` lacks.
+/// Returns the expiry age in force in a directory. Fetches the ancestors that `places` lacks.
 async fn expiry_of(
     context: &Context,
     places: &mut Places,
@@ -78,19 +78,19 @@ async fn expiry_of(
     }
 }
 
-/// What the last round has left.
+/// State carried over from the last round.
 #[derive(Default)]
 struct Known {
-    /// The tops of each shard, and its log index before it was asked for them.
+    /// For each shard, its log index before its tops were requested, and those tops.
     shards: BTreeMap<ShardId, (u64, Vec<InodeId>)>,
     trees: BTreeMap<InodeId, Tree>,
-    /// When a round is needed, even if no shard logs anything.
+    /// The time at which a round is needed, even if no shard logs anything.
     next_at: Time,
 }
 
 struct Tree {
     age_ns: u64,
-    /// `None`: the next round must walk all of it.
+    /// The state from the last walk, or `None` if the next round must walk the whole tree.
     walked: Option<Walked>,
 }
 
@@ -108,8 +108,8 @@ impl Known {
             return Ok(());
         }
         let with_policy = self.shards.values().flat_map(|(_, tops)| tops).copied().collect::<BTreeSet<_>>();
-        // A tree that has lost its own policy stays a tree while it inherits one, because the walk of the
-        // tree above has left it out.
+        // A tree that has lost its own policy is still tracked while it inherits one, because the walk of the
+        // enclosing tree has skipped it.
         let tops = with_policy.iter().chain(self.trees.keys()).copied().collect::<BTreeSet<_>>();
         if tops.is_empty() {
             return Ok(());
@@ -126,7 +126,8 @@ impl Known {
         Ok(())
     }
 
-    /// Asks the shards that have logged something since they were last asked. Returns whether there were any.
+    /// Fetches the tops of the shards that have logged something since the last request. Returns whether
+    /// there were any such shards.
     async fn find_tops(&mut self, context: &Context, map: &pb::ClusterMapReply) -> Result<bool, ClientError> {
         let indexes = map
             .groups
@@ -160,7 +161,8 @@ impl Known {
             return Ok(());
         }
         let entry = context.upkeep.entry_of_directory(top).await?;
-        // It was removed, or is being moved. The end of a move is logged, and so begins another round.
+        // The directory was removed, or is being moved. The end of a move is logged, which starts another
+        // round.
         if entry.is_none() && top != InodeId::ROOT {
             self.trees.insert(top, Tree { age_ns: ALL_TIME, walked: None });
             return Ok(());
@@ -178,15 +180,15 @@ impl Known {
 
 struct Round<'a> {
     context: &'a Context,
-    /// The places of the tops. They may be as old as the round, so no file is deleted by them alone.
+    /// The places of the tops. They may be as old as the round, so no file is deleted based on them alone.
     places: Places,
     next_at: Time,
-    /// Files and uploads.
+    /// Number of files and uploads deleted.
     deleted: u64,
 }
 
 impl Round<'_> {
-    /// Returns `None` if the walk has left something out.
+    /// Walks a tree and deletes its expired files. Returns `None` if the walk was incomplete.
     async fn tree(&mut self, mut walk: Walk<'_>, age_ns: u64) -> Result<Option<Walked>, ClientError> {
         let mut is_complete = true;
         while let Some((stop, glance)) = walk.next().await? {
@@ -214,7 +216,7 @@ impl Round<'_> {
         self.next_at = self.next_at.min(time);
     }
 
-    /// The next round tries again. Only the first failure of a round is logged.
+    /// Records a failure, so that the next round tries again. Only the first failure of a round is logged.
     fn failed(&mut self, error: &ClientError) {
         metrics::counter!("eggs_janitor_expiry_failures_total").increment(1);
         if !self.next_at.is_unset() {

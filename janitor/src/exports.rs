@@ -1,15 +1,15 @@
-//! Keeps exported directories in their buckets (TI-4).
+//! Keeps exported directories up to date in their buckets (TI-4).
 //!
-//! A round makes a snapshot, sends what differs from the last one that was finished, records its instant, and
-//! removes the older one. A round that was interrupted is repeated with the same snapshot, since the bucket
+//! A round takes a snapshot, sends the differences from the last finished snapshot, records the new instant,
+//! and removes the older snapshot. An interrupted round is repeated with the same snapshot, since the bucket
 //! has a part of exactly that difference.
 //!
-//! A round waits while its directory is being removed, and fails if that is gone or has lost all its files.
-//! The bucket then stays as it is. When another directory has taken the export over, the round compares that
-//! with the bucket.
+//! A round waits while its directory is being removed, and fails if the directory is gone or has lost all its
+//! files. The bucket is then left as it is. When another directory has taken the export over, the round
+//! compares that directory with the bucket.
 //!
-//! Each export has one janitor (`tenure`). All state is in the registry, so its successor continues with the
-//! same snapshots.
+//! Each export has one janitor (`tenure`). All state is in the registry, so the janitor's successor continues
+//! with the same snapshots.
 
 mod owner;
 mod tenure;
@@ -38,20 +38,21 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::tenure::Tenures;
 use crate::context::Context;
 
-/// The pause between looks at the list of exports.
+/// Minimum interval for polling the list of exports.
 const LOOK: Duration = Duration::from_secs(1);
-/// After a round in which files failed, the next one lists the bucket. So it waits this many intervals.
+/// Number of intervals to wait after a round in which files failed, because the next round has to list the
+/// bucket.
 const FAILED_INTERVALS: u32 = 10;
 const PROBLEM_BYTES_MAX: usize = 500;
-/// After this time a bucket is opened again, since what its server refuses may have changed.
+/// A bucket is reopened after this time, since the requests that its server refuses may have changed.
 const BUCKET_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// A bucket is kept between rounds, because it learns from refusals what its server needs. Only opening it
-/// reads the credentials.
+/// A bucket that is kept open between rounds, because it learns its server's requirements from refused
+/// requests. Credentials are read only when it is opened.
 struct OpenBucket {
     bucket: Bucket,
     opened: Instant,
-    /// The reign with which this janitor has marked it.
+    /// The leader epoch with which this janitor has marked the bucket.
     marked: Option<pb::Reign>,
 }
 
@@ -72,7 +73,7 @@ impl OpenBucket {
         Ok(())
     }
 
-    /// Goes on marking it, since a round may take days.
+    /// Keeps marking the bucket, since a round may take days. Returns if another cluster owns the bucket.
     async fn until_foreign(&mut self, context: &Context, export: &pb::Export) {
         while !matches!(self.mark(context, export).await, Err(Unfinished::Foreign)) {
             sleep(look_interval(context)).await;
@@ -80,7 +81,7 @@ impl OpenBucket {
     }
 }
 
-/// Why a round has not finished.
+/// The reason why a round did not finish.
 #[derive(Debug, thiserror::Error)]
 enum Unfinished {
     #[error("its directory was removed; the bucket stays as it is")]
@@ -104,7 +105,7 @@ enum Unfinished {
     Other(String),
 }
 
-/// Ends a round when another janitor has got the export.
+/// Ends a round when the export is assigned to another janitor.
 struct Watcher {
     context: Arc<Context>,
     export: u64,
@@ -125,19 +126,19 @@ impl Observer for Watcher {
     }
 }
 
-/// As the registry takes it.
+/// Converts a message to a single line of limited length, as the registry requires.
 fn one_line(mut problem: String) -> String {
     problem.truncate(problem.floor_char_boundary(PROBLEM_BYTES_MAX));
     problem.replace(char::is_control, " ")
 }
 
-/// Each export has rounds of its own, so a long one does not hold up the others.
+/// Runs this janitor's exports. Each export has its own rounds, so a long round does not delay the others.
 pub(crate) async fn run(context: &Arc<Context>) {
     let tenures = Tenures::new(context);
     tokio::join!(tenures.confirm(), take_up(context, &tenures));
 }
 
-/// Begins the rounds of each export that this janitor gets.
+/// Starts the rounds of each export that is assigned to this janitor.
 async fn take_up(context: &Arc<Context>, tenures: &Tenures<'_>) {
     let mut running = FuturesUnordered::new();
     let mut ids = BTreeSet::new();
@@ -171,8 +172,8 @@ fn is_own(context: &Context, id: u64) -> bool {
     is_assigned(&context.map.get(), context.boot, id)
 }
 
-/// The exports on which this janitor should work after a pause. The list is empty while the registry does not
-/// answer.
+/// Sleeps for `pause`, then returns the exports that this janitor should work on. The list is empty while the
+/// registry does not reply.
 async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export> {
     sleep(pause).await;
     let map = context.map.get();
@@ -207,14 +208,14 @@ async fn rounds(context: &Arc<Context>, id: u64) {
     }
 }
 
-/// One round, and the pause after it. Returns the bucket for the next round, unless this one has failed.
+/// Runs one round and the pause after it. Returns the bucket for the next round, unless this round failed.
 async fn attend(
     context: &Arc<Context>,
     mut export: pb::Export,
     kept: Option<OpenBucket>,
 ) -> Option<OpenBucket> {
     let ours = birthmarks(&context.map.get());
-    // A new leader of the registry has no birthmarks yet. The next look tries again.
+    // A new registry leader has no store fingerprints yet. The next poll tries again.
     if ours.is_empty() && stores_outcomes(context) {
         return None;
     }
@@ -230,7 +231,7 @@ async fn attend(
     let mut pause = context.settings.export_interval;
     match &outcome {
         Ok(_) => {}
-        // Its credentials may have been renewed. The next look tries with the present ones.
+        // The bucket's credentials may have been renewed. The next poll tries with the current ones.
         Err(Unfinished::Files(_) | Unfinished::Other(_)) if was_kept => return None,
         Err(why) => {
             if matches!(why, Unfinished::Files(_)) {
@@ -299,7 +300,7 @@ async fn round(context: &Arc<Context>, mut export: pb::Export, bucket: Bucket) -
     instants.insert(at);
     let has_count = stores_outcomes(context);
     if !has_count {
-        // Otherwise each round would list the whole tree, for a count that is not kept.
+        // Otherwise each round would list the whole tree, for a count that is not stored.
         export.left_out = Some(pb::LeftOut::default());
     }
     let trees =
@@ -313,11 +314,12 @@ async fn round(context: &Arc<Context>, mut export: pb::Export, bucket: Bucket) -
             report_finished(context, pb::Export { left_out, ..export.clone() }).await?;
             instants.remove(&at);
         }
-        // The same snapshots would fail again, and later changes would wait for ever.
+        // Retrying with the same snapshots would fail again, and later changes would wait forever.
         Err(failed) if matches!(failed.error().kind(), ErrorKind::Incomplete | ErrorKind::Refused) => {}
         Err(failed) => return Err(Unfinished::Other(failed.to_string())),
     }
-    // The oldest first: a difference from it would miss what the bucket has of the others.
+    // Remove the oldest snapshot first, because a difference from it would miss what the bucket has from the
+    // newer ones.
     for instant in instants {
         context.client.remove_snapshot(directory, &export.pin_name(instant)).await?;
     }
@@ -331,7 +333,8 @@ async fn check_not_removed(context: &Context, directory: InodeId) -> Result<Remo
     }
 }
 
-/// The instants of the export's snapshots. Those of a directory that it had before are removed.
+/// Returns the instants of the export's snapshots, and removes the snapshots of directories that the export
+/// used before.
 async fn own_instants(context: &Context, export: &pb::Export) -> Result<BTreeSet<u64>, ClientError> {
     let mut pins = context.upkeep.pins().await?.pins;
     pins.retain(|pin| export.has_pin(pin));
@@ -346,7 +349,8 @@ async fn own_instants(context: &Context, export: &pb::Export) -> Result<BTreeSet
     Ok(instants)
 }
 
-/// Returns the instant of the new snapshot. `since` is that of the last finished one, if it still exists.
+/// Takes a snapshot and returns its instant. `since` is the instant of the last finished snapshot, if that
+/// still exists.
 async fn make_snapshot(
     context: &Context,
     export: &pb::Export,
@@ -368,8 +372,8 @@ async fn make_snapshot(
     Ok(instant)
 }
 
-/// Whether a round would empty the bucket. An `rm -r` that may not remove some directories leaves such a
-/// tree.
+/// Returns whether a round would empty the bucket. An `rm -r` that is not allowed to remove some directories
+/// leaves such a tree.
 async fn has_lost_all_files(
     context: &Context,
     export: &pb::Export,
@@ -384,7 +388,7 @@ async fn has_lost_all_files(
             Ok(false)
         }
         Some(since) => has_file(&context.client.at(since), InodeId(export.directory)).await,
-        // After a failed round, nothing says what the bucket has, and it may be the last copy.
+        // After a failed round, the bucket's contents are unknown, and they may be the last copy.
         None => Ok(true),
     }
 }
@@ -396,7 +400,7 @@ async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time
     let began = Instant::now();
     let mut before = None;
     loop {
-        // The instant comes first, so that both checks see all that happened up to it.
+        // Take the instant first, so that both checks see everything that happened up to it.
         let instant = context.now();
         let usage = context.client.patient_census(instant).await?.usage(directory).await?;
         // The directory is not lost yet: the removal may be refused.
@@ -439,7 +443,8 @@ async fn report_finished(context: &Context, mut export: pb::Export) -> Result<()
     context.upkeep.report_export(export).await
 }
 
-/// Where the directory was moved. The path is only for people, so the old one will do if the search fails.
+/// Returns the directory's new path if it was moved. The path is only displayed to users, so the old one is
+/// kept if the search fails.
 async fn new_path(context: &Context, export: &pb::Export) -> Option<String> {
     let directory = InodeId(export.directory);
     let paths = DirectoryPaths::new(&context.client);
@@ -449,7 +454,7 @@ async fn new_path(context: &Context, export: &pb::Export) -> Option<String> {
     if path == export.path {
         return None;
     }
-    // `publish` moves the old tree aside before it removes it, and nobody would recognize that path.
+    // `publish` renames the old tree before removing it, and users would not recognize that temporary path.
     sleep(WATCHED_FOR).await;
     let is_being_removed = context.client.is_being_removed(directory).await.ok()?;
     (!is_being_removed).then_some(path)

@@ -1,7 +1,8 @@
-//! Erases blocks that no file needs: replaced ones, those of purged files, and those that writers have left.
-//! Returns the loans of such files, too, which may purge their lenders in turn.
+//! Erases blocks that no file needs: replaced blocks, blocks of purged files, and blocks that writers have
+//! abandoned. Also releases the shared references (loans) of such files, which may purge their lenders in
+//! turn.
 //!
-//! Each janitor does this for the shards of its share. Those that make no backups take their horizons from
+//! Each janitor does this for the shards of its share. Janitors that make no backups take their horizons from
 //! the map (ADR 0066).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +24,9 @@ use pb::JanitorTaskKind::JanitorTaskGarbage as Garbage;
 use crate::backups::CATCH_UP_MAX;
 use crate::context::{Context, others};
 
-/// Blocks and loans in one page.
+/// Number of blocks and shared references in one page.
 const PAGE: u32 = 2048;
-/// Shards that are looked at at the same time.
+/// Number of shards that are processed concurrently.
 const SHARDS_IN_FLIGHT: usize = 4;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If there is nothing to erase, the pause grows in steps up to this many intervals, so that an idle cluster
@@ -37,20 +38,21 @@ const GATHER: Duration = Duration::from_secs(2);
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
 const UNSURE: &str = "after `eggsctl recover`, purged files keep their space until fsck has run";
 
-/// What a round over the shards of a share has done and found.
+/// Results of one round over the shards of a share.
 #[derive(Debug, Default)]
 struct Round {
     erased: u64,
-    /// The blocks that wait on read-only disks.
+    /// Number of blocks waiting on read-only disks, per shard.
     waiting: BTreeMap<ShardId, u64>,
-    /// The shards to look at next, because returned loans have purged files there.
+    /// The shards to process next, because released references have purged files there.
     next: BTreeSet<ShardId>,
-    /// The shards with garbage that the last backups still name.
+    /// The shards with garbage that the last backups still reference.
     backed_up: BTreeSet<ShardId>,
-    /// These get no more loans back in this round, since every try might take a whole deadline.
+    /// Shards that failed to release references. They get no more such requests in this round, since each
+    /// attempt might take a whole deadline.
     failed: BTreeSet<ShardId>,
     marked: BTreeSet<ShardId>,
-    /// A shard may have lost loans, and purges no files.
+    /// Whether a shard may have lost shared references, and therefore purges no files.
     is_unsure: bool,
 }
 
@@ -77,7 +79,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Waits until this janitor has shards, or is the chosen one, which acts on what the others find.
+/// Waits until this janitor has shards, or is the chosen one, which acts on the findings of the others.
 async fn until_it_takes_part(context: &Context) {
     let takes_part =
         |map: &pb::ClusterMapReply| context.is_chosen(map) || share(map, context.boot) != Share::NONE;
@@ -88,8 +90,8 @@ async fn until_it_takes_part(context: &Context) {
 }
 
 impl Round {
-    /// Looks at the shards of this janitor, and again at those whose garbage needs a new backup. Then it
-    /// follows chains of loans into any shard, until the other shards have waited for `interval`.
+    /// Processes this janitor's shards, and then again the shards whose garbage needed a new backup. Then
+    /// follows chains of shared references into any shard, until the other shards have waited for `interval`.
     async fn go(context: &Context, interval: Duration) -> Round {
         let map = context.map.get();
         let own = share(&map, context.boot);
@@ -112,7 +114,8 @@ impl Round {
         round.into_inner()
     }
 
-    /// Passes marked versions and doubts about loans to the chosen janitor. That one starts the work for all.
+    /// Passes marked versions and possibly lost shared references to the chosen janitor, which starts that
+    /// work for all janitors.
     fn refer(&self, context: &Context) {
         let mut referred = context.referred.lock();
         referred.marked.clone_from(&self.marked);
@@ -171,7 +174,7 @@ async fn ask_for_backups(context: &Context, before: &pb::ClusterMapReply, shards
     }
 }
 
-/// Reacts to what the map says about garbage. Does not end.
+/// Reacts to garbage-related changes in the map. Never returns.
 pub(crate) async fn follow_others(context: &Context) {
     tokio::join!(
         follow_moves(context),
@@ -181,8 +184,8 @@ pub(crate) async fn follow_others(context: &Context) {
     );
 }
 
-/// Wakes [`run`] when a doubt begins or ends. After a restore, the first round makes the shards sure of their
-/// loans.
+/// Wakes [`run`] when the cluster enters or leaves a state of doubt. After a restore, the first round lets
+/// the shards confirm their shared references.
 async fn follow_doubts(context: &Context) {
     let mut seen = 0;
     loop {
@@ -197,7 +200,7 @@ async fn changed(context: &Context, seen: u64, count: impl Fn(&pb::ClusterMapRep
     count(&context.map.get())
 }
 
-/// Wakes [`run`] when other janitors have replaced or given up blocks. Balancing must see soon that a disk
+/// Wakes [`run`] when other janitors have replaced or released blocks. Balancing must see soon that a disk
 /// has become emptier.
 async fn follow_moves(context: &Context) {
     let moved = |map: &pb::ClusterMapReply| {
@@ -215,7 +218,8 @@ async fn follow_moves(context: &Context) {
     }
 }
 
-/// Only the first janitor can call a disk empty, and any janitor may have erased its last block.
+/// Wakes the first janitor's repair loop after erasures. Only the first janitor can declare a disk empty, but
+/// any janitor may have erased the disk's last block.
 async fn follow_erasures(context: &Context) {
     let erased = |map: &pb::ClusterMapReply| {
         let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
@@ -231,7 +235,7 @@ async fn follow_erasures(context: &Context) {
     }
 }
 
-/// Makes the backups for which the garbage of other janitors waits. One round serves all that have asked.
+/// Makes the backups for which the garbage of other janitors waits. One round serves all requests.
 async fn back_up_for_others(context: &Context) {
     let wanted = |map: &pb::ClusterMapReply| Referred::of(others(map, context.boot)).backups_wanted;
     let mut seen = 0;
@@ -251,7 +255,8 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let promises = &context.backups.promises(map);
     let of_shard = |shard: ShardId| async move {
         let horizon = if DestructiveWork::Erasure.waits(map) {
-            // The shard lists nothing then, but still says whether it is sure of its loans.
+            // The shard lists nothing for this horizon, but still reports whether it may have lost shared
+            // references.
             Some(pb::GarbageHorizon::default())
         } else if context.is_chosen(map) {
             promises.as_ref().map(|promises| promises.horizon(shard.into(), now))
@@ -265,7 +270,7 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
     stream::iter(shards).for_each_concurrent(SHARDS_IN_FLIGHT, of_shard).await;
 }
 
-/// Erases the blocks and returns the loans that a shard lists as garbage.
+/// Erases the blocks and releases the shared references that a shard lists as garbage.
 async fn collect(
     context: &Context,
     shard: ShardId,
@@ -295,7 +300,7 @@ async fn collect(
             *round.lock().waiting.entry(shard).or_default() += sorted.read_only;
         }
         let erased = erase(context, sorted).await;
-        // Those on no block service stand for spans without blocks, or are only deferred.
+        // Entries without a block service stand for spans without blocks, or are only deferred.
         let count = erased.iter().filter(|block| block.block_service != 0).count() as u64;
         context.upkeep.forget_garbage(shard, erased).await?;
         round.lock().erased += count;
@@ -305,7 +310,7 @@ async fn collect(
     }
 }
 
-/// Returns the loans that a shard has listed, as far as their lenders' shards answer.
+/// Releases the shared references that a shard has listed, as far as the lenders' shards reply.
 async fn return_loans(
     context: &Context,
     listed_by: ShardId,
@@ -330,8 +335,9 @@ async fn return_loans(
     Ok(())
 }
 
-/// The disks of these blocks. An unknown disk may be gone for good, or newer than the map here. So the map is
-/// requested after the blocks were listed, and has every disk that they may be on.
+/// Returns a disk list that covers these blocks. An unknown disk may be permanently gone, or newer than the
+/// local map. In that case a map is requested after the blocks were listed, so that it has every disk that
+/// they may be on.
 async fn disks_of(context: &Context, blocks: &[pb::GarbageBlock]) -> Result<Disks, RegistryCallError> {
     let disks = context.disks();
     let all = blocks.iter().all(|block| disks.knows(BlockServiceId(block.block_service)));
@@ -341,10 +347,10 @@ async fn disks_of(context: &Context, blocks: &[pb::GarbageBlock]) -> Result<Disk
 /// Garbage, sorted by what can be done with it now.
 #[derive(Debug, Default)]
 struct Sorted {
-    /// Blocks on disks that are gone need not be erased.
+    /// Blocks on disks that are gone, which need not be erased.
     gone: Vec<pb::ErasedBlock>,
     ask: Vec<pb::GarbageBlock>,
-    /// The number of blocks on read-only disks. Those on disks that are away wait, too.
+    /// Number of blocks on read-only disks. Blocks on offline disks also wait, but are not counted.
     read_only: u64,
 }
 
@@ -363,7 +369,7 @@ impl Sorted {
     }
 }
 
-/// Erases the blocks on disks that answer.
+/// Erases the blocks on the disks that respond.
 async fn erase(context: &Context, sorted: Sorted) -> Vec<pb::ErasedBlock> {
     let Sorted { mut gone, ask: asked, .. } = sorted;
     let requests = asked.iter().map(|block| pb::EraseBlock {

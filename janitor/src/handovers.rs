@@ -1,8 +1,8 @@
-//! Makes the handovers that users have asked for: `publish`, and moves to other areas, of trees with settings
-//! (SE-1).
+//! Carries out the handovers that users have requested: `publish`, and moves to other areas, of trees with
+//! settings (SE-1).
 //!
-//! [`Handover`] has the steps. A request stays in the registry until all are done, so the next janitor
-//! finishes what this one began.
+//! [`Handover`] implements the steps. A request stays in the registry until all steps are done, so the next
+//! janitor finishes what this one began.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,10 +14,10 @@ use eggs_proto::pb::{self, AreaState, HandoverState};
 
 use crate::context::Context;
 
-/// How often the registry is asked while the map says that a handover is unfinished.
+/// Interval for polling the registry while the map shows an unfinished handover.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Marking that makes no progress for this long is tried again in the next round, so that other handovers can
-/// be made. A hold ends sooner.
+/// Marking that makes no progress for this long is retried in the next round, so that other handovers can
+/// proceed. Delegations expire sooner.
 const BUSY_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: &Context) {
@@ -30,7 +30,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Makes them one after the other, since each may need the settings that an earlier one brings.
+/// Carries out the handovers one after another, since each may need the settings that an earlier one brings.
 async fn round(context: &Context) {
     let mut unsettled = BTreeSet::new();
     for request in Handover::unfinished(&context.client).await.unwrap_or_default() {
@@ -47,7 +47,8 @@ async fn round(context: &Context) {
     }
 }
 
-/// The inner result is the user's. After an outer error, the handover must be tried again.
+/// Carries out one handover. The inner result is reported to the user. After an outer error, the handover
+/// must be retried.
 async fn make(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
     if request.state() != HandoverState::HandoverRunning {
         return make_from_start(context, request).await;
@@ -55,7 +56,7 @@ async fn make(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
     let mut begun = Handover::plan(&context.client, request.clone()).await?;
     if begun.is_switched().await? {
         let copied = match if_final(begun.copy().await)? {
-            // The next plan does without that directory.
+            // The next plan omits the missing directory.
             Err(error) if error.is_not_found() => return Err(error),
             copied => copied,
         };
@@ -65,10 +66,10 @@ async fn make(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
     begun.protect().await?;
     let Err(refusal) = make_from_start(context, request).await? else { return Ok(Ok(())) };
     if begun.is_switched().await? {
-        // The new tree is in use, so it keeps what it has got. The next try finishes.
+        // The new tree is in use, so it keeps what it has received. The next attempt finishes the handover.
         return Err(refusal);
     }
-    // The marks of an earlier try would open the new tree to the users of the old one.
+    // The marks from an earlier attempt would open the new tree to the users of the old one.
     for (area, _) in begun.areas() {
         mark(context, area, AreaState::Clearing).await?;
     }
@@ -91,13 +92,14 @@ async fn make_from_start(context: &Context, request: &pb::Handover) -> Result<Re
     };
     match if_final(prepare_and_switch(context, &mut handover).await)? {
         Ok(()) => finish(&mut handover, Ok(())).await,
-        // Another program has changed the names. The next try copies what is missing.
+        // Another program has changed the names. The next attempt copies what is missing.
         Err(refusal) if handover.is_switched().await? => Err(refusal),
         Err(refusal) => undo(context, &mut handover).await.map(|()| Err(refusal)),
     }
 }
 
-/// The switch cannot be taken back, so a refusal is only reported. The user then leaves the old tree.
+/// Finishes a handover after the switch. The switch cannot be undone, so a refusal is only reported. The user
+/// then leaves the old tree in place.
 async fn finish(handover: &mut Handover, copied: Result<()>) -> Result<Result<()>> {
     let finished = if_final(handover.finish().await)?;
     Ok(copied.and(finished).map_err(|error| ClientError::Refused {
@@ -107,7 +109,7 @@ async fn finish(handover: &mut Handover, copied: Result<()>) -> Result<Result<()
     }))
 }
 
-/// Returns an error that may pass as the outer one.
+/// Returns a transient error as the outer error, and any other result as the inner result.
 fn if_final<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(error) if error.is_unreachable() || is_busy(&error) => Err(error),
@@ -157,7 +159,7 @@ async fn mark(context: &Context, mut area: pb::Area, state: AreaState) -> Result
         }
         for (step, reply) in context.upkeep.mark_areas(wave).await {
             match reply {
-                // A name that is locked or held is free in a moment.
+                // A name that is locked or delegated is released soon.
                 Err(error) if is_busy(&error) && progressed.elapsed() < BUSY_MAX => {
                     tokio::time::sleep(INTERVAL / 10).await;
                     marking.answered(step, None);

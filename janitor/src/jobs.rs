@@ -1,4 +1,4 @@
-//! Jobs that people gave the janitor, and their progress. The registry stores both.
+//! Jobs that users have given the janitor, and their progress. The registry stores both.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +21,12 @@ pub(crate) fn open(context: &Context, kind: pb::JanitorTaskKind) -> Vec<pb::Job>
     jobs.filter(|job| !is_done(job)).collect()
 }
 
-/// Whether to continue with a job: it was not cancelled, and no other janitor has taken over.
+/// Returns whether to continue with a job: it was not cancelled, and no other janitor has taken over.
 pub(crate) fn goes_on(context: &Context, job: &pb::Job) -> bool {
     context.map.get().jobs.iter().any(|open| open.id == job.id) && context.works()
 }
 
-/// Notes the progress of a job, for the registry and for people.
+/// Records the progress of a job, for the registry and for status output.
 pub(crate) fn tell(context: &Context, job: &pb::Job, now: &pb::JobProgress, state: &str) {
     let mut jobs = context.jobs.lock();
     jobs.retain(|other| other.id != job.id);

@@ -1,21 +1,21 @@
-//! The janitor daemon: the only part that moves or erases data without being asked.
+//! The janitor daemon: the only component that moves or erases data without being asked.
 //!
-//! `eggs-janitor-core` decides what to do and in which order (JA-1 …). This crate has [`service`] (its life),
-//! `context` (what all parts have in common), `progress` (what it is doing, for people), `budget` (how fast,
-//! how much memory), and a file for each kind of work: `repair` (rounds), `repair/scan` (what needs repair),
-//! `repair/span` (one span), `lost` (disks that are away), `risk` (files without redundancy), `scrub`,
-//! `garbage`, `rebalance`, `spread`, `restripe`, `restripe/marked` (versions that keep too much alive),
-//! `collect` (deleted files and old versions that nothing keeps any more), `snapshots` (those that policies
-//! ask for), `backups` (of the metadata), `recovered` (loans that `recover` may have lost), `tiers` and
-//! `expiry` (files that come of age, found by the walk of `aging`). `jobs` has the jobs that people gave the
-//! janitor.
+//! `eggs-janitor-core` decides what to do and in which order (JA-1 …). This crate has [`service`] (the
+//! lifecycle), `context` (shared state), `progress` (status reports), `budget` (rate and memory limits), and
+//! a file for each kind of work: `repair` (rounds), `repair/scan` (finding what needs repair), `repair/span`
+//! (one span), `lost` (offline disks), `risk` (files without redundancy), `scrub`, `garbage`, `rebalance`,
+//! `spread`, `restripe`, `restripe/marked` (versions that keep too much data alive), `collect` (deleted files
+//! and old versions that nothing keeps any more), `snapshots` (snapshots that policies require), `backups`
+//! (metadata backups), `recovered` (shared references that `recover` may have lost), `tiers` and `expiry`
+//! (files that reach a given age, found by the walk in `aging`). `jobs` has the jobs that users have given
+//! the janitor.
 //!
-//! It stores nothing on disk. The metadata has the places of blocks and the times of checks, and the registry
-//! has the progress of jobs. So a killed janitor continues where it was, or another one takes its place. If
-//! two of them work at the same time, some work is at worst done twice, because every change of the metadata
-//! is conditional.
+//! The janitor stores nothing on disk. The metadata has the locations of blocks and the times of checks, and
+//! the registry has the progress of jobs. A killed janitor therefore continues where it stopped, or another
+//! one takes its place. If two janitors work concurrently, some work is at worst done twice, because every
+//! change to the metadata is conditional.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod aging;
 mod areas;

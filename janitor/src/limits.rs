@@ -1,7 +1,7 @@
-//! Watches quotas: names those that are nearly full in the heartbeat, and has the limits on history enforced.
-//! Also names the directories that store files without parity.
+//! Monitors quotas: reports the nearly full ones in the heartbeat, and enforces history limits. Also reports
+//! the directories that store files without parity.
 //!
-//! Only the chosen janitor does this, and only after a shard has logged something. So an idle cluster stays
+//! Only the chosen janitor does this, and only after a shard has logged something, so an idle cluster stays
 //! asleep.
 
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A pause is this many times as long as the round before it.
 const PAUSE_FACTOR: u32 = 4;
-/// History that stays beyond its limit is counted this often within the grace: entries leave the grace, and
-/// snapshots end.
+/// History that stays above its limit is recounted this many times per grace period, because entries leave
+/// the grace period and snapshots expire.
 const COUNTS_PER_GRACE: u64 = 4;
-/// To find policies without parity, all shards are asked. That happens at most once in this many rounds.
+/// The search for policies without parity queries all shards, so it runs at most once in this many rounds.
 const ROUNDS_PER_SEARCH: u32 = 6;
 
 pub(crate) async fn run(context: &Context) {
@@ -45,17 +45,17 @@ pub(crate) async fn run(context: &Context) {
 struct Counted {
     past_bytes: u64,
     limit: u64,
-    /// What the limit cannot take.
+    /// Bytes that the limit cannot remove.
     fixed_bytes: u64,
     again_at: Time,
 }
 
 #[derive(Default)]
 struct Watch {
-    /// The sum of the shards' log indexes before the last complete look at the quotas.
+    /// The sum of the shards' log indexes before the last complete check of the quotas.
     logged: Option<u64>,
     histories: BTreeMap<InodeId, Counted>,
-    /// The same before the last search for policies without parity.
+    /// The sum of the shards' log indexes before the last search for policies without parity.
     searched: Option<u64>,
     rounds_until_search: u32,
 }
@@ -74,7 +74,7 @@ impl Watch {
         self.look_at_parity(context, &map, logged).await.map_err(about_cluster)
     }
 
-    /// Returns whether all limits on history were looked after.
+    /// Checks the quotas. Returns whether all history limits were handled.
     async fn look_at_quotas(&mut self, context: &Context) -> eggs_trees::Result<bool> {
         let root = context.upkeep.stored_totals(InodeId::ROOT).await.map_err(about_cluster)?;
         let has_quotas = root.and_then(|report| report.totals).is_some_and(|totals| totals.quotas > 0);
@@ -91,7 +91,7 @@ impl Watch {
             })
             .collect::<BTreeMap<_, _>>();
         self.histories.retain(|directory, _| exceeded.contains_key(directory));
-        // To remove history may take long.
+        // Report first, because removing history may take a long time.
         self.report(context, &quotas);
         let mut is_whole = true;
         for (directory, (past_bytes, limit)) in exceeded {
@@ -101,7 +101,7 @@ impl Watch {
         Ok(is_whole)
     }
 
-    /// Returns false if it must be tried again.
+    /// Enforces the history limit of one directory. Returns false if this must be retried.
     async fn hold_history(&mut self, context: &Context, top: InodeId, past_bytes: u64, limit: u64) -> bool {
         if !context.collects() || context.map.get().level < LEVEL_NEEDS {
             return false;
@@ -123,7 +123,8 @@ impl Watch {
         }
     }
 
-    /// A full history is usual. It is reported only if the limit cannot make room in it.
+    /// Reports the nearly full quotas. A full history is normal, so it is reported only if the limit cannot
+    /// free space in it.
     fn report(&self, context: &Context, quotas: &[(TreePath, InodeId, Usage)]) {
         let described = quotas.iter().filter_map(|(path, directory, usage)| {
             let fixed_bytes = self.histories.get(directory).map_or(0, |counted| counted.fixed_bytes);
@@ -161,7 +162,7 @@ impl Watch {
     }
 }
 
-/// The directories, living or deleted, whose own policies ask for spans without parity.
+/// Returns the live or deleted directories whose own policies ask for spans without parity.
 async fn without_parity(context: &Context) -> Result<pb::CountedPaths, ClientError> {
     let mut found = pb::CountedPaths::default();
     for shard in ShardId::all() {

@@ -1,4 +1,4 @@
-//! Gives up disks that are away for too long, but not too many of them (JA-4).
+//! Writes off disks that have been offline for too long, unless there are too many of them (JA-4).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ pub(crate) async fn run(context: &Context) {
     let began = Instant::now();
     loop {
         context.until_it_works().await;
-        // An old map is worse than none: after a long gap between maps, the times of disks start over.
+        // An old map is worse than none. After a long gap between maps, the disks' offline timers start over.
         if let Some(map) = seen(context).await {
             let now = Time(u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX));
             let disks = Disks::of(&map);
@@ -44,13 +44,13 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// After a restore, disks are away until people bring them back, so none is given up before an admin has
-/// looked (RG-39).
+/// Returns the limits in force. After a restore, disks are offline until operators bring them back, so none
+/// is written off before an admin has reviewed the restore (RG-39).
 fn in_force(limits: Limits, map: &pb::ClusterMapReply) -> Limits {
     Limits { after: limits.after.filter(|_| !DestructiveWork::WriteOff.waits(map)), ..limits }
 }
 
-/// How many disks are given up at once without being asked, in words.
+/// Describes in words how many disks may be written off automatically at the same time.
 fn unasked(limits: &Limits, disks: &Disks) -> String {
     match (limits.allowed(disks.len()), limits.allowed_hosts(count_hosts(disks))) {
         (0, _) => "nothing".to_owned(),
@@ -62,8 +62,8 @@ fn unasked(limits: &Limits, disks: &Disks) -> String {
     }
 }
 
-/// Explains why disks that are away are not given up: together with those that were given up and are not
-/// empty yet, there are too many.
+/// Explains why offline disks are not written off: together with the written-off disks that are not empty
+/// yet, there are too many.
 fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
     let disks = |number: usize| count(number as u64, "disk is", "disks are");
     let mut text = format!("{} down and may be lost", disks(away));
@@ -79,7 +79,8 @@ fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
     text
 }
 
-/// The map. If a disk may be away, it is requested now, since the last one may be old.
+/// Returns the map, if it can be trusted. If a disk may be offline, a fresh map is requested, since the last
+/// one may be old.
 async fn seen(context: &Context) -> Option<Arc<pb::ClusterMapReply>> {
     let map = context.map.get();
     let quiet = !Disks::of(&map).iter().any(|(_, disk)| silent(disk));
@@ -87,7 +88,7 @@ async fn seen(context: &Context) -> Option<Arc<pb::ClusterMapReply>> {
     can_be_believed(&map, context.boot).then_some(map)
 }
 
-/// Whether the registry has heard of all hosts, and has chosen this janitor.
+/// Returns whether all hosts have reported to the registry, and the registry has chosen this janitor.
 fn can_be_believed(map: &pb::ClusterMapReply, boot: u64) -> bool {
     !map.listening && map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == boot)
 }

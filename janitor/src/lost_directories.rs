@@ -1,5 +1,5 @@
-//! Looks for grants and access keys whose directories were removed, and for stopped followers, and names them
-//! in the heartbeat.
+//! Finds grants and access keys whose directories were removed, as well as stopped followers, and reports
+//! them in the heartbeat.
 //!
 //! The registry has their rows, but only the shards know the directories. Exports and mounts notice such a
 //! loss themselves.
@@ -42,7 +42,7 @@ async fn round(context: &Context) -> Result<pb::LostDirectories, ClientError> {
     Ok(pb::LostDirectories { of_grants, of_access_keys, of_followers })
 }
 
-/// The stored paths of those directories that were removed, each with the inode that `undelete` needs.
+/// Returns the stored paths of the directories that were removed, each with the inode that `undelete` needs.
 async fn removed(
     context: &Context,
     mut directories: BTreeMap<InodeId, Vec<u8>>,

@@ -1,5 +1,5 @@
-//! Spans that have lost more blocks than their parity replaces. They are counted, named in the log, and shown
-//! (JA-3).
+//! Tracks spans that have lost more blocks than their parity can replace. They are counted, logged, and shown
+//! in the status (JA-3).
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,16 @@ use eggs_proto::InodeId;
 
 use crate::context::Context;
 
-/// The most files that are named at once.
+/// Maximum number of files named in one log message.
 const NAMED_MAX: usize = 16;
-/// The most files that are asked for their borrowers. Repair waits meanwhile.
+/// Maximum number of files whose borrowers are looked up, since repair waits in the meantime.
 const ASKED_MAX: usize = 256;
 
-/// The lost spans that a round has found, each once. Beyond the size of the queue they are not distinguished
-/// (JA-5).
+/// The distinct lost spans that a round has found. The set is capped at the size of the queue (JA-5).
 #[derive(Debug, Default)]
 pub(crate) struct LostSpans {
     all: BTreeSet<SpanKey>,
-    /// How many of them the task of the disk with the most lost spans counts.
+    /// Number of these spans that are already counted by the task of the disk with the most lost spans.
     on_worst_disk: u64,
 }
 
@@ -30,7 +29,7 @@ impl LostSpans {
         }
     }
 
-    /// Adds the spans of an earlier round, because this one has not seen all.
+    /// Adds the spans of an earlier round, for when this round was incomplete.
     pub fn extend(&mut self, before: &LostSpans) {
         before.all.iter().for_each(|&key| self.insert(key));
         self.note_on_worst_disk(before.on_worst_disk);
@@ -40,9 +39,9 @@ impl LostSpans {
         self.on_worst_disk = self.on_worst_disk.max(spans);
     }
 
-    /// Shows their number, and names new ones in the log.
+    /// Reports the number of lost spans, and logs the new ones.
     pub async fn tell(&self, context: &Context, before: &LostSpans) {
-        // The janitors of `eggsctl up` have one gauge together.
+        // The janitors of `eggsctl up` share one gauge, so apply only the difference.
         metrics::gauge!("eggs_janitor_lost_spans").increment(self.all.len() as f64 - before.all.len() as f64);
         let elsewhere = (self.all.len() as u64).saturating_sub(self.on_worst_disk);
         context.board.repair_on_the_whole(context.now(), |task| {
@@ -67,7 +66,7 @@ impl LostSpans {
     }
 }
 
-/// Files that borrow from these, also through others, as far as the shards answer.
+/// Returns the files that borrow from `files`, directly or indirectly, as far as the shards reply.
 async fn borrowers(context: &Context, files: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
     let mut found = BTreeSet::new();
     if !context.has_loans() {

@@ -1,6 +1,7 @@
-//! Removes the copies that killed moves to other areas have left (ADR 0058).
+//! Removes the copies left behind by moves to other areas that were killed (ADR 0058).
 //!
-//! A mover holds a key in a directory beside its copy. That directory has a policy, so its shard lists it.
+//! A mover holds a liveness key in a directory next to its copy. That directory has a policy, so its shard
+//! lists it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,13 +17,14 @@ use eggs_rules::doubt::DestructiveWork;
 use crate::aging::tops_of;
 use crate::context::Context;
 
-/// A mover is without its key for a moment at its beginning and its end. So the key must be missing in two
-/// rounds, this far apart.
+/// Minimum time between rounds. A mover briefly has no key when it starts and when it ends, so the key must
+/// be missing in two rounds that are this far apart.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Watch {
-    /// The log index of each shard before a look that found no mover. So an idle cluster stays asleep.
+    /// Each shard's log index before a search that found no mover. Unchanged shards are skipped, so an idle
+    /// cluster stays asleep.
     searched: BTreeMap<ShardId, u64>,
     without_key: BTreeSet<InodeId>,
     /// The directories of each shard that have such a policy for another reason.
@@ -100,14 +102,16 @@ async fn remove_copy(context: &Context, mover: &DirectoryEntry) -> Result<(), Cl
     let client = &context.client;
     let parent = client.directory_inode(mover.parent).await?;
     let name = mover.name.strip_suffix(MOVER).unwrap_or_default();
-    // A mover that was only cut off must not give its name to a copy that is half removed.
+    // Rename the copy first. A mover that was only disconnected must not give the final name to a
+    // half-removed copy.
     let taken = [name, b"-old"].concat();
     match parent.rename_to(name, &parent, &taken, Replace::Refuse).await {
         Err(error) if error.refusal().is_some() => {}
         renamed => drop(renamed?),
     }
     if let Ok(copy) = parent.lookup(&taken).await {
-        // Any writer can give a tree such a name, but may not end its settings.
+        // Any writer can give a tree such a name, but must not be able to remove the tree's settings that
+        // way.
         if !copy.inode.is_directory() || client.settings_in_tree(copy.inode).await?.is_empty() {
             Internal(client).remove_tree(&parent, &taken).await?;
         }

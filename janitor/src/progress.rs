@@ -1,4 +1,4 @@
-//! What the janitor is doing, for people. The registry gets it with every heartbeat.
+//! Human-readable status of the janitor's tasks, sent to the registry with every heartbeat.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use eggs_proto::{Time, pb};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind as Kind;
 
-/// The most tasks that the registry gets: the most urgent ones.
+/// Maximum number of tasks sent to the registry. The most urgent ones are sent.
 const TASKS_TOLD_MAX: usize = 128;
 /// A rate below this counts as 0. Otherwise the rate of an idle task would change for a long time, and every
 /// change is sent to all watchers.
 const RATE_MIN: u64 = 1000;
-/// The longest text about the state of a task.
+/// Maximum length of a task's state text.
 const STATE_BYTES_MAX: usize = 300;
 
 #[derive(Debug, Default)]
@@ -29,13 +29,13 @@ struct Entry {
 }
 
 impl Board {
-    /// Changes a task. If there is none, it begins now.
+    /// Updates a task, starting it at `now` if it does not exist.
     pub fn update(&self, kind: Kind, about: u64, now: Time, change: impl FnOnce(&mut pb::JanitorTask)) {
         change_in(&mut self.tasks.lock(), kind, about, now, change);
     }
 
-    /// Changes the task about repair in general, not of one disk. It is removed when it says nothing any
-    /// more.
+    /// Updates the task for repair in general, as opposed to one disk. The task is removed once it has
+    /// nothing to report.
     pub fn repair_on_the_whole(&self, now: Time, change: impl FnOnce(&mut pb::JanitorTask)) {
         let (mut tasks, kind) = (self.tasks.lock(), Kind::JanitorTaskRepair);
         change_in(&mut tasks, kind, 0, now, change);
@@ -48,7 +48,8 @@ impl Board {
         self.update(kind, about, now, |task| task.state = state);
     }
 
-    /// The rest of a task cannot be done now, so its former rate says nothing about its end.
+    /// Resets a task's rate. Use this when the remaining work cannot be done now, so that the former rate
+    /// does not predict the end.
     pub fn stand_still(&self, kind: Kind, about: u64, now: Time) {
         if let Some(entry) = self.tasks.lock().get_mut(&(kind.into(), about)) {
             entry.rate = new_rate(kind, now);
@@ -60,7 +61,7 @@ impl Board {
         self.tasks.lock().retain(|&(of, about), _| of != i32::from(kind) || keep(about));
     }
 
-    /// The most urgent first.
+    /// Returns the tasks, the most urgent first.
     pub fn tasks(&self, now: Time) -> Vec<pb::JanitorTask> {
         let mut tasks: Vec<pb::JanitorTask> = self
             .tasks
@@ -93,8 +94,8 @@ fn change_in(
     });
     let before = entry.task.bytes_done;
     change(&mut entry.task);
-    // The registry refuses a heartbeat with texts that are too long, and would then count this janitor as
-    // away.
+    // The registry refuses a heartbeat with texts that are too long, and would then consider this janitor
+    // offline.
     entry.task.state = one_line(&entry.task.state);
     entry.rate.add(entry.task.bytes_done.saturating_sub(before), now);
 }

@@ -61,7 +61,7 @@ async fn carry_out(
         task.bytes_total = task.bytes_done + bytes;
         task.state.clear();
     });
-    // All janitors read the same disk, so they divide what one of them would ask of it.
+    // All janitors read the same disk, so they divide one janitor's concurrency limit among themselves.
     let in_flight = share.part_of(context.settings.repairs_in_flight.into()) as usize;
     stream::iter(spans).for_each_concurrent(in_flight, |key| relieve(context, plan, share, key)).await;
     unanswered.result()
@@ -101,7 +101,7 @@ async fn relieve(context: &Context, plan: &Plan, share: Share, key: SpanKey) {
             task.spans_done += 1;
             task.bytes_done += fixed.bytes();
         }),
-        // For example, no disk has room for it.
+        // For example, no disk has space for the block.
         Err(error) => tracing::debug!(file = %key.file, %error, "span not moved"),
     }
 }

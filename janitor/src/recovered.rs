@@ -1,5 +1,5 @@
-//! Runs fsck after `eggsctl recover`. Until it has made lost loans again, the recovered shards free no purged
-//! file.
+//! Runs fsck after `eggsctl recover`. The recovered shards free no purged file until fsck has recreated the
+//! lost shared references (loans).
 
 use std::time::Duration;
 

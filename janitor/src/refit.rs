@@ -1,4 +1,4 @@
-//! Codes one fitted span again (JA-17): for `spread` in a better layout, and for `repair` in a narrower one.
+//! Re-encodes one fitted span (JA-17): in a better layout for `spread`, and in a narrower one for `repair`.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::repair::span::{Bad, Fixed};
 
-/// `None`: the span has no better layout now.
+/// Re-encodes a span in a better layout. Returns `None` if there is no better layout now.
 pub(crate) async fn improve(
     context: &Context,
     key: SpanKey,
@@ -30,7 +30,8 @@ pub(crate) async fn improve(
     store(context, key.file, &span, layout).await.map(Some)
 }
 
-/// `None`: the span is exact or cannot be read, or no layout has room.
+/// Re-encodes a span in a narrower layout. Returns `None` if the span is exact or unreadable, or if no layout
+/// fits.
 pub(crate) async fn narrow(
     context: &Context,
     key: SpanKey,

@@ -1,10 +1,10 @@
-//! Repairs in rounds. A round searches for damaged spans, and repairs the most urgent ones at the same time
+//! Repairs spans in rounds. A round searches for damaged spans, and concurrently repairs the most urgent ones
 //! (JA-2).
 //!
-//! It searches the files of its share with blocks on disks that should be emptied, and their reported blocks.
-//! The queue is bounded; spans without a place in it are found by the next round. A round ends early if
-//! another disk is lost, or the shares change. A disk is empty if a round of the first janitor finds nothing
-//! of any share on it, and no span that is being written there (JA-11).
+//! A round searches the files of the janitor's share that have blocks on disks that should be emptied, and
+//! their reported blocks. The queue is bounded, and spans that do not fit are found by the next round. A
+//! round ends early if another disk is lost, or the shares change. A disk is empty if a round of the first
+//! janitor finds nothing of any share on it, and no span that is being written there (JA-11).
 
 mod lagging;
 pub(crate) mod scan;
@@ -35,17 +35,18 @@ use crate::claims::RecentClaims;
 use crate::context::{Context, disk_repairs};
 use crate::lost_spans::LostSpans;
 
-/// Work begins when this many spans were found, or all, so that the most urgent ones come first. …
+/// Repairs begin once this many spans were found, or the search has ended, so that the most urgent spans come
+/// first.
 const HEAD_START: usize = 1024;
-/// … It does not begin later than this, because silent services may delay the search.
+/// Repairs begin after this time at the latest, because unresponsive services may delay the search.
 const HEAD_START_TIME: Duration = Duration::from_secs(5);
-/// The pause between looks at the map for something to do.
+/// Interval for checking the map for work.
 const LOOK: Duration = Duration::from_millis(500);
-/// The first pause after a round that could not do everything. It is doubled up to the longest.
+/// The first pause after a round that could not do everything. It doubles up to `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A disk is not called empty before it has been drained for this long. Until then, shards that do not know
-/// of it yet may place blocks there. These are listed.
+/// A disk is not declared empty until it has been draining for this long. Until then, shards that do not know
+/// about the drain may still place blocks there, which a later search lists.
 const HEARD_OF: Duration = Duration::from_secs(10);
 /// An empty disk is searched again after this time, for blocks that were being written when it was drained.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
@@ -65,7 +66,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let disks = context.disks();
         let has_left = std::mem::replace(&mut was_first, share.is_first()) && !share.is_first();
         if has_left || share == Share::NONE {
-            // Another janitor searches in its place, so what it knows would grow old.
+            // Another janitor does this search now, so the local results would become stale.
             context.board.retain(Repair, |about| about == 0);
             empty.clear();
             context.found_empty.lock().clear();
@@ -143,8 +144,8 @@ pub(crate) async fn run(context: &Arc<Context>) {
     }
 }
 
-/// The disk with the most lost spans. The registry counts those of this disk, and adds what the janitors
-/// report beside them.
+/// Returns the disk with the most lost spans. The registry counts this disk's lost spans, and adds the
+/// further ones that the janitors report.
 fn worst_disk(map: &pb::ClusterMapReply) -> Option<BlockServiceId> {
     disk_repairs(map).max_by_key(|task| (task.spans_lost, task.about)).map(|task| BlockServiceId(task.about))
 }
@@ -161,10 +162,10 @@ struct Round {
     began: Instant,
     share: Share,
     disks: Disks,
-    /// Disks that have been drained only for a moment.
+    /// Disks that have only just started draining.
     fresh: BTreeSet<BlockServiceId>,
     queue: Mutex<Queue>,
-    /// Spans for which there was no room in earlier rounds.
+    /// Spans for which no disk had free space in earlier rounds.
     no_room: Mutex<NoRoom>,
     /// Signals that the queue has something, or that the search has ended.
     more: Notify,
@@ -187,13 +188,13 @@ struct Progress {
     lost: LostSpans,
     done: u64,
     failed: u64,
-    /// The longest block that was found.
+    /// Size of the largest block that was found.
     block_bytes_max: u64,
     /// Disks on which something is still being written.
     waiting: BTreeMap<BlockServiceId, String>,
 }
 
-/// A span on one disk, as it was found.
+/// The part of a span that is on one disk, as the search found it.
 #[derive(Debug)]
 struct Part {
     service: BlockServiceId,
@@ -232,8 +233,7 @@ impl Round {
         })
     }
 
-    /// Searches and repairs. Returns the disks on which nothing was found, and an error if something did not
-    /// answer.
+    /// Searches and repairs. Returns the disks on which nothing was found, and an error if a request failed.
     async fn go(
         self: &Arc<Self>,
         services: &[BlockServiceId],
@@ -269,8 +269,8 @@ impl Round {
         (nothing_on, found)
     }
 
-    /// Lost blocks are rebuilt from all disks. But all janitors read the same disk when it is drained, so
-    /// they divide what one of them would ask of it.
+    /// Returns the number of workers. Lost blocks are rebuilt from all disks, but when a disk is drained all
+    /// janitors read that same disk, so they divide one janitor's concurrency limit among themselves.
     fn workers(&self, services: &[BlockServiceId]) -> u64 {
         let most = u64::from(self.context.settings.repairs_in_flight);
         let drained =
@@ -278,8 +278,8 @@ impl Round {
         if drained { self.share.part_of(most * services.len() as u64).min(most) } else { most }
     }
 
-    /// Drops the queue because another disk was lost, one is used again, or the shares have changed. The next
-    /// round finds the spans again.
+    /// Completes when the queue must be dropped, because another disk was lost, a disk is back in use, or the
+    /// shares have changed. The next round finds the spans again.
     async fn overtaken(&self) {
         while !self.is_overtaken() {
             tokio::time::sleep(LOOK).await;
@@ -294,9 +294,11 @@ impl Round {
             || self.disks.to_be_emptied().any(is_back)
     }
 
-    /// Searches. Returns the disks on which nothing was found, and an error if something did not answer.
+    /// Searches for spans to repair. Returns the disks on which nothing was found, and an error if a request
+    /// failed.
     async fn find(&self, services: &[BlockServiceId]) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
-        // Both run at the same time, so that reported blocks on a silent host do not delay lost ones.
+        // Run both searches concurrently, so that reported blocks on an unresponsive host do not delay lost
+        // blocks.
         let (reported, (nothing_on, on_disks)) =
             tokio::join!(self.find_reported(), self.find_on_disks(services));
         (nothing_on, reported.and(on_disks))
@@ -312,7 +314,7 @@ impl Round {
             let mut search = Search::new(self.share);
             let found = |key, span: &Span| self.found(key, span, service);
             let waiting = scan::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
-            // The spans of a silent shard are missing from the count.
+            // The count is incomplete if a shard did not reply.
             let searched = if unanswered.first().is_none() { Tally::end_count } else { |_: &mut Tally| {} };
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
@@ -326,7 +328,7 @@ impl Round {
             } else if search.is_empty() {
                 nothing_on.push(service);
             } else if search.has_found() || unanswered.first().is_none() {
-                // The disk has files of other shares, or what this janitor had left is gone.
+                // The disk has files of other shares, or this janitor's remaining spans are gone.
                 self.update(service, searched);
             }
         }
@@ -362,7 +364,8 @@ impl Round {
             tally.bytes_left += bytes;
             *tally.redundancies.entry(need.redundancy).or_default() += 1;
         });
-        // After the tally: a worker may finish the span for another disk now, and subtracts its parts.
+        // This must follow the tally update, because a worker may now finish the span for another disk and
+        // subtract its parts.
         self.progress.lock().parts.entry(key).or_default().push(Part {
             service,
             bytes,
@@ -388,12 +391,12 @@ impl Round {
         loop {
             let mut waiting = std::pin::pin!(self.more.notified());
             waiting.as_mut().enable();
-            // This is read before the queue, so that the queue has everything that was found last.
+            // Read the flag before the queue, so that the queue includes the last spans that were found.
             let all = self.found_all.load(Ordering::Acquire);
             match self.pop(all) {
                 Some(key) => return Some(key),
                 None if all => return None,
-                // Perhaps nothing was found in this time, but the head start is over.
+                // Time out, because the head start ends even if nothing more is found.
                 None => drop(tokio::time::timeout(HEAD_START_TIME, waiting).await),
             }
         }
@@ -408,8 +411,8 @@ impl Round {
         }
     }
 
-    /// Ends when a worker must not wait for its turn: the next span has no block to spare, or the round is
-    /// over.
+    /// Completes when a worker must not wait for its turn, because the next span has no redundancy left or
+    /// the round is over.
     async fn until_pressing(&self) {
         loop {
             let found_all = self.found_all.load(Ordering::Acquire);
@@ -438,7 +441,8 @@ impl Round {
         }
     }
 
-    /// Whether the map says that a disk of the span is away. Then another janitor would do no better.
+    /// Returns whether the map shows a disk of the span as offline, in which case another janitor would do no
+    /// better.
     async fn misses_disk(&self, key: SpanKey) -> bool {
         let span = self.context.upkeep.span_of(key.file, key.offset).await.ok().flatten();
         span.is_some_and(|span| !Need::of(&span, &self.context.disks(), &BTreeSet::new()).away.is_empty())
@@ -515,7 +519,7 @@ impl Round {
                 None => task.least_redundancy,
             };
         });
-        // A part of the total would give too short a forecast.
+        // An incomplete total would make the estimated time too short.
         if !tally.was_counted || tally.stands_still() && self.found_all.load(Ordering::Acquire) {
             self.context.board.stand_still(Repair, service.0, self.context.now());
         }

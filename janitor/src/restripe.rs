@@ -1,13 +1,14 @@
-//! Rewrites files below a directory whose policies have changed since.
+//! Rewrites the files below a directory whose policies have changed since the files were written.
 //!
 //! Files with pieces wait for a second pass. By then their lenders in the tree are rewritten, so most of them
-//! can go on sharing.
+//! can keep sharing.
 //!
-//! The cursor of a job is the path to its present place: for each directory on the way the id and the name
-//! that was reached. The registry gets it with every heartbeat, and a janitor that starts continues there.
+//! A job's cursor is the path to its current position: for each directory on the path, its id and the name
+//! that was reached. The registry gets the cursor with every heartbeat, and a starting janitor continues from
+//! there.
 //!
-//! So this does not use the parallel walker of `eggs-trees`. That one has many directories half done and all
-//! their subdirectories waiting, which no cursor of bounded size describes.
+//! This is why restriping does not use the parallel walker of `eggs-trees`. That walker has many directories
+//! half done and all their subdirectories waiting, which no cursor of bounded size can describe.
 
 mod deleted;
 pub(crate) mod marked;
@@ -29,12 +30,12 @@ use crate::context::Context;
 use crate::jobs;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// Entries of a directory in one page.
+/// Number of directory entries in one page.
 const PAGE: u32 = 256;
-/// The longest cursor. It leaves out deeper directories, which are searched again after a restart.
+/// Maximum size of a cursor. Deeper directories are omitted, and are searched again after a restart.
 const CURSOR_BYTES_MAX: usize = 16 << 10;
 
-/// A directory on the way, and the last name in it that was done or is being done.
+/// A directory on the current path, and the last name in it that was done or is being done.
 #[derive(Clone, PartialEq, Message)]
 struct Position {
     #[prost(fixed64, tag = "1")]
@@ -45,9 +46,9 @@ struct Position {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 enum Pass {
-    /// The first one, which rewrites plain files.
+    /// The first pass, which rewrites plain files.
     Plain = 0,
-    /// The same, once it has met a file with pieces.
+    /// The first pass, after it has encountered a file with pieces.
     MetPieces = 1,
     Pieces = 2,
 }
@@ -61,7 +62,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// The first part of the way, as far as there is room for it.
+    /// Builds a cursor from as much of the path as fits.
     fn of(way: &[Position], pass: Pass) -> Cursor {
         let mut room = CURSOR_BYTES_MAX;
         let fits = |position: &&Position| {
@@ -81,17 +82,17 @@ impl Cursor {
     }
 }
 
-/// The directories on the way, each with its policies. They are found through the one above: to find each
-/// from the root would take the square of a deep tree's depth.
+/// The directories on the current path, each with its policies. Each is resolved through its parent, because
+/// resolving each from the root would be quadratic in the depth of the tree.
 #[derive(Default)]
 struct Directories {
     found: Vec<Directory>,
-    /// The time when all of them were known.
+    /// The time at which all of the directories were first known.
     since: Option<Instant>,
 }
 
 impl Directories {
-    /// The deepest directory.
+    /// Returns the deepest directory of the path.
     async fn last_of(&mut self, way: &[Position], client: &Client) -> Result<&Directory, ClientError> {
         if self.since.take_if(|since| since.elapsed() > POLICIES_FRESH).is_some() {
             self.found.clear();
@@ -106,7 +107,7 @@ impl Directories {
                 None => client.directory_inode(directory).await,
             };
             self.found.push(match below {
-                // It was moved since it was listed.
+                // The directory was moved after it was listed.
                 Err(error) if gone(&error) => client.directory_inode(directory).await?,
                 below => below?,
             });
@@ -230,10 +231,10 @@ async fn page(
     Ok(())
 }
 
-/// Where a job counts the files that it spares for a need.
+/// Returns the job's counter for the files that are spared for a need.
 fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
     match need {
-        // Replicas of 0.3.0 would drop the other counts.
+        // Replicas running 0.3.0 would drop the other counters.
         _ if level < LEVEL_NEEDS => &mut progress.files_failed,
         Need::HardLink => &mut progress.spared_for_links,
         Need::Borrower => &mut progress.spared_for_borrowers,

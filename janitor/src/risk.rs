@@ -1,8 +1,8 @@
-//! Counts the files that can lose no other block while disks are missing, so that nobody takes another disk
-//! away.
+//! Counts the files that cannot survive the loss of another block while disks are missing, so that operators
+//! do not remove another disk.
 //!
-//! It reads the spans of files with blocks on the missing disks, and no others. That is as much as a repair
-//! of these disks reads. The shards rest between pages, as in [`spread`](crate::spread).
+//! The count reads only the spans of files with blocks on the missing disks, which is as much as a repair of
+//! these disks reads. It pauses between pages to spare the shards, as in [`spread`](crate::spread).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,21 +16,21 @@ use crate::context::{Context, PAGE};
 use crate::repair::scan::{FILES_IN_FLIGHT, present};
 use crate::spread::rest;
 
-/// How often to look which disks are missing.
+/// Interval for checking which disks are missing.
 const LOOK: Duration = Duration::from_secs(1);
-/// Counting begins when the same disks are missing for this long: those of a host go and come one after the
-/// other.
+/// Counting begins once the same disks have been missing for this long, because the disks of a host leave and
+/// return one after another.
 const SETTLE: Duration = Duration::from_secs(5);
 /// While there are such files, they are counted again after this time, or after as long as the last count
 /// took, if they may have changed.
 const AGAIN: Duration = Duration::from_secs(10);
-/// While repair fills the links, each answer takes long.
+/// Number of shards that are counted concurrently. While repair saturates the links, each reply is slow.
 const SHARDS_IN_FLIGHT: usize = 8;
 
 pub(crate) async fn run(context: &Context) {
     let mut seen = BTreeSet::new();
     let mut due = None::<Instant>;
-    // What the shards had counted when the last whole count began.
+    // The shards' span counts at the start of the last complete count.
     let mut counted = None;
     loop {
         tokio::time::sleep(LOOK).await;
@@ -54,7 +54,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Returns whether all shards were counted.
+/// Counts the files at risk. Returns whether all shards were counted.
 async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
     let (before, mut found, mut is_whole) = (*context.at_risk.lock(), pb::FilesAtRisk::default(), true);
     let counts = stream::iter(ShardId::all()).map(|shard| async move {
@@ -73,7 +73,7 @@ async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
             tracing::debug!(%shard, %error, "files without redundancy are not counted in this shard");
             is_whole = false;
         }
-        // What was known before counts until everything is counted again.
+        // Keep reporting at least the previous numbers until the recount is complete.
         *context.at_risk.lock() = pb::FilesAtRisk {
             files: found.files.max(before.files),
             unreadable: found.unreadable.max(before.unreadable),

@@ -1,8 +1,9 @@
-//! Scrub: checks every block of every file on its disk, once in a period.
+//! Scrub: checks every block of every file on its disk, once per period.
 //!
-//! Each janitor goes through the shards in a circle, and checks the files of its share. A file whose blocks
-//! were all right gets the time of the check. A bad block is reported as a reader would do, and repaired like
-//! other reported blocks. Blocks on a disk that is away are checked when it is back.
+//! Each janitor cycles through the shards, and checks the files of its share. If all blocks of a file are
+//! intact, the time of the check is stored with the file. A bad block is reported in the same way as by a
+//! reader, and repaired like other reported blocks. Blocks on an offline disk are checked when the disk is
+//! back.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ use pb::JanitorTaskKind::JanitorTaskScrub as Scrub;
 use crate::context::{Context, PAGE};
 use crate::repair::scan::{FILES_IN_FLIGHT, expected};
 
-/// Blocks and bytes in one request, so that a host answers it in time.
+/// Maximum number of blocks and bytes in one request, so that a host replies in time.
 pub(crate) const BATCH_BLOCKS: usize = 64;
 pub(crate) const BATCH_BYTES: u64 = 64 << 20;
 /// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors
@@ -32,7 +33,7 @@ const FIRST_MAX: Duration = Duration::from_secs(60);
 /// A file that is being checked.
 struct File {
     id: u64,
-    /// How many of its blocks were not found to be right yet.
+    /// Number of the file's blocks that have not been verified yet.
     open: usize,
 }
 
@@ -40,7 +41,7 @@ struct File {
 #[derive(Default)]
 struct Batch {
     files: Vec<File>,
-    /// Each with the index of its file.
+    /// The blocks to check, each with the index of its file.
     blocks: Vec<(usize, pb::ExpectedBlock)>,
     bytes: u64,
 }
@@ -86,7 +87,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// What the check of an object counts for in the pace. Its bytes are not read.
+/// The number of bytes that checking an object counts as for the scrub rate. The object's bytes are not read.
 const OBJECT_BYTES: u64 = 64 << 10;
 
 fn pace(context: &Context, period: Duration) {
@@ -165,7 +166,7 @@ async fn look(
     while let Some((file, spans)) = spans.next().await {
         match spans {
             Ok(spans) => batch.add(file, &spans, &disks),
-            // It was purged meanwhile, or cannot be read now. The next round checks it again.
+            // The file was purged in the meantime, or cannot be read now. The next round checks it again.
             Err(error) => tracing::debug!(%file, %error, "file not scrubbed yet"),
         }
         if batch.blocks.len() >= BATCH_BLOCKS || batch.bytes >= BATCH_BYTES {
@@ -262,7 +263,7 @@ async fn report(context: &Context, blocks: Vec<pb::BadBlock>) {
     note_bad(&blocks);
     match context.registry.call(Op::ReportBlocks(pb::ReportBlocks { blocks })).await {
         Ok(_) => context.damage.notify_one(),
-        // Its files got no time for this check, so the next round finds it again.
+        // The affected files were not recorded as scrubbed, so the next round finds the blocks again.
         Err(error) => tracing::warn!(%error, "bad blocks that scrub found could not be reported yet"),
     }
 }

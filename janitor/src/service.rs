@@ -1,5 +1,5 @@
-//! The life of a janitor: it joins the cluster, registers, does its share of the work, and the rest too while
-//! the registry has chosen it.
+//! The janitor's lifecycle. A janitor joins the cluster, registers, and does its share of the work. While the
+//! registry has chosen it, it also does the work that is not shared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,16 +25,16 @@ const RETRY: Duration = Duration::from_millis(500);
 pub struct Config {
     pub shuckle: Vec<String>,
     pub secret: Secret,
-    /// If unset, any cluster that shuckle serves.
+    /// The expected cluster. If unset, the janitor joins whichever cluster shuckle serves.
     pub cluster: Option<ClusterId>,
-    /// The name of its host.
+    /// The name of the janitor's host.
     pub host: String,
-    /// The address of its metrics.
+    /// The address of the janitor's metrics endpoint.
     pub advertised: String,
     pub settings: Settings,
 }
 
-/// Why a janitor ended.
+/// The reason why a janitor ended.
 #[derive(Debug, thiserror::Error)]
 pub enum Ended {
     #[error(transparent)]
@@ -74,11 +74,11 @@ impl Service {
         Service { config }
     }
 
-    /// Joins the cluster and works until `stop`. Stopping is safe at any instant: blocks that were not
-    /// swapped in become garbage after a while.
+    /// Joins the cluster and works until `stop` is cancelled. Stopping is safe at any time: blocks that were
+    /// not swapped in become garbage after a while.
     ///
     /// # Errors
-    /// Those that no retry solves.
+    /// Returns only errors that a retry cannot fix.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), Ended>> {
         Box::pin(async move {
             for name in WATCHED_COUNTERS {
@@ -141,8 +141,8 @@ impl Service {
                 Box::pin(exports::run(&context)),
                 Box::pin(backups::run(&context)),
             ];
-            // All get their turn. `join_all` always polls them in this order, and tokio limits how much a
-            // task does in one poll: while there is much to repair, nothing might be left for the last ones.
+            // Use `FuturesUnordered` for fairness. `join_all` always polls in the same order, and tokio
+            // limits how much a task does in one poll, so a busy repair could starve the last futures.
             let work: FuturesUnordered<_> = kinds.into_iter().collect();
             let result = tokio::select! {
                 result = beat => result,
@@ -155,8 +155,8 @@ impl Service {
     }
 }
 
-/// Withdraws the gauges that only the chosen janitor keeps current, whenever another one is chosen. Does not
-/// end.
+/// Withdraws the gauges that only the chosen janitor keeps current, whenever another janitor is chosen. Never
+/// returns.
 async fn withdraw_gauges(context: &Context) {
     let mut maps = context.map.clone();
     loop {
@@ -173,7 +173,7 @@ async fn withdraw_gauges(context: &Context) {
     }
 }
 
-/// Tries until it reaches the cluster.
+/// Connects to the cluster, retrying while it is unreachable.
 async fn connect(options: Options) -> Result<Client, ClientError> {
     loop {
         match ClientBuilder::from(options.clone()).connect().await {

@@ -1,6 +1,6 @@
-//! Makes the snapshots that policies ask for (`daily=7`) when a day or a week begins, and when people have
-//! set a policy. The same round finds policies that 0.1.0 has stored. Their directories keep everything until
-//! the policies are set again.
+//! Takes the snapshots that policies ask for (`daily=7`) when a day or a week begins, and when a user has set
+//! a policy. The same round finds policies stored by 0.1.0, whose directories keep everything until the
+//! policies are set again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,14 +14,15 @@ use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use crate::context::Context;
 
-/// The pause between looks at the clock.
+/// Interval for checking the clock.
 const LOOK: Duration = Duration::from_secs(10);
-/// A day or week has just begun if that was at most this long before a round: some looks at the clock.
+/// A day or week has just begun if it began at most this long before a round. This covers a few clock checks.
 const JUST_BEGUN: Duration = Duration::from_secs(30);
-/// The most directories with old policies that are named. The registry accepts twice as many.
+/// Maximum number of directories with old policies that are named in the report. The registry accepts twice
+/// as many.
 const NAMED_MAX: usize = 32;
 
-/// What a round tells people.
+/// The findings of a round that are shown to users.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct RoundReport {
     /// Directories whose policy 0.1.0 has stored, at most [`NAMED_MAX`], and the number of all of them.
@@ -43,7 +44,8 @@ pub(crate) async fn run(context: &Context) {
         if jobs != known {
             (done, known) = (None, jobs);
         }
-        // Snapshots are made also while collection is paused: what they keep would be due when it continues.
+        // Snapshots are taken even while collection is paused, because the history that they keep would
+        // otherwise be due when collection resumes.
         if done == Some(today) || !context.has_past() {
             continue;
         }
@@ -65,14 +67,14 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// The jobs to collect, and whether each is done. `policy set` gives such a job, which may have to wait. If
-/// there are too many it gives none, so the end of one may also mean that a policy was set.
+/// Returns the collection jobs, and whether each is done. `policy set` creates such a job, which may have to
+/// wait. It creates none if there are too many, so the end of a job may also mean that a policy was set.
 fn jobs(map: &pb::ClusterMapReply) -> Vec<(u64, bool)> {
     let jobs = map.jobs.iter().filter(|job| job.kind() == Collect);
     jobs.map(|job| (job.id, job.progress.as_ref().is_some_and(|progress| progress.done))).collect()
 }
 
-/// Looks at every directory with a policy of its own, and makes missing snapshots.
+/// Checks every directory that has its own policy, and takes the missing snapshots.
 async fn round(context: &Context) -> Result<RoundReport, ClientError> {
     let began = Instant::now();
     let existing = context.upkeep.pins().await?.pins;
@@ -83,7 +85,8 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
         let mut after = InodeId::NULL;
         loop {
             let page = context.upkeep.directories_of_shard(shard, after, false).await?;
-            // After everything that the page tells of. The registry accepts three quarters of the grace;
+            // Read the time after the page, so that it is later than everything the page reports. The
+            // registry accepts instants up to three quarters of the grace period old. Use half, since
             // requests take time.
             let now = context.client.date();
             let accepted = Duration::from_nanos(context.grace_ns() / 2);
@@ -139,8 +142,8 @@ async fn make(
     Ok(refused)
 }
 
-/// Whether the policy `locked` holds in a directory. If the directory cannot be followed to the root, only
-/// its own policy counts.
+/// Returns whether the `locked` policy applies in a directory. If the directory's path to the root cannot be
+/// resolved, only its own policy counts.
 async fn is_locked(context: &Context, place: &pb::DirectoryPlaces) -> Result<bool, ClientError> {
     let locked = match context.client.directory_inode(InodeId(place.directory)).await {
         Ok(directory) => retention::locked(directory.policies()),

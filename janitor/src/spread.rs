@@ -25,13 +25,13 @@ use crate::repair::span::{self, Bad, Fixed};
 
 /// How often to check whether a pass or a round is due.
 const LOOK: Duration = Duration::from_secs(1);
-/// The pause after a page is this many times as long as it took to read, so that shards are busy with this
-/// for a quarter of the time. …
+/// The pause after a page is this many times as long as it took to read, so that spreading keeps the shards
+/// busy for only a quarter of the time.
 const REST: u32 = 3;
-/// … The pause is no longer than this, since a shard that was only silent needs no rest.
+/// The longest pause after a page. A shard that was merely unresponsive needs no pause.
 const REST_MAX: Duration = Duration::from_secs(5);
-/// Ends the task's state while a round is owed, since a registry of 0.2.0 passes on the state but not
-/// `round_owed`. `eggs_shuckle_core::released` looks for these words.
+/// Suffix of the task's state while a round is outstanding, since a 0.2.0 registry passes on the state but
+/// not `round_owed`. `eggs_shuckle_core::released` looks for these words.
 const OWED: &str = " (must read all files)";
 
 pub(crate) async fn run(context: &Context) {
@@ -44,7 +44,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Ends when this janitor has another share.
+/// Runs passes until this janitor's share changes.
 async fn passes(context: &Context, share: Share) {
     let mut passes = Passes::new(context.settings.spread_interval);
     let started = Instant::now();
@@ -83,7 +83,7 @@ fn counts(context: &Context) -> pb::SpanCounts {
     context.map.get().spans.as_ref().and_then(|spans| spans.counts.clone()).unwrap_or_default()
 }
 
-/// Ends when the shards count their spans.
+/// Runs rounds over all files until the shards count their spans.
 async fn rounds(context: &Context) {
     let mut rounds = Rounds::new(context.settings.spread_interval);
     let started = Instant::now();
@@ -103,7 +103,7 @@ async fn rounds(context: &Context) {
         look(&mut rounds);
         if rounds.begin(started.elapsed()) | rounds.resume(context.is_repairing()) {
             let mut walk = Walk::new(context, Share::ALL, None).await;
-            // A host may go and come back within one round.
+            // A host may go offline and come back within one round.
             while context.works() && is_needed() && walk.page().await {
                 look(&mut rounds);
             }
@@ -118,10 +118,11 @@ async fn rounds(context: &Context) {
     }
 }
 
-/// `span_bytes`: what has moved of a span on average, to estimate the rest.
+/// Reports the progress of spreading. `span_bytes` is the average number of bytes moved per span, used to
+/// estimate the rest.
 fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&ClientError>) {
-    // The tally is of the whole cluster, and the registry adds up the tasks of all janitors. So only one
-    // reports it.
+    // The tally covers the whole cluster, and the registry adds up the tasks of all janitors, so only the
+    // chosen janitor reports it.
     let is_chosen = context.works();
     if is_chosen {
         metrics::gauge!("eggs_janitor_spans").set(tally.spans as f64);
@@ -150,7 +151,7 @@ async fn reported(context: &Context) -> Bad {
     reports.iter().map(|report| (BlockServiceId(report.block_service), BlockId(report.block))).collect()
 }
 
-/// Lets a shard rest after a page that began at this time.
+/// Pauses to spare a shard, after reading a page that was started at `began`.
 pub(crate) async fn rest(began: Instant) {
     tokio::time::sleep((began.elapsed() * REST).min(REST_MAX)).await;
 }
@@ -164,7 +165,7 @@ struct Work {
 }
 
 impl Work {
-    /// Also returns the span as it is then.
+    /// Refits and spreads the span. Also returns the resulting span.
     async fn run(
         self,
         context: &Context,
@@ -182,22 +183,23 @@ impl Work {
 struct Walk<'a> {
     context: &'a Context,
     share: Share,
-    /// `None`: all files.
+    /// The shape whose files are walked, or `None` for all files.
     shape: Option<&'a pb::Shape>,
     bad: Bad,
     claims: RecentClaims,
-    /// The shards that are left, the next one last, and the last file that was read of that.
+    /// The remaining shards, with the next one last. `after` is the last file that was read from that shard.
     shards: Vec<ShardId>,
     after: InodeId,
-    /// The spans that were read, as they were left.
+    /// Counts of the spans that were read, in their state after spreading.
     found: Tally,
     moved_spans: u64,
     moved_bytes: u64,
-    /// Shards that were left out, and spans that did not move.
+    /// Failures that caused shards to be skipped or spans not to move.
     trouble: Unanswered,
-    /// Some of that must be tried again soon. Crowded spans are not worth another walk over all files.
+    /// Whether some failed work must be retried soon. Crowded spans are not worth another walk over all
+    /// files.
     has_failed: bool,
-    /// Crowded spans were left because of repairs.
+    /// Whether crowded spans were skipped because repairs take priority.
     gave_way: bool,
 }
 
@@ -232,8 +234,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Spreads the spans of one page of files. Returns false if there are no more. A shard that does not
-    /// answer is left out.
+    /// Spreads the spans of one page of files. Returns false if there are no more pages. A shard that does
+    /// not reply is skipped.
     async fn page(&mut self) -> bool {
         let Some(&shard) = self.shards.last() else { return false };
         let page = self.page_of(shard).await;
@@ -301,7 +303,7 @@ impl<'a> Walk<'a> {
             stream::iter(works).map(|work| async move { (work, work.run(context, bad, claims).await) });
         let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);
         while let Some((Work { key, is_urgent, .. }, moved)) = moves.next().await {
-            // It fails if the span has changed meanwhile, or the disk for the block has no room any more.
+            // A move fails if the span has changed in the meantime, or the target disk no longer has space.
             let moved = moved.inspect_err(
                 |error| tracing::debug!(file = %key.file, key.offset, %error, "span not spread"),
             );

@@ -27,18 +27,18 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::repair::scan::present;
 
-/// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds
-/// their bytes.
+/// Concurrency limits for files per directory, and spans per file. The repair memory budget bounds the bytes
+/// in flight.
 const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A file with pieces is looked at again after this many intervals, because its lenders may lose their names.
-/// So is a file that a need keeps on the disks.
+/// A file with pieces is examined again after this many intervals, because its lenders may lose their names.
+/// The same applies to a file that a need keeps on the disks.
 const PIECES_INTERVALS: u32 = 10;
 
-/// What the last round has left of a tree.
+/// The state of a tree after the last round.
 struct Tree {
     walked: Walked,
-    /// The settings under which it was walked.
+    /// The settings under which the tree was walked.
     grounds: Grounds,
 }
 
@@ -54,14 +54,15 @@ struct Grounds {
 
 struct Round<'a> {
     context: &'a Context,
-    /// Which names of the directory that is being listed have something to do later.
+    /// The names in the current directory that have work due later.
     agenda: Mutex<Agenda>,
-    /// Its files that need another look for a reason other than their age.
+    /// The files in the current directory that must be examined again for a reason other than their age.
     unfinished: Mutex<BTreeSet<InodeId>>,
     share: Share,
     counted: Mutex<Counted>,
     claims: RecentClaims,
-    /// The full classes when the present page was listed. All decisions about a file go by the same.
+    /// The storage classes that were full when the current page was listed. All decisions about a file use
+    /// the same set.
     full: Mutex<BTreeSet<u32>>,
 }
 
@@ -69,10 +70,10 @@ struct Round<'a> {
 struct Counted {
     copied: u64,
     dropped: u64,
-    /// Spans that were due and have not moved, and why the last one has not.
+    /// Number of spans that were due but did not move. `why` is the reason for the last one.
     waiting: u64,
     why: String,
-    /// Files that stay on the disks, by what needs them there.
+    /// Number of files that stay on the disks, by the need that keeps them there.
     spared: BTreeMap<Need, u64>,
 }
 
@@ -80,7 +81,8 @@ pub(crate) async fn run(context: &Context) {
     let mut walked = BTreeMap::new();
     let mut pace = Pace::default();
     let mut pause = context.settings.tier_interval;
-    // Rounds until the files that were spared are looked at again. The report on them stays meanwhile.
+    // Number of rounds until the spared files are examined again. The report about them stays visible until
+    // then.
     let mut shown_for = 0u32;
     loop {
         tokio::time::sleep(pause.max(Duration::from_millis(100))).await;
@@ -159,8 +161,8 @@ impl Round<'_> {
         }
     }
 
-    /// Leaves out the other `tops`, which have policies of their own. Returns `None` if the next round must
-    /// walk the whole tree.
+    /// Tiers one tree, skipping the other `tops`, which have their own policies. Returns `None` if the next
+    /// round must walk the whole tree.
     async fn tree(
         &self,
         top: InodeId,
@@ -189,7 +191,8 @@ impl Round<'_> {
         Ok(Some(Tree { walked: walk.end(), grounds }))
     }
 
-    /// A deleted directory has no policies, and stays where it was.
+    /// Returns whether a directory still has these `tiers`. A deleted directory has no policies, and counts
+    /// as being where it was.
     async fn has_tiers(&self, directory: InodeId, tiers: pb::Tiers) -> Result<bool, ClientError> {
         match self.context.client.directory_inode(directory).await {
             Err(error) if is_gone(&error) => Ok(true),
@@ -201,7 +204,8 @@ impl Round<'_> {
         self.context.upkeep_share().among_few() == self.share && has_bucket(&self.context.map.get())
     }
 
-    /// A hard link has no spans. Then this returns the directory with the versions of its file.
+    /// Tiers one file and its nameless lenders. A hard link has no spans, so for a link this returns the
+    /// directory with the versions of its file.
     async fn file(
         &self,
         directory: InodeId,
@@ -311,7 +315,7 @@ impl Round<'_> {
             Err(error) if !is_gone(&error) => self.waits(&error),
             _ => {}
         }
-        // A step that has failed, or has not been confirmed, is due again at once.
+        // A step that failed, or was not confirmed, is due again immediately.
         let ages = [tiers.copies_at(), tiers.drops_at()].into_iter().flatten().map(Duration::from_nanos);
         let due =
             ages.chain([age]).filter(|&then| next_step(&span, then.max(age), &tiers, &full).is_some()).min();

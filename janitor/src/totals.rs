@@ -1,8 +1,8 @@
-//! Carries the totals of directories that have changed up to the root, and counts what was stored before
-//! there were totals.
+//! Propagates the totals of changed directories up to the root, and counts what was stored before totals
+//! existed.
 //!
-//! Each janitor lists the shards of its share. Two janitors that list one shard do the work twice, and
-//! nothing else (TO-3).
+//! Each janitor lists the shards of its share. If two janitors list the same shard, the work is merely done
+//! twice (TO-3).
 
 use std::time::{Duration, Instant};
 
@@ -18,15 +18,15 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 
-/// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round:
-/// they add what is unpropagated.
+/// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round,
+/// because they add the unpropagated changes themselves.
 const INTERVAL: Duration = Duration::from_secs(2);
 const AT_REST: Duration = Duration::from_secs(8);
-/// A long round may have waited for a shard that was away. Its totals are old, so the next round must come
-/// soon.
+/// The longest pause after a round. A long round may have waited for an offline shard, so its totals are old
+/// and the next round must come soon.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// When a shard has not answered for this long, the remaining shards are listed side by side, so that it does
-/// not hold them up.
+/// When a shard has not replied for this long, the remaining shards are listed concurrently, so that it does
+/// not delay them.
 const PATIENCE: Duration = Duration::from_secs(3);
 const SHARDS_IN_FLIGHT: usize = 64;
 const CLIMBS_IN_FLIGHT: usize = 8;
@@ -35,7 +35,7 @@ const CLIMBS_IN_FLIGHT: usize = 8;
 struct Outcome {
     has_worked: bool,
     has_counted: bool,
-    /// Some change from before the round may not have reached the root.
+    /// Whether some change from before the round may not have reached the root.
     is_incomplete: bool,
 }
 
@@ -83,7 +83,7 @@ async fn round(context: &Context, share: Share) -> Outcome {
 }
 
 impl Round<'_> {
-    /// Propagates what the pages list. Returns those that are left when one has taken longer than `patience`.
+    /// Propagates what the pages list. If a page takes longer than `patience`, returns the remaining pages.
     async fn list(&self, mut pages: Unpropagated, patience: Duration) -> Option<Unpropagated> {
         while self.context.upkeep_share() == self.share {
             let Ok(page) = timeout(patience, pages.next()).await else { return Some(pages) };

@@ -12,12 +12,13 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, mac, pb};
 use crate::context::{Context, PAGE};
 use crate::repair::scan::present;
 
-/// Blocks that are erased between two looks for a doubt.
+/// Number of blocks that are erased between two checks that sweeping is still allowed.
 const BATCH: usize = 1000;
-/// A search misses a block that goes to another file meanwhile. That happens to a block at most twice: its
-/// span can join the file of its writer, and that file can replace the contents of another.
+/// Number of searches before a block counts as unknown. A search misses a block that moves to another file in
+/// the meantime. That happens to a block at most twice: its span can join the file of its writer, and that
+/// file can replace the contents of another.
 const SEARCHES: usize = 3;
-/// How long one attempt waits for the writers of a shard, and the pause between its looks.
+/// How long one attempt waits for the writers of a shard, and the pause between its checks.
 const WRITERS_MAX: Duration = Duration::from_secs(30);
 const WRITERS_PAUSE: Duration = Duration::from_millis(500);
 
@@ -55,9 +56,9 @@ pub(crate) async fn sweep(
     erase(context, disk, &unknown).await
 }
 
-/// The blocks of a repair, and those in reserved places, belong to no span until their writer has finished.
-/// So no search finds them. This waits for the present writers. Later ones have none of the blocks that were
-/// listed before.
+/// Waits for the current writers to finish. The blocks of a repair, and blocks in reserved places, belong to
+/// no span until their writer has finished, so no search finds them. Later writers have none of the blocks
+/// that were listed before.
 async fn until_all_are_in_spans(
     context: &Context,
     disk: BlockServiceId,
@@ -76,7 +77,7 @@ async fn until_all_are_in_spans(
     Ok(())
 }
 
-/// The files in writing that have more blocks on a disk than their spans name.
+/// Returns the files being written that have more blocks on a disk than their spans reference.
 async fn files_without_spans(
     context: &Context,
     disk: BlockServiceId,
@@ -105,7 +106,7 @@ async fn files_without_spans(
     Ok(files)
 }
 
-/// Lists the blocks in `ranges` from the page `next` on, and advances that.
+/// Lists the page `next` of the blocks in `ranges`, and advances `next`.
 pub(crate) async fn next_page(
     context: &Context,
     service: &pb::BlockServiceInfo,
@@ -122,7 +123,7 @@ pub(crate) async fn next_page(
     ))
 }
 
-/// `service` must have its key.
+/// Erases blocks from a block service. `service` must include its key.
 pub(crate) async fn erase(
     context: &Context,
     service: &pb::BlockServiceInfo,

@@ -7,7 +7,8 @@ use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use crate::special_file::SpecialFile;
 
-/// What an inode is; bits 63–61 of its id. Pipes, sockets and devices are files, too ([`SpecialFile`]).
+/// The type of an inode, stored in bits 63–61 of its id. Pipes, sockets and devices are files, too
+/// ([`SpecialFile`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum InodeType {
@@ -17,7 +18,7 @@ pub enum InodeType {
 }
 
 impl InodeType {
-    /// As `stat` prints it.
+    /// Returns the type's name as `stat` prints it.
     pub fn as_str(self) -> &'static str {
         match self {
             InodeType::Directory => "DIRECTORY",
@@ -51,18 +52,18 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// Bits 63–61 type, bits 60–53 shard, bits 52–49 the type of a special file, bits 48–0 counter: an inode
-/// tells its shard without a look-up.
+/// An inode's id. Bits 63–61 are the type, bits 60–53 the shard, bits 52–49 the type of a special file, and
+/// bits 48–0 a counter. The id therefore gives the inode's shard without a lookup.
 ///
-/// The root directory is counter 0 of shard 1; 0 is the null id (so counters of other shards and types start
-/// at 1).
+/// The root directory is counter 0 of shard 1. The id 0 is the null id, so counters of other shards and types
+/// start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct InodeId(pub u64);
 
 const COUNTER_BITS: u32 = 49;
 const SHARD_AT: u32 = 53;
 const TYPE_AT: u32 = 61;
-/// Links and anchors have this where special files have their type.
+/// The bits that mark links and anchors, in the position where special files have their type.
 const FOR_LINKS: u64 = 15 << COUNTER_BITS;
 
 impl InodeId {
@@ -78,14 +79,15 @@ impl InodeId {
         InodeId(((kind as u64) << TYPE_AT) | (u64::from(shard.0) << SHARD_AT) | counter)
     }
 
-    /// The id that a special file has in the place of this one of a file.
+    /// Converts this file id to the id of a special file of the given type.
     #[must_use]
     pub fn of_special_file(self, special: SpecialFile) -> InodeId {
         InodeId(self.0 | ((special as u64) << COUNTER_BITS))
     }
 
-    /// `None` when the type bits are none we know (hostile or newer bytes). No other bits are looked at, as
-    /// in 0.1.0: its replicas keep what they answer, and those of this version must answer the same (SH-21).
+    /// Returns the inode's type, or `None` if the type bits are unknown (hostile input or a newer format). As
+    /// in 0.1.0, no other bits are examined: 0.1.0 replicas store their replies, and replicas of this version
+    /// must reply identically (SH-21).
     pub fn kind(self) -> Option<InodeType> {
         match self.0 >> TYPE_AT {
             0 => Some(InodeType::Directory),
@@ -95,25 +97,26 @@ impl InodeId {
         }
     }
 
-    /// Which pipe, socket or device it is. `None`: it is something else.
+    /// Returns the type of pipe, socket or device, or `None` for any other inode.
     pub fn special_file(self) -> Option<SpecialFile> {
         let special = SpecialFile::from_number(((self.0 >> COUNTER_BITS) & 15) as u32);
         special.filter(|_| self.kind() == Some(InodeType::File))
     }
 
-    /// The id that a link has in the place of this one of a file or symlink, or an anchor in the place of
-    /// that of a directory.
+    /// Converts a file or symlink id to the id of a link, or a directory id to the id of an anchor.
     #[must_use]
     pub fn for_links(self) -> InodeId {
         InodeId(self.0 | FOR_LINKS)
     }
 
-    /// Whether it stands for one name of a file with hard links. Entries of the dead map lead to such inodes.
+    /// Returns whether the inode stands for one name of a file with hard links. Entries of the dead map point
+    /// to such inodes.
     pub fn is_link(self) -> bool {
         self == self.for_links() && !self.is_directory()
     }
 
-    /// Whether it is the hidden directory that has the versions of a file with hard links.
+    /// Returns whether the inode is the hidden directory that contains the versions of a file with hard
+    /// links.
     pub fn is_anchor(self) -> bool {
         self == self.for_links() && self.is_directory()
     }
@@ -130,7 +133,7 @@ impl InodeId {
         !self.is_null() && self.kind() == Some(InodeType::Directory)
     }
 
-    /// A regular file; symlinks and special files are not.
+    /// Returns whether this is a regular file, as opposed to a directory, symlink or special file.
     pub fn is_file(self) -> bool {
         self.kind() == Some(InodeType::File) && self.special_file().is_none()
     }
@@ -166,7 +169,7 @@ impl fmt::Debug for InodeId {
 
 impl FromStr for InodeId {
     type Err = std::num::ParseIntError;
-    /// Hexadecimal with `0x`, or decimal.
+    /// Parses hexadecimal with `0x`, or decimal.
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         match s.strip_prefix("0x") {
             Some(hex) => u64::from_str_radix(hex, 16),
@@ -201,11 +204,12 @@ u64_id!(
     BlockServiceId
 );
 u64_id!(
-    /// Known only to the writer of an eden file; never 0.
+    /// A secret known only to the writer of a pending (unpublished) file. Never 0.
     Cookie
 );
 u64_id!(
-    /// One lane of one client: it has one write in flight to a group. Random; 0 is "no session".
+    /// One session slot of one client, which has one write in flight to a group. The id is random, and 0
+    /// means "no session".
     SessionId
 );
 u64_id!(
@@ -213,20 +217,21 @@ u64_id!(
     TransactionId
 );
 u64_id!(
-    /// Bits 63–56 the shard that chose it, bits 55–0 its counter: unique in the cluster.
+    /// A block's id, unique in the cluster. Bits 63–56 are the shard that allocated it, and bits 55–0 are
+    /// that shard's counter.
     BlockId
 );
 
 u64_id!(
-    /// One data directory that holds replicas; the id of its replicas in raft. Chosen at random when the
-    /// directory is made, never 0: an empty disk in the place of an old one is another store, not a forgetful
-    /// old voter.
+    /// Identifies a data directory that holds replicas, and serves as the raft id of those replicas. It is
+    /// chosen at random when the directory is created, and is never 0. An empty disk that replaces an old one
+    /// is therefore a new store, not an old voter that has lost its state.
     StoreId
 );
 
 impl FromStr for StoreId {
     type Err = std::num::ParseIntError;
-    /// Hexadecimal with `0x`, or decimal.
+    /// Parses hexadecimal with `0x`, or decimal.
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         s.parse::<InodeId>().map(|id| StoreId(id.0))
     }
@@ -242,7 +247,7 @@ impl GroupId {
     /// The registry.
     pub const SHUCKLE: GroupId = GroupId(257);
 
-    /// The shard it replicates, when it is one.
+    /// Returns the shard that the group replicates, if it is a shard's group.
     pub fn shard(self) -> Option<ShardId> {
         u8::try_from(self.0).ok().map(ShardId)
     }
@@ -281,7 +286,7 @@ impl BlockId {
 
 impl FromStr for BlockServiceId {
     type Err = std::num::ParseIntError;
-    /// Hexadecimal with `0x`, or decimal.
+    /// Parses hexadecimal with `0x`, or decimal.
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         s.parse::<InodeId>().map(|id| BlockServiceId(id.0))
     }
@@ -292,7 +297,7 @@ impl FromStr for BlockServiceId {
 pub struct ClusterId(pub [u8; 16]);
 
 impl ClusterId {
-    /// `None` unless there are 16 bytes, not all zero.
+    /// Returns `None` unless there are exactly 16 bytes, not all zero.
     pub fn from_bytes(bytes: &[u8]) -> Option<ClusterId> {
         let array: [u8; 16] = bytes.try_into().ok()?;
         (array != [0; 16]).then_some(ClusterId(array))
@@ -353,7 +358,7 @@ mod tests {
             assert_eq!((made.kind(), made.shard(), made.counter()), (Some(InodeType::File), ShardId(7), 9));
             assert!(!made.is_file() && made.type_name() == special.as_str());
         }
-        // A type that is not known yet, and a directory that cannot be one.
+        // An unknown special type, and a directory, which cannot be a special file.
         for (id, kind) in [(file, InodeType::File), (InodeId::ROOT, InodeType::Directory)] {
             let unknown = InodeId(id.0 | 3 << 49);
             assert_eq!((unknown.kind(), unknown.special_file()), (Some(kind), None));

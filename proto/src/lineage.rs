@@ -1,8 +1,9 @@
-//! The directories above a directory, and what follows from them.
+//! The ancestors of a directory, and the properties derived from them.
 //!
-//! A [`Lineage`] names the directory that it misses, and its caller reads that one, from a shard or from a
-//! cache. The caller also chooses which parent counts: the present one, the [last
-//! one](pb::DirectoryPlaces::last_parent), or [that of an instant](pb::DirectoryPlaces::parent_at).
+//! A [`Lineage`] names the next directory that it needs, and its caller reads that directory from a shard or
+//! from a cache. The caller also chooses which parent counts: the current one, the
+//! [last one](pb::DirectoryPlaces::last_parent), or
+//! [the parent at an instant](pb::DirectoryPlaces::parent_at).
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::{InodeId, Time, pb, policy};
 
 #[derive(Debug, Clone)]
 pub struct Lineage {
-    /// Those that hold by the directories so far, without the defaults.
+    /// The policies in force according to the directories added so far, without the defaults.
     pub policies: Policies,
     directories: Vec<InodeId>,
     passed: BTreeSet<InodeId>,
@@ -32,36 +33,37 @@ impl Lineage {
 
     /// The directory to add next, up to and including the root.
     pub fn missing(&self) -> Option<InodeId> {
-        // The root is its own parent, and a removed directory has none. Others come by again if directories
-        // above them are moved meanwhile.
+        // The root is its own parent, and a removed directory has none. Other directories can recur if their
+        // ancestors are moved in the meantime.
         Some(self.next).filter(|next| !next.is_null() && !self.passed.contains(next))
     }
 
-    /// The same for a question that needs neither the root, nor `top` and what is above it.
+    /// Returns the directory to add next, for a query that needs neither the root, nor `top` and its
+    /// ancestors.
     pub fn missing_below(&self, top: InodeId) -> Option<InodeId> {
         self.missing().filter(|&next| next != top && next != InodeId::ROOT)
     }
 
-    /// Adds the missing directory by its parent, which is null if it has none.
+    /// Adds the missing directory, given its parent, which is null if it has none.
     pub fn add(&mut self, parent: InodeId) {
         self.directories.push(self.next);
         self.passed.insert(self.next);
         self.next = parent;
     }
 
-    /// The same with the policies that are set on it.
+    /// Adds the missing directory, together with the policies that are set on it.
     pub fn add_with(&mut self, own: &Policies, parent: InodeId) {
         self.policies = policy::inherit(std::mem::take(&mut self.policies), own);
         self.add(parent);
     }
 
-    /// The same with its name, for [`Lineage::path`].
+    /// Adds the missing directory, together with its name for [`Lineage::path`].
     pub fn add_named(&mut self, name: &[u8], parent: InodeId) {
         self.names.push(name.to_vec());
         self.add(parent);
     }
 
-    /// Those that were added, the lowest first.
+    /// Returns the directories that were added, the lowest first.
     pub fn directories(&self) -> &[InodeId] {
         &self.directories
     }
@@ -71,13 +73,14 @@ impl Lineage {
         self.next
     }
 
-    /// False if a directory on the way was removed, or if moves have made it look like a loop.
+    /// Returns whether the lineage reaches the root. It does not if an ancestor was removed, or if moves have
+    /// made it look like a loop.
     pub fn reaches_root(&self) -> bool {
         self.reaches(InodeId::ROOT)
     }
 
-    /// Whether the directory is `top`, or below it. `None`: the lineage breaks off before it knows, so a
-    /// guard must refuse.
+    /// Returns whether the directory is `top` or below it. Returns `None` if the lineage breaks off before
+    /// that is known, in which case a guard must refuse.
     pub fn is_within(&self, top: InodeId) -> Option<bool> {
         let is_within = self.reaches(top);
         (is_within || self.reaches_root()).then_some(is_within)
@@ -94,13 +97,14 @@ impl Lineage {
 }
 
 impl pb::DirectoryPlaces {
-    /// The directory that it is in, or was in when it was removed. Null if that is not known.
+    /// Returns the directory's parent, or its parent at the time it was removed. Returns null if that is not
+    /// known.
     pub fn last_parent(&self) -> InodeId {
         let left = self.was_in.iter().max_by_key(|former| former.until).filter(|_| self.owner == 0);
         InodeId(left.map_or(self.owner, |former| former.directory))
     }
 
-    /// The directory that it was in at an instant.
+    /// Returns the directory's parent at an instant.
     pub fn parent_at(&self, at: Time) -> InodeId {
         let left = self.was_in.iter().find(|former| former.until > at.0);
         InodeId(left.map_or(self.owner, |former| former.directory))

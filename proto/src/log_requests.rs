@@ -1,4 +1,4 @@
-//! What shards and the coordinator both need to know of the requests that backups and restores make.
+//! Helpers for backup and restore requests, shared by the shards and the coordinator.
 
 use crate::limits::{NUMBER_END, SHARDS, SKIPPED_BY_RESTORE, SKIPPED_NUMBERS};
 use crate::{GroupId, pb};
@@ -7,7 +7,7 @@ impl pb::ReadLog {
     /// Checks a request that was sent to the leader of `group`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of what is wrong with the request.
     pub fn check(&self, group: GroupId) -> Result<(), &'static str> {
         let first = match (self.groups.first(), &self.snapshot) {
             (Some(cursor), None) => cursor.group,
@@ -25,8 +25,8 @@ impl pb::ReadLog {
 }
 
 impl pb::SkipNumbers {
-    /// How many ids of each kind are left out. More than [`RESTORES_MAX`](crate::limits::RESTORES_MAX)
-    /// restores may use up the short counters, and never bring those of 64 bits near their end.
+    /// Returns how many ids of each kind are skipped. More than [`RESTORES_MAX`](crate::limits::RESTORES_MAX)
+    /// restores may exhaust the short counters, but never bring the 64-bit counters near their end.
     pub fn count(&self) -> u64 {
         match self.restores {
             0 => SKIPPED_NUMBERS,

@@ -1,14 +1,14 @@
-//! Certificates and proofs: keyed BLAKE3 under a block service's secret key, shared by the block
-//! service and the shards (never by clients), cut to 16 bytes.
+//! Certificates and proofs for blocks. Each is a keyed BLAKE3 hash, truncated to 16 bytes. The key is a block
+//! service's secret, which the block service and the shards share, and clients never have.
 //!
-//! Each kind of statement starts with its own domain byte, so one can never stand for another.
+//! Each kind of statement starts with its own domain byte, so one kind can never be used as another.
 
 use crate::ids::{BlockId, BlockServiceId};
 use crate::limits::RESERVED_BLOCK_BYTES_MAX;
 
 /// Secret of one block service.
 pub type Key = [u8; 32];
-/// 128 bits: forging one needs 2^127 tries against a live service.
+/// A 128-bit MAC. Forging one takes 2^127 attempts against a live service.
 pub type Mac = [u8; 16];
 
 const WRITE: u8 = 1;
@@ -27,7 +27,7 @@ pub fn reserved_certificate(key: &Key, service: BlockServiceId, block: BlockId) 
     statement(key, RESERVED, service, block, RESERVED_BLOCK_BYTES_MAX, 0)
 }
 
-/// Says that exactly this block is durable there.
+/// Proves that exactly this block is durable on the block service.
 pub fn write_proof(key: &Key, service: BlockServiceId, block: BlockId, size: u32, crc: u32) -> Mac {
     statement(key, PROOF, service, block, size, crc)
 }
@@ -37,7 +37,7 @@ pub fn erase_certificate(key: &Key, service: BlockServiceId, block: BlockId) -> 
     statement(key, ERASE, service, block, 0, 0)
 }
 
-/// Says that the block is not there (any more).
+/// Proves that the block does not exist on the block service, or no longer does.
 pub fn erase_proof(key: &Key, service: BlockServiceId, block: BlockId) -> Mac {
     statement(key, ERASED, service, block, 0, 0)
 }
@@ -60,14 +60,14 @@ fn statement(key: &Key, kind: u8, service: BlockServiceId, block: BlockId, size:
     mac
 }
 
-/// The id of a new bucket. Every host comes to the same one.
+/// Derives the id of a new bucket. Every host derives the same id.
 pub fn bucket_id(cluster: crate::ClusterId, address: &str) -> BlockServiceId {
     let [a, b, c, d, e, f, g, h, ..] =
         blake3::derive_key("EggsFS 2026-12-28 id of a bucket", &[&cluster.0, address.as_bytes()].concat());
     BlockServiceId(u64::from_le_bytes([a, b, c, d, e, f, g, h]).max(1))
 }
 
-/// The key of a new bucket, in the same way.
+/// Derives the key of a new bucket. Every host derives the same key.
 pub fn bucket_key(cluster_secret: &[u8; 32], bucket: BlockServiceId) -> Key {
     blake3::derive_key(
         "EggsFS 2026-12-28 key of a bucket",
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn golden_certificate() {
-        // Stored nowhere, but both ends of the wire must agree across versions.
+        // Certificates are never stored, but both ends of the wire must agree on them across versions.
         let mac = write_certificate(&[1; 32], BlockServiceId(2), BlockId(3), 4, 5);
         assert_eq!(hex(&mac), GOLDEN);
     }

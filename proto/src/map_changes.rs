@@ -1,5 +1,5 @@
-//! A cluster map without the rows that its asker has. Every daemon watches the map, so whole ones would fill
-//! the registry's link.
+//! Delta encoding of the cluster map, which omits the rows that the requester already has. Every daemon
+//! watches the map, so full maps would saturate the registry's link.
 
 use crate::pb;
 
@@ -40,7 +40,7 @@ fn hashes(rows: &[impl prost::Message]) -> Vec<[u8; 8]> {
     hashes.map(|hash| std::array::from_fn(|at| hash.as_bytes()[at])).collect()
 }
 
-/// Leaves out the rows that have the same place and hash in the asker's map.
+/// Omits the rows that have the same position and hash in the requester's map.
 pub fn shorten(map: &mut pb::ClusterMapReply, RowHashes(own): &RowHashes, RowHashes(known): &RowHashes) {
     map.kept = Some(pb::KeptRows {
         stores: leave_out(&mut map.stores, &own[0], &known[0]),
@@ -60,7 +60,7 @@ fn leave_out(rows: &mut Vec<impl Row>, own: &[[u8; 8]], known: &[[u8; 8]]) -> Ve
     kept
 }
 
-/// Undoes [`shorten`]. `None`: the answer does not fit the `known` map.
+/// Undoes [`shorten`]. Returns `None` if the reply does not match the `known` map.
 pub fn complete(mut map: pb::ClusterMapReply, known: &pb::ClusterMapReply) -> Option<pb::ClusterMapReply> {
     if let Some(kept) = map.kept.take() {
         map.stores = merge(map.stores, &kept.stores, &known.stores)?;

@@ -1,12 +1,12 @@
 //! Encodes and decodes messages with code that is compiled once.
 //!
-//! The methods of [`prost::Message`] are generic over the buffer, and the compiler makes generic code again
-//! in each crate that calls it. For the messages here, that would be up to 400 KB in one crate. The methods
-//! of [`Message`] have the same names and fixed types of buffers, so their code is in this crate only.
+//! The methods of [`prost::Message`] are generic over the buffer, and the compiler instantiates generic code
+//! again in each crate that calls it. For the messages here, that would add up to 400 KB per crate. The
+//! methods of [`Message`] have the same names but fixed buffer types, so their code is only in this crate.
 //!
 //! Two kinds of messages are not in the list below. gRPC encodes and decodes requests and replies with
-//! `codec.rs`. What stores send each other is known to the consensus crate alone, which uses prost's methods
-//! to write it straight into its frames.
+//! `codec.rs`. Messages between stores are known only to the consensus crate, which uses prost's methods to
+//! write them directly into its frames.
 
 use bytes::Bytes;
 use prost::DecodeError;
@@ -15,16 +15,16 @@ use crate::pb;
 
 /// A message that is encoded, decoded or measured on its own, and not only as a part of another one.
 pub trait Message: Default {
-    /// The fields of type `Bytes` share the buffer, so they keep all of it in memory.
+    /// Decodes a message. Fields of type `Bytes` share the buffer, so they keep all of it in memory.
     ///
     /// # Errors
-    /// If the bytes are not such a message.
+    /// Fails if the bytes are not a valid message of this type.
     fn decode(bytes: Bytes) -> Result<Self, DecodeError>;
 
-    /// Copies the bytes, and the fields share the copy.
+    /// Decodes a message from a copy of the bytes. The fields share the copy.
     ///
     /// # Errors
-    /// If the bytes are not such a message.
+    /// Fails if the bytes are not a valid message of this type.
     fn decode_slice(bytes: &[u8]) -> Result<Self, DecodeError> {
         Self::decode(Bytes::copy_from_slice(bytes))
     }
@@ -59,7 +59,7 @@ macro_rules! messages {
 }
 
 messages! {
-    // Entries of the logs, and what the machines reply.
+    // Log entries, and the replies of the state machines.
     LogEntry ShardCommand CrossdirCommand BeginTransaction RegistryCommand
     WriteReply TransactionAccepted RegistryReply Error
 
@@ -77,13 +77,13 @@ messages! {
     BlockServiceRow ClockNote DamageRow Export GroupRow Handover InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
     AccessKey Area AuditEntry BackupSettings ClusterEvent Sample ShareLink UserGroup
 
-    // What people paste.
+    // Tokens that users copy and paste.
     Invitation Login
 
-    // Requests, and parts of requests and replies, whose length counts.
+    // Requests, and parts of requests and replies, whose encoded length is measured.
     EdenFile Entry MoreAttributes Opened ShardRequest Steps Write
 
-    // What else goes in envelopes.
+    // Other messages that are sent in envelopes.
     ShardReply FetchBlocksRequest FetchBlocksReply WriteBlocksRequest WriteBlocksReply
 }
 

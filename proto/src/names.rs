@@ -1,13 +1,14 @@
-//! Names of directory entries, those of mounts, and those of users.
+//! Names of directory entries, mounts and users.
 
 use crate::ids::InodeId;
 use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 
-/// The end of the name under which `publish` removes the old tree.
+/// Suffix of the name under which `publish` removes the old tree.
 pub const REPLACED: &[u8] = b".replaced-by-publish";
-/// How the name begins under which the original of a move to another area waits for its removal.
+/// Prefix of the name under which the original of a move to another area waits for its removal.
 pub const MOVED: &str = ".eggs-moved-";
-/// After the name of such a move's copy: a directory whose key [`MOVER_KEY`] lives as long as the mover.
+/// Suffix added to the name of a move's copy, to name a directory whose key [`MOVER_KEY`] lives as long as
+/// the mover.
 pub const MOVER: &[u8] = b"-mover";
 pub const MOVER_KEY: &str = "alive";
 /// The directory that has the multipart uploads of S3.
@@ -15,18 +16,19 @@ pub const UPLOADS: &str = ".eggs-uploads";
 /// An empty directory at the top of an export's bucket. Its marker says which copy of the cluster writes
 /// there.
 pub const EXPORT_OWNER: &str = ".eggs-export";
-/// An extended attribute of a bucket: its lifecycle rules.
+/// The extended attribute of a bucket that contains its lifecycle rules.
 pub const LIFECYCLE: &str = "eggs.s3.lifecycle";
-/// An extended attribute of the directories that are or were above the prefix of such a rule.
+/// An extended attribute of the directories that are or were above the prefix of a lifecycle rule.
 pub const ABOVE_RULE: &str = "eggs.s3.above_rule";
-/// Begins the name of the copy that a move to another area is making.
+/// Prefix of the name of the copy that a move to another area is making.
 pub const MOVING: &str = ".eggs-moving-";
 
-/// Ends the second name of an S3 key. The object `a` has that name while a directory has the name `a`.
+/// Suffix of the second name of an S3 key. The object `a` uses its second name while a directory has the name
+/// `a`.
 pub const BESIDE: &[u8] = b"\x01\xff";
 
-/// The second name of a key for its first, and the first for its second. `None`: that would not be a valid
-/// name.
+/// Converts a key's first name to its second, or the second to the first. Returns `None` if the result would
+/// not be a valid name.
 pub fn other_of_key(name: &[u8]) -> Option<Vec<u8>> {
     let other = name.strip_suffix(BESIDE).map_or_else(|| [name, BESIDE].concat(), <[u8]>::to_vec);
     validate(&other).is_ok().then_some(other)
@@ -34,15 +36,16 @@ pub fn other_of_key(name: &[u8]) -> Option<Vec<u8>> {
 
 /// The name of a file in its anchor.
 pub const ANCHORED: &[u8] = b"file";
-/// How the names of stubs begin.
+/// Prefix of the names of stubs.
 pub const STUB: &str = "link-";
 
-/// The name of the dead entry in an anchor that owns a link until that has its name on another shard.
+/// Returns the name of the dead entry in an anchor that owns a link until the link gets its name on another
+/// shard.
 pub fn stub(link: InodeId) -> String {
     format!("{STUB}{link}")
 }
 
-/// Why a name cannot be one.
+/// The reason why a name is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("a name cannot be empty")]
@@ -55,7 +58,7 @@ pub enum NameError {
     TooLong,
 }
 
-/// Any bytes but `/` and 0, 1 to 255 of them, not `.` or `..`; as POSIX has it.
+/// Checks a name by the POSIX rules: 1 to 255 bytes, none of them `/` or 0, and not `.` or `..`.
 pub fn validate(name: &[u8]) -> Result<(), NameError> {
     match name {
         [] => Err(NameError::Empty),
@@ -66,7 +69,7 @@ pub fn validate(name: &[u8]) -> Result<(), NameError> {
     }
 }
 
-/// A path or message as a mount registers it: one line of text that is not too long.
+/// Converts a path or message to the form in which a mount registers it: one line of text of limited length.
 pub fn mount_text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
@@ -74,24 +77,27 @@ pub fn mount_text(bytes: &[u8]) -> String {
     text
 }
 
-/// Whether a user can have this name: letters, digits, `.`, `_`, `-` and `@` of ASCII, not too many.
+/// Returns whether a user name is valid: ASCII letters, digits, `.`, `_`, `-` and `@`, within the length
+/// limit.
 pub fn user_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
 }
 
-/// In grants, this and the name of a group stand in place of a user's name. No user has such a name.
+/// Prefix of a group's name when it is used in place of a user's name in grants. No user name can start with
+/// it.
 pub const GROUP_PREFIX: &str = "group:";
 
-/// The user whose grants unsigned requests of S3 have.
+/// The user whose grants apply to unsigned S3 requests.
 pub const ANONYMOUS: &str = "anonymous";
-/// The same where they read a snapshot. It is also the id by which a gateway asks for these grants.
+/// The user whose grants apply to unsigned S3 requests that read a snapshot. This is also the id by which a
+/// gateway asks for these grants.
 pub const ANONYMOUS_HISTORY: &str = "anonymous-history";
 pub const ACCESS_KEY_PREFIX: &str = "EG";
 /// The length of an access key's id, as at AWS.
 pub const ACCESS_KEY_BYTES: usize = 20;
 
-/// Whether an access key can have this id: after the prefix it is base32.
+/// Returns whether an access key id is valid: the prefix, followed by base32.
 pub fn access_key_id(id: &str) -> bool {
     let is_base32 = id.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
     id.len() == ACCESS_KEY_BYTES && id.starts_with(ACCESS_KEY_PREFIX) && is_base32

@@ -1,23 +1,23 @@
-//! Every operation of a shard, once: who may ask for it, what else depends on nothing but the operation, and
-//! the function of `shard/core` that runs it.
+//! A single table of all shard operations: who may request each, its other static properties, and the
+//! function in `shard/core` that runs it.
 //!
-//! A new operation is a message in `shard.proto` and a line here. Without the line it does not compile, nor
-//! does a write without its level in `shard/core/src/level.rs`. The tables are macros because clients need
-//! the permissions, but do not have the functions: each crate passes a macro that makes what it needs of the
-//! table.
+//! A new operation needs a message in `shard.proto` and a line here. The code does not compile without the
+//! line, or if a write has no level in `shard/core/src/level.rs`. The tables are macros because clients need
+//! the permissions, but do not have the functions. Each crate passes a macro that generates what it needs
+//! from the table.
 //!
-//! Who may ask is a constant of [`Needs`], and what an operation is for is one of `access::purpose`. For a
-//! few operations both depend on what they ask for.
+//! The required permission is a constant of [`Needs`], and an operation's purpose is a constant of
+//! `access::purpose`. For a few operations, both depend on the request's contents.
 
 use crate::access::{Needs, Role, purpose};
 use crate::locked::{BREAKING_LOCKS, breaks_locks};
 use crate::pb::{self, PolicyKind, shard_request, write_op};
 
-/// What shards are asked.
+/// The table of requests to shards.
 ///
-/// First what one shard answers from its rows: operation, its name in metrics, how a host reads the present
-/// for it (a `Present` of `shard/core`), who may ask, and the function. Then what the service answers in its
-/// own way.
+/// The first block lists the requests that one shard answers from its rows. Its columns are the operation,
+/// its name in metrics, how a host reads the present for it (a `Present` of `shard/core`), the required
+/// permission, and the function. The second block lists the requests that the service handles specially.
 #[macro_export]
 macro_rules! shard_requests {
     ($with:ident) => {
@@ -35,7 +35,7 @@ macro_rules! shard_requests {
                 ListLoans         "list_loans"          Long   READER    loans::list(shard, view, op);
                 GetLoanStates     "get_loan_states"     Long   READER    loans::states(shard, view, op);
                 ListMarked        "list_marked"         Long   DAEMON    pieces::list_marked(view, op);
-                // The service keeps it while the answer has nothing new.
+                // The service keeps the request pending until the reply has something new.
                 AwaitChange       "await_change"        Long   READER    leases::changes(shard, view, op);
                 TestLock          "test_lock"           Brief  READER    locks::test(shard, view, op);
                 ListKeys          "list_keys"           Long   READER    keys::list(shard, view, op);
@@ -52,7 +52,7 @@ macro_rules! shard_requests {
                 ListGarbage       "list_garbage"        Old    DAEMON;
                 ListDue           "list_due"            Old    DAEMON;
                 ListUntold        "list_untold"         Long   READER;
-                // It is answered from the leader's memory.
+                // This request is answered from the leader's memory.
                 AwaitRecall       "await_recall"        Brief  READER;
                 // These three read no rows for the caller, and count as long.
                 ReadLog           "read_log"            Long   DAEMON;
@@ -63,12 +63,13 @@ macro_rules! shard_requests {
     };
 }
 
-/// What changes a shard, as the operations of a `Write`.
+/// The table of changes to a shard, which are the operations of a `Write`.
 ///
-/// First what clients ask for: operation, who may ask, what it is for, what becomes of it while a disk with
-/// the metadata is almost full, and the function. Then what only daemons ask for, and the steps of the
-/// coordinator's transactions. Both need the secret, and a full disk does not stop them. A shard remembers
-/// the outcome of a step under its number, which is the one that it has in `WriteOp`.
+/// The first block lists client operations. Its columns are the operation, the required permission, the
+/// purpose, the behaviour while a metadata disk is almost full, and the function. The second block lists the
+/// operations that only daemons request, and the third the steps of the coordinator's transactions. Both need
+/// the secret, and a full disk does not stop them. A shard remembers the outcome of a step under the step's
+/// field number in `WriteOp`.
 #[macro_export]
 macro_rules! shard_writes {
     ($with:ident) => {
@@ -106,7 +107,7 @@ macro_rules! shard_writes {
                 LocalExchange  WRITER       CHANGE_DIRECTORIES  works    local_exchange::apply(&op);
                 TakeNumbers    WRITER       WRITE               refused  take_numbers::apply(&op);
                 HoldFiles      READER       WRITE               works    hold_files::apply(&op);
-                // A program may need a lock to make room.
+                // A program may need a lock in order to free space.
                 TakeHold       WRITER       WRITE               refused  holds::take(&op);
                 ReleaseHolds   WRITER       WRITE               works    holds::release(&op);
                 ReserveInodes  WRITER       WRITE               works    holds::reserve(&op);
@@ -121,7 +122,7 @@ macro_rules! shard_writes {
                 EndReaderLease READER       READ                works    readers::end(&op);
             }
             {
-                // Of the janitor.
+                // Operations of the janitor.
                 PlaceReplacements   place_replacements::apply(&op, choices);
                 SwapBlocks          swap_blocks::apply(&op, choices);
                 SwapContents        swap_contents::apply(&op, choices);
@@ -138,15 +139,15 @@ macro_rules! shard_writes {
                 CountEntries        count_entries::apply(&op);
                 MarkArea            mark_area::apply(&op);
                 SetSuccessor        set_successor::apply(&op);
-                // Of the coordinator.
+                // Operations of the coordinator.
                 ForgetTransactions  forget_transactions::apply(&op);
-                // Of the shard's own leader. No caller may ask for it.
+                // Operations of the shard's own leader. No caller may request them.
                 SetLevel            set_level::apply(&op);
                 ExpireLease         leases::expire(&op);
                 ExpireReaderLease   readers::expire(&op);
                 RecallHold          holds::recall(&op);
                 CountSpans          count_spans::apply(&op);
-                // It is written into the log of a store that is stopped. No caller may ask for it.
+                // This operation is written into the log of a stopped store. No caller may request it.
                 SkipNumbers         skip_numbers::apply(&op);
             }
             {
@@ -178,8 +179,8 @@ macro_rules! shard_writes {
 }
 
 impl shard_request::Op {
-    /// Whether a grant can stand in for a role in the cluster. The other operations show or change more than
-    /// an area has.
+    /// Returns whether a grant can substitute for a role in the cluster. The other operations show or change
+    /// more than one area contains.
     pub fn is_open_to_grants(&self) -> bool {
         use write_op::Op as Write;
         match self {
@@ -195,19 +196,21 @@ impl shard_request::Op {
         }
     }
 
-    /// Whether it may go over a stream of calls: its reply is short, and the leader does not keep it.
+    /// Returns whether the request may be sent over a stream of calls, because its reply is short and the
+    /// leader does not keep it pending.
     pub fn is_short(&self) -> bool {
         matches!(self, Self::Walk(_) | Self::Stat(_) | Self::Write(_))
     }
 }
 
-/// What an operation needs, by what the table says of it.
+/// Expands a table entry to the permission that an operation needs.
 macro_rules! needs {
-    // Only those who repair see half a file.
+    // Only repair may see a partly written file.
     (by_state $op:ident) => {
         if $op.in_writing { Needs::DAEMON } else { Needs::READER }
     };
-    // Programs of 0.1.0 set in this way how long the past is kept, which is otherwise `SetRetention`.
+    // 0.1.0 programs use this operation to set how long history is kept, which is otherwise done by
+    // `SetRetention`.
     (of_its_kind $op:ident) => {
         if $op.kind() == PolicyKind::PolicySnapshot { Needs::ADMIN } else { Needs::WRITER }
     };
@@ -227,7 +230,7 @@ macro_rules! needs {
     }};
 }
 
-/// What a write is for, in the words of refusals, by what the table says of it.
+/// Expands a table entry to a write's purpose, as worded in refusals.
 macro_rules! purpose {
     (of_its_kind $op:ident) => {
         if $op.kind() == PolicyKind::PolicySnapshot { purpose::KEEP_PAST } else { purpose::WRITE }
@@ -241,7 +244,7 @@ macro_rules! purpose {
     }};
 }
 
-/// Whether a write is refused while a disk is almost full, by what the table says of it.
+/// Expands a table entry to whether a write is refused while a disk is almost full.
 macro_rules! needs_room {
     (refused $op:ident) => {{
         let _ = $op;
@@ -251,7 +254,7 @@ macro_rules! needs_room {
         let _ = $op;
         false
     }};
-    // Extending the deadline of a file works.
+    // Only extending the deadline of a file is allowed.
     (no_data $op:ident) => {
         $op.span.is_some() || $op.certify.is_some() || $op.pieces.is_some() || !$op.lenders.is_empty()
     };
@@ -266,7 +269,7 @@ macro_rules! requests {
         { $($other:ident $other_name:literal $other_present:ident $asker:ident;)* }
     ) => {
         impl shard_request::Op {
-            /// For metrics.
+            /// Returns the operation's name for metrics.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(Self::$read(_) => $read_name,)*
@@ -294,7 +297,7 @@ macro_rules! writes {
         { $($step:ident $number:literal $step_module:ident::$step_function:ident;)* }
     ) => {
         impl write_op::Op {
-            /// For people.
+            /// Returns the operation's human-readable name.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(Self::$name(_) => stringify!($name),)*
@@ -319,7 +322,7 @@ macro_rules! writes {
                 }
             }
 
-            /// Whether clients are refused it while a disk with the metadata is almost full.
+            /// Returns whether clients are refused this operation while a metadata disk is almost full.
             pub fn needs_room(&self) -> bool {
                 match self {
                     $(Self::$name(op) => needs_room!($on_full_disk op),)*
@@ -332,13 +335,15 @@ macro_rules! writes {
 }
 
 impl shard_request::Op {
-    /// For the audit log: the operation that needs most, if it is several.
+    /// Returns the operation's name for the audit log. For a batch, this is the operation that needs the
+    /// highest role.
     pub fn operation(&self) -> &'static str {
         let Self::Write(write) = self else { return self.name() };
         most_needy(write).map_or("write", write_op::Op::name)
     }
 
-    /// What it is for, in refusals: that of the same operation.
+    /// Returns the request's purpose, as worded in refusals. For a batch, this is the purpose of the
+    /// operation that needs the highest role.
     pub fn purpose(&self) -> &'static str {
         match self {
             Self::Write(write) => most_needy(write).map_or(purpose::WRITE, write_op::Op::purpose),

@@ -1,15 +1,16 @@
-//! Passes: who sends a request, in a text that every daemon of the cluster can check without asking another
-//! one.
+//! Passes: tokens that identify the sender of a request, and that every daemon of the cluster can verify
+//! without contacting another one.
 //!
-//! `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is keyed BLAKE3 of what is before it, under a key that follows from
-//! the cluster secret. If the user has grants, they come before the MAC, as in `:0r,7w,9a`: each is an area
-//! and the first letter of a role. Daemons of 0.2.0 refuse such a pass, and one with the role `none`.
+//! The format is `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is a keyed BLAKE3 hash of the text before it, with a
+//! key derived from the cluster secret. If the user has grants, they come before the MAC, as in `:0r,7w,9a`:
+//! each is an area and the first letter of a role. Daemons running 0.2.0 refuse such a pass, as well as one
+//! with the role `none`.
 //!
 //! From level 4 on, `~ID~WAYS~OWNER~LOWERED` follows the name:
-//! `ann~3~8000000000000000,8000000000000101~1000.100~0`. Block services of 0.3.0 may still run then. They
-//! take all that for the name, and accept the pass.
+//! `ann~3~8000000000000000,8000000000000101~1000.100~0`. Block services of 0.3.0 may still be running then.
+//! They treat all of that as the name, and accept the pass.
 //!
-//! A pass ends by the count of [`Access::epoch`], not by a clock (WI-10).
+//! A pass expires by the counter [`Access::epoch`], not by a clock (WI-10).
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
@@ -17,9 +18,9 @@ use crate::access::{Caller, Role};
 use crate::mac::{self, Key, Mac};
 use crate::pb::{Access, Grant, Owner, UserRole};
 
-/// What the key of passes is derived for.
+/// The key-derivation context for the key that signs passes.
 const PURPOSE: &str = "EggsFS 2026-12-22 passes of users";
-/// Passes of so many epochs are good, the present one included.
+/// Number of epochs for which a pass is valid, including the current one.
 pub const EPOCHS_GOOD: u64 = 4;
 const ROLES: [Role; 5] = [Role::Stranger, Role::Reader, Role::Writer, Role::Admin, Role::Daemon];
 const LETTERS: [(UserRole, char); 3] =
@@ -32,26 +33,30 @@ pub fn key(secret: &[u8; 32]) -> Key {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pass {
-    /// As [`user_name`](crate::names::user_name) allows it.
+    /// The user's name, valid according to [`user_name`](crate::names::user_name).
     pub name: String,
-    /// In the cluster. [`Role::Stranger`] if the user has none.
+    /// The user's role in the cluster, or [`Role::Stranger`] if the user has none.
     pub role: Role,
-    /// That of the user.
+    /// The user's number.
     pub number: u64,
     pub epoch: u64,
     pub grants: Vec<Grant>,
-    /// As in [`UserRow`](crate::pb::UserRow). 0 below level 4: then the fields from here on are not signed,
-    /// since stores of 0.3.0 would take them for a part of the name.
+    /// The user's id, as in [`UserRow`](crate::pb::UserRow). It is 0 below level 4. In that case this field
+    /// and the following ones are not signed, since stores running 0.3.0 would treat them as part of the
+    /// name.
     pub id: u64,
-    /// The directories that lead or led to its areas, in ascending order. Empty if it may read everything.
+    /// The directories that lead or led to the user's areas, in ascending order. Empty if the user may read
+    /// everything.
     pub ways: Vec<u64>,
     pub owner: Option<Owner>,
-    /// It has less than the login of its user would get, so it makes no keys, links or grants.
+    /// Whether the pass has fewer rights than its user's login would get. Such a pass cannot create keys,
+    /// links or grants.
     pub is_lowered: bool,
 }
 
 impl Pass {
-    /// For a daemon, and for whoever else has the cluster secret. It does not end, as the secret does not.
+    /// Returns the pass for a daemon, or anyone else who has the cluster secret. Like the secret, it never
+    /// expires.
     pub fn of_daemon() -> Pass {
         Pass { name: "daemon".to_owned(), role: Role::Daemon, epoch: u64::MAX, ..Pass::default() }
     }
@@ -65,7 +70,7 @@ impl Pass {
         format!("{signed}:{mac}")
     }
 
-    /// What follows the name.
+    /// Returns the text that follows the name.
     fn tail(&self) -> String {
         if self.id == 0 {
             return String::new();
@@ -87,7 +92,7 @@ impl Pass {
         Some(Pass { id: id.parse().ok()?, ways, owner, is_lowered: lowered != "0", ..self })
     }
 
-    /// Reads a pass. `None`: no daemon of the cluster has signed it.
+    /// Parses and verifies a pass. Returns `None` unless a daemon of the cluster has signed it.
     pub fn open(text: &str, key: &Key) -> Option<Pass> {
         let (signed, shown) = text.rsplit_once(':')?;
         let shown = HEXLOWER_PERMISSIVE.decode(shown.as_bytes()).ok()?;
@@ -107,7 +112,7 @@ impl Pass {
         pass.with_tail(&head.collect::<Vec<_>>()).filter(|_| parts.next().is_none())
     }
 
-    /// The sender of the requests that show it.
+    /// Returns the caller of the requests that present this pass.
     pub fn caller(&self) -> Caller {
         Caller::Known {
             name: self.name.as_str().into(),
@@ -120,12 +125,12 @@ impl Pass {
         }
     }
 
-    /// The highest role that it has in any directory.
+    /// Returns the highest role that the pass has in any directory.
     pub fn highest_role(&self) -> Role {
         self.grants.iter().filter_map(|grant| Role::of_user(grant.role())).fold(self.role, Role::max)
     }
 
-    /// The same pass with no higher role than this, in the cluster or in any area.
+    /// Returns this pass with its roles capped at `role`, in the cluster and in every area.
     #[must_use]
     pub fn at_most(mut self, role: Role) -> Pass {
         self.is_lowered |= self.highest_role() > role;
@@ -138,14 +143,14 @@ impl Pass {
         self
     }
 
-    /// Whether it has not ended.
+    /// Returns whether the pass is still valid.
     pub fn is_good(&self, access: &Access) -> bool {
         self.role == Role::Daemon
             || self.epoch.saturating_add(EPOCHS_GOOD) > access.epoch && !access.removed.contains(&self.number)
     }
 }
 
-/// The role of a user, for passes and for people.
+/// Returns the name of a user's role, as used in passes and in messages.
 pub fn role_name(role: Role) -> &'static str {
     if role == Role::Stranger { "none" } else { role.name() }
 }
@@ -239,8 +244,8 @@ mod tests {
         assert_eq!(good(12, &[4]), (true, true));
         assert_eq!(good(13, &[]), (false, true));
         assert_eq!(good(9, &[3]), (false, true));
-        // The registry was replaced by one that counts from the beginning, or this daemon has not heard from
-        // it yet.
+        // The registry was replaced by one that counts epochs from the beginning, or this daemon has not had
+        // a reply from it yet.
         assert_eq!(good(0, &[]), (true, true));
     }
 

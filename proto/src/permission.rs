@@ -1,7 +1,8 @@
-//! What the operations of the coordinator and the registry need, and the calls of the block services.
+//! The permissions needed for the operations of the coordinator and the registry, and for the calls of the
+//! block services.
 //!
-//! Every operation is named here, and none by a wildcard: one that is added to a service does not compile
-//! before it is (WI-8). Those of shards are in [`operations`](crate::operations).
+//! Every operation is listed explicitly, without wildcards, so a new operation does not compile until it is
+//! added here (WI-8). The operations of shards are in [`operations`](crate::operations).
 
 use crate::access::{Caller, Needs, Role, purpose};
 use crate::locked::{BREAKING_LOCKS, breaks_locks};
@@ -24,7 +25,7 @@ impl crossdir_request::Op {
         }
     }
 
-    /// What it is for, in refusals.
+    /// Returns the operation's purpose, as worded in refusals.
     pub fn purpose(&self) -> &'static str {
         match self {
             Self::ListTransactions(_) => purpose::READ,
@@ -61,17 +62,17 @@ impl registry_request::Op {
             // A lock limits the admins of the cluster, too.
             Self::PutPin(put) if put.locks() => Needs::ADMIN,
             Self::DeletePin(delete) if delete.breaks_lock => Needs::DAEMON,
-            // A snapshot keeps more of the past, and its end less.
+            // Creating a snapshot keeps more history, while deleting one keeps less.
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,
             Self::FindSettings(_) => Needs::READER,
-            // A link shows only what its maker may read.
+            // A link shows only what its creator may read.
             Self::AddShareLink(_) | Self::RemoveShareLink(_) | Self::ListShareLinks(_) => Needs::READER,
             // The janitor compares the sender's rights with the directories.
             Self::ChangeHandover(change) if change.is_of_sender() => Needs::WRITER,
             Self::ListHandovers(list) if list.id != 0 => Needs::WRITER,
             Self::ChangeHandover(_) | Self::ListHandovers(_) => Needs::DAEMON,
-            // It makes the janitor do sooner what it does anyway.
+            // A collection job only makes the janitor do sooner what it would do anyway.
             Self::PutJob(job) if job.id == 0 && job.kind() == JanitorTaskKind::JanitorTaskCollect => {
                 Needs::WRITER
             }
@@ -117,8 +118,8 @@ impl registry_request::Op {
         }
     }
 
-    /// Whether a user may ask for it without the role in the cluster that it [`needs`](Self::needs). The
-    /// registry then answers only what concerns that user (RG-37).
+    /// Returns whether a user may request this operation without the cluster role that it
+    /// [`needs`](Self::needs). The registry then replies only with what concerns that user (RG-37).
     pub fn is_open_to(&self, caller: &Caller) -> bool {
         let needs = self.needs();
         self.is_delegated_to(caller)
@@ -146,7 +147,8 @@ impl registry_request::Op {
                 }
     }
 
-    /// Whether a user may ask for it about its own keys, snapshots or directories (RG-42).
+    /// Returns whether a user may request this operation for their own keys, snapshots or directories
+    /// (RG-42).
     fn is_delegated_to(&self, caller: &Caller) -> bool {
         caller.is_whole_user()
             && match self {
@@ -159,7 +161,7 @@ impl registry_request::Op {
             }
     }
 
-    /// What it is for, in refusals.
+    /// Returns the operation's purpose, as worded in refusals.
     pub fn purpose(&self) -> &'static str {
         match (self, self.needs().role) {
             (Self::PutPin(_), Role::Admin) => "locking snapshots",
@@ -191,10 +193,11 @@ impl registry_request::Op {
     }
 }
 
-/// What a call of the block services needs, and what it is for, in refusals. What changes a block also
-/// carries a proof, which was made with the key of its disk.
+/// Returns the permission that a block service call needs, and its purpose as worded in refusals. A call that
+/// changes a block also carries a proof, which was made with the key of its disk.
 ///
-/// `None`: the call has no line here. It is answered to nobody, so a new one cannot be forgotten.
+/// Returns `None` if the call is not listed here. Such a call is refused for everyone, so a new call cannot
+/// be forgotten.
 pub fn of_block_call(name: &str) -> Option<(Needs, &'static str)> {
     match name {
         "Fetch" | "FetchMany" | "Open" | "Check" | "Stats" | "List" => Some((Needs::READER, purpose::READ)),

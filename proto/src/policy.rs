@@ -1,10 +1,10 @@
-//! Policies: defaults, inheritance, validity.
+//! Policies: defaults, inheritance and validation.
 //!
-//! Defaults (docs/internals/adr/0004): a file of at most 4 KiB lives in the metadata (one request, one fsync;
-//! a block would cost six); up to 64 KiB it is mirrored three times (three small writes are cheaper than six
-//! tiny ones); above that RS(4,2) in spans of up to 64 MiB (1.5 × space, any two disks may be lost, a span's
-//! buffers stay bounded in a client). From level 5 on, those numbers and the class follow the drives: see
-//! [`complete`].
+//! The defaults are as follows (docs/internals/adr/0004). A file of at most 4 KiB is stored in the metadata,
+//! which costs one request and one fsync, where a block would cost six. A file of up to 64 KiB is mirrored
+//! three times, because three small writes are cheaper than six tiny ones. Larger files use RS(4,2) in spans
+//! of up to 64 MiB, which takes 1.5 × the space, survives the loss of any two disks, and bounds a client's
+//! buffers for a span. From level 5 on, those numbers and the class adapt to the drives: see [`complete`].
 
 mod usual;
 
@@ -30,8 +30,8 @@ pub fn mirror_bytes_max(storage_class: u32) -> u32 {
     if storage_class == u32::from(crate::limits::CLASS_HDD) { 256 << 10 } else { DEFAULT_MIRROR_BYTES }
 }
 
-/// What holds below level 5 where nothing is set: every field is present but `retention`, whose words
-/// [`crate::retention`] inherits.
+/// Returns the policies that apply below level 5 where nothing is set. Every field is present except
+/// `retention`, whose settings [`crate::retention`] inherits.
 pub fn defaults() -> Policies {
     Policies {
         snapshot: Some(SnapshotPolicy::default()),
@@ -50,7 +50,8 @@ pub fn defaults() -> Policies {
     }
 }
 
-/// Block services the widest span of the defaults needs, each with room for one of its blocks.
+/// Returns how many block services the widest span of the defaults needs, and the free space that each needs
+/// for one block.
 pub fn default_blocks() -> (usize, u64) {
     let widest =
         defaults().span.into_iter().flat_map(|span| span.rules).max_by_key(|rule| rule.data + rule.parity);
@@ -58,7 +59,7 @@ pub fn default_blocks() -> (usize, u64) {
     ((data + parity) as usize, u64::from(DEFAULT_SPAN_BYTES / data))
 }
 
-/// What a storage class is called.
+/// Returns the name of a storage class.
 pub fn class_name(class: u32) -> String {
     match u8::try_from(class) {
         Ok(CLASS_EMPTY) => "EMPTY".to_owned(),
@@ -70,7 +71,7 @@ pub fn class_name(class: u32) -> String {
     }
 }
 
-/// How a span with this many blocks is stored: `inline`, `mirror3`, `4+2`.
+/// Returns the name of a layout with these block counts: `inline`, `mirror3`, `4+2`.
 pub fn layout_name(data: u32, parity: u32) -> String {
     match (data, parity) {
         (0, _) => "inline".to_owned(),
@@ -79,7 +80,7 @@ pub fn layout_name(data: u32, parity: u32) -> String {
     }
 }
 
-/// `near` where it is set, `far` (a parent's, or the defaults) elsewhere.
+/// Merges policies, using `near` where it is set and `far` (a parent's policies, or the defaults) elsewhere.
 #[must_use]
 pub fn inherit(near: Policies, far: &Policies) -> Policies {
     let mut retention = retention::inherit(retention::own(&near), far.retention.as_ref());
@@ -100,13 +101,13 @@ pub fn share(policies: &Policies) -> Option<bool> {
     policies.retention.as_ref()?.share
 }
 
-/// Whether new files may have pieces where these policies hold. Programs before level 3 cannot read such
+/// Returns whether new files may have pieces under these policies. Programs before level 3 cannot read such
 /// files.
 pub fn shares(policies: &Policies) -> bool {
     share(policies) == Some(true)
 }
 
-/// Sets or unsets `share` among the policies of a directory. Its past is kept as before.
+/// Sets or unsets `share` in a directory's own policies, without changing how its history is kept.
 pub fn set_share(own: &mut Policies, share: Option<bool>) {
     if self::share(own) != share {
         let retention = Retention { share, ..retention::own(own).unwrap_or_default() };
@@ -143,10 +144,11 @@ impl Inherited {
     }
 }
 
-/// What longer files are cut into is at least this long: a span costs a row of metadata, whatever it holds.
+/// Minimum size of the spans that longer files are split into, because each span costs a row of metadata
+/// regardless of its size.
 const LAST_SPAN_BYTES_MIN: u32 = CELL_BYTES_MIN;
 
-/// What is wrong with a policy, for people; `Ok` for every field that is absent.
+/// Validates policies, and returns a human-readable error if one is invalid. Absent fields are valid.
 pub fn validate(policies: &Policies) -> Result<(), String> {
     if let Some(span) = &policies.span {
         validate_span(span)?;
@@ -258,7 +260,7 @@ mod tests {
         let root = (InodeId::ROOT, Policies { span: defaults().span, ..cells(4096) }, InodeId::ROOT);
         let found = gather(&[(below, nothing(), top), (top, cells(8192), InodeId::ROOT), root]);
         assert_eq!(found, Policies { span: defaults().span, ..cells(8192) });
-        // One above was removed, and two were moved into each other while they were asked for.
+        // An ancestor was removed, and two directories were moved into each other while they were being read.
         assert_eq!(gather(&[(below, nothing(), top), (top, cells(8192), InodeId::NULL)]), cells(8192));
         assert_eq!(gather(&[(below, nothing(), top), (top, cells(8192), below)]), cells(8192));
     }
@@ -284,12 +286,12 @@ mod tests {
         assert!(validate(&span(&[(10, 0, 0), (1 << 20, 10, 4)])).is_ok());
         assert!(validate(&span(&[(1 << 20, 17, 0)])).is_err());
         assert!(validate(&span(&[(1 << 20, 1, 17)])).is_err());
-        // Everything from one block to sixteen and sixteen, mirrored or not, is allowed.
+        // Every layout from one block up to 16 data and 16 parity blocks is allowed, mirrored or not.
         for (data, parity) in (1..=16).flat_map(|data| (0..=16).map(move |parity| (data, parity))) {
             assert_eq!(validate(&span(&[(SPAN_BYTES_MAX, data, parity)])), Ok(()), "({data}, {parity})");
         }
         assert!(validate(&span(&[(1 << 20, 4, 2), (1 << 20, 4, 2)])).is_err(), "sizes that do not rise");
-        // What is longer than the last rule is cut into pieces of it.
+        // Files longer than the last rule are split into spans of that rule's size.
         assert!(validate(&span(&[(INLINE_BYTES_MAX, 0, 0)])).is_err());
         assert!(validate(&span(&[(CELL_BYTES_MIN - 1, 1, 2)])).is_err());
         assert!(validate(&span(&[(CELL_BYTES_MIN, 1, 2)])).is_ok());

@@ -1,8 +1,8 @@
-//! Every property of a file, what it belongs to, and who gets it: a new name, a new version or a copy (ADR
-//! 0059).
+//! Lists every property of a file, what it belongs to, and whether a new name, a new version or a copy gets
+//! it (ADR 0059).
 //!
-//! Shards call [`Permissions::of_replacement`] and [`drop_notes`] in `apply`, so a change of their results
-//! needs a new level.
+//! Shards call [`Permissions::of_replacement`] and [`drop_notes`] in `apply`, so changing their results
+//! requires a new level.
 
 use std::collections::BTreeSet;
 
@@ -13,23 +13,24 @@ use crate::{InodeType, Time};
 
 /// The extended attribute with the ETag, checksums and headers of an object.
 pub const RECORD: &str = "eggs.s3";
-/// The tags have an attribute of their own, so that they are changed without a read.
+/// The extended attribute with an object's tags. It is separate so that tags can be changed without a read.
 pub const TAGS: &str = "eggs.s3.tags";
-/// Says which `user.*` attributes came as `x-amz-meta-*`: see [`noted`].
+/// The extended attribute that records which `user.*` attributes came from `x-amz-meta-*` headers. See
+/// [`noted`].
 pub const NOTED: &str = "eggs.s3.noted";
-/// Names the object of a bucket from which a file was imported.
+/// The extended attribute that identifies the bucket object from which a file was imported.
 pub const SOURCE_ETAG: &str = "user.eggsfs.etag";
 pub const CAPABILITIES: &str = "security.capability";
-/// Begins the attributes that S3 shows as `x-amz-meta-*`.
+/// Prefix of the attributes that S3 shows as `x-amz-meta-*`.
 pub const USER: &str = "user.";
 /// The umask of a writer that has none of its own.
 pub const USUAL_UMASK: u32 = 0o022;
 
-/// Ends the JSON of a [`RECORD`] whose object has no notes beyond those in [`NOTED`]. An empty `NOTED` would
-/// take more bytes.
+/// Suffix of the JSON of a [`RECORD`] whose object has no notes beyond those in [`NOTED`]. An empty `NOTED`
+/// would take more bytes.
 const END_OF_NEWER_RECORD: &[u8] = br#","v":1}"#;
-/// Objects of 0.3.0 lack [`NOTED`]. These are the names under which clients keep times and checksums of the
-/// contents.
+/// The names under which clients commonly store times and checksums of the contents. Used for objects written
+/// by 0.3.0, which lack [`NOTED`].
 const USUAL_NOTES: [&str; 8] =
     ["mtime", "file-mtime", "md5chksum", "md5", "sha256", "crc32", "s3cmd-attrs", "mc-attrs"];
 const FINGERPRINT_DIGITS: usize = 16;
@@ -41,7 +42,7 @@ const CLOCK_AHEAD_NS: u64 = 1_000_000_000;
 /// Names and values of extended attributes.
 pub type Xattrs = Vec<(Bytes, Bytes)>;
 
-/// What a file has beside its contents.
+/// A property that a file has besides its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Property {
     /// User and group.
@@ -49,7 +50,7 @@ pub enum Property {
     Mode,
     /// An access ACL or a default ACL.
     Acl,
-    /// The label of SELinux.
+    /// The SELinux label.
     Label,
     /// An extended attribute that a user or a program has set.
     Xattr,
@@ -58,22 +59,23 @@ pub enum Property {
     Times,
     /// ETag, checksums, headers and metadata from S3.
     Note,
-    /// Mounts remove them when the kernel would: at a write, but not when a mapped page is written back.
+    /// File capabilities. Mounts remove them when the kernel would: on a write, but not when a mapped page is
+    /// written back.
     Capabilities,
     /// An attribute that EggsFS keeps for itself.
     Internal,
 }
 
-/// What a property belongs to, which decides how long it lasts.
+/// The thing that a property belongs to, which determines how long the property lasts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// It stays when an upload replaces the file.
+    /// The property is kept when an upload replaces the file.
     Name,
-    /// It stays when a program changes the file in a mount. An upload brings its own.
+    /// The property is kept when a program changes the file in a mount. An upload brings its own.
     File,
-    /// It describes these contents, and goes with them.
+    /// The property describes the current contents, and is dropped with them.
     Version,
-    /// No upload or copy gets it.
+    /// No upload or copy gets the property.
     Inode,
 }
 
@@ -81,12 +83,13 @@ pub enum Scope {
 pub enum Copying {
     /// The copy is a new file of the caller.
     Plain,
-    /// As `cp -p`, `sync`, a rollback, an import and an export.
+    /// The copy preserves properties, as in `cp -p`, `sync`, a rollback, an import and an export.
     Preserving,
 }
 
 impl Property {
-    /// The name of a `user.*` attribute does not show whether it is a note; [`drop_notes`] finds that out.
+    /// Classifies an extended attribute by its name. The name of a `user.*` attribute does not show whether
+    /// it is a note, which [`drop_notes`] determines instead.
     pub fn of_xattr(name: &[u8]) -> Property {
         match std::str::from_utf8(name) {
             Ok(RECORD | NOTED | SOURCE_ETAG) => Property::Note,
@@ -108,20 +111,21 @@ impl Property {
         }
     }
 
-    /// Whether a copy with the same contents carries it.
+    /// Returns whether a copy with the same contents gets this property.
     pub fn is_copied(self, copying: Copying) -> bool {
         match self {
             Property::Mode | Property::Xattr | Property::Tags | Property::Note => true,
             Property::Owner | Property::Acl | Property::Times | Property::Capabilities => {
                 copying == Copying::Preserving
             }
-            // The policy of a host gives labels by path.
+            // A host's SELinux policy assigns labels by path.
             Property::Label | Property::Internal => false,
         }
     }
 }
 
-/// Mode, owner and extended attributes of an inode. Of the attributes, only those of [`Scope::Name`] count.
+/// The mode, owner and extended attributes of an inode. Only the attributes with [`Scope::Name`] are
+/// relevant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Permissions {
     pub mode: u32,
@@ -131,15 +135,15 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// Those of an upload that replaces this file. The setuid and setgid bits go, as they do at a write: the
-    /// uploader's program must not run with the owner's rights.
+    /// Returns the permissions for an upload that replaces this file. The setuid and setgid bits are cleared,
+    /// as on a write, because the uploader's program must not run with the owner's rights.
     #[must_use]
     pub fn of_replacement(mut self) -> Permissions {
         self.xattrs.retain(|(name, _)| belongs_to_name(name));
         Permissions { mode: self.mode & !SETID, ..self }
     }
 
-    /// Those of a new name in this directory.
+    /// Returns the permissions for a new name in this directory.
     #[must_use]
     pub fn of_new(&self, uid: u32, new: Creation) -> Permissions {
         let parent = ParentAttributes { mode: self.mode, gid: self.gid, xattrs: &self.xattrs };
@@ -147,8 +151,9 @@ impl Permissions {
         Permissions { mode, uid, gid, xattrs }
     }
 
-    /// Those of a copy that `put` or a plain `cp` makes below this directory. What was chosen for the
-    /// original stays: its ACLs, and a group other than that of the user who copies.
+    /// Returns the permissions for a copy that `put` or a plain `cp` makes below this directory. The
+    /// original's explicit choices are kept: its ACLs, and its group if that differs from the copying user's
+    /// group.
     #[must_use]
     pub fn of_copy(&self, mut original: Permissions, kind: InodeType, own_gid: u32) -> Permissions {
         original.xattrs.retain(|(name, _)| belongs_to_name(name));
@@ -168,7 +173,8 @@ impl Permissions {
         copy
     }
 
-    /// Puts its extended attributes in place of those among `xattrs` that belong to the name.
+    /// Replaces the attributes in `xattrs` that belong to the name with these permissions' extended
+    /// attributes.
     pub fn give_to(&self, xattrs: &mut Xattrs) {
         xattrs.retain(|(name, _)| !belongs_to_name(name));
         xattrs.extend(self.xattrs.iter().cloned());
@@ -176,7 +182,8 @@ impl Permissions {
 }
 
 impl Creation {
-    /// What a writer outside a mount asks for. A mode that it has chosen is not subject to its umask.
+    /// Returns the creation parameters for a writer outside a mount. An explicitly chosen mode is not subject
+    /// to the umask.
     pub fn asked(kind: InodeType, chosen: Option<u32>, umask: u32, gid: u32) -> Creation {
         let widest = if kind == InodeType::File { 0o666 } else { 0o777 };
         Creation {
@@ -188,8 +195,9 @@ impl Creation {
     }
 }
 
-/// What a modification time adds to the age of a file, for `Last-Modified` and for expiry. `touch` counts,
-/// and so does a copy onto itself. A time in the future does not: later contents could not pass it.
+/// Returns the time that a modification time contributes to a file's age, for `Last-Modified` and for expiry.
+/// `touch` counts, and so does a copy onto itself. A time in the future is ignored, because later contents
+/// could not get a later time.
 pub fn touched_at(mtime: Time, changed_at: Time) -> Time {
     let mtime = Time(mtime.0.cast_signed().max(0).cast_unsigned());
     let is_future = mtime.0 > changed_at.0.saturating_add(CLOCK_AHEAD_NS);
@@ -200,9 +208,9 @@ fn belongs_to_name(xattr: &[u8]) -> bool {
     Property::of_xattr(xattr).scope() == Scope::Name
 }
 
-/// The attribute that marks the `user.*` attributes among these as notes, if there are any. It has a
-/// fingerprint of each name and value, so an attribute to which a user gives another value is the user's own
-/// from then on.
+/// Returns the attribute that marks the `user.*` attributes in `metadata` as notes, if there are any. It
+/// contains a fingerprint of each name and value, so once a user changes an attribute's value, the attribute
+/// is the user's own.
 pub fn noted(metadata: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
     let notes = metadata.iter().filter(|(name, _)| name.starts_with(USER.as_bytes()));
     let fingerprints = notes.map(fingerprint).collect::<BTreeSet<_>>();
@@ -219,7 +227,7 @@ pub fn drop_notes(xattrs: &mut Xattrs) {
     take_notes(xattrs);
 }
 
-/// As [`drop_notes`], and returns them.
+/// Removes the notes like [`drop_notes`], and returns them.
 pub fn take_notes(xattrs: &mut Xattrs) -> Xattrs {
     let value_of =
         |wanted: &str| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());

@@ -1,10 +1,10 @@
-//! Tells a cluster from an image of its machines (ADR 0085). Buckets store the latest [`pb::Reign`], which an
-//! older image lacks.
+//! Distinguishes a cluster from an image of its machines (ADR 0085). Buckets store the latest leader epoch
+//! ([`pb::Reign`]), which an older image lacks.
 
 use crate::pb;
 use crate::tiers::REIGNS_MAX;
 
-/// As buckets store it.
+/// Formats a leader epoch as buckets store it.
 pub fn text(reign: pb::Reign) -> String {
     format!("{} {}", reign.began_at, reign.noted_at)
 }
@@ -14,8 +14,8 @@ pub fn parse(text: &str) -> Option<pb::Reign> {
     Some(pb::Reign { began_at: began_at.parse().ok()?, noted_at: noted_at.parse().ok()? })
 }
 
-/// Whether the cluster with these `reigns` has stored `noted`. A bucket that was away for long may have one
-/// that it has forgotten.
+/// Returns whether `noted` was stored by the cluster with the given leader epochs. A bucket that was offline
+/// for a long time may have an epoch that the cluster has forgotten.
 pub fn is_known(noted: pb::Reign, reigns: &[pb::Reign]) -> bool {
     let is_forgotten =
         reigns.len() >= REIGNS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);

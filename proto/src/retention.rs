@@ -1,29 +1,29 @@
-//! How much of the past of a directory is kept: the words of that policy, how they are inherited, and how
-//! they change.
+//! The retention policy, which says how much of a directory's history is kept: its settings (called words),
+//! how they are inherited, and how they change.
 //!
-//! `keep` is a time, `versions` a number of old versions of one name, `daily` and `weekly` are snapshots.
-//! Each word is inherited by itself, so that `versions=100` on a directory leaves its parent's `keep` in
-//! force. What goes by them is decided in `janitor/core`.
+//! `keep` is a duration, `versions` is a number of old versions per name, and `daily` and `weekly` are
+//! numbers of snapshots. Each setting is inherited separately, so that `versions=100` on a directory leaves
+//! its parent's `keep` in force. The decisions based on these settings are made in `janitor/core`.
 
 use crate::limits::{FORMER_KEPT_MAX, POLICY_DELAY, VERSIONS_MAX};
 use crate::pb::{DirectoryPlaces, FormerKept, Kept, Policies, Retention, SnapshotPolicy, Versioning};
 use crate::time::Time;
 
-/// The value of `keep` for all of time.
+/// The value of `keep` that means forever.
 pub const ALL_TIME: u64 = u64::MAX;
-/// The value of `versions` for all of them.
+/// The value of `versions` that keeps all versions.
 pub const ALL_VERSIONS: u32 = u32::MAX;
-/// The number of the field `locked` in [`Kept`]. It is no [`Word`], because released programs match all of
-/// those.
+/// The number of the field `locked` in [`Kept`]. It is not a [`Word`], because released programs match
+/// exhaustively on that enum.
 pub const LOCKED: u32 = 270;
-/// A year of days, ten years of weeks.
+/// The maximum numbers of snapshots: a year of daily ones, and ten years of weekly ones.
 const DAILY_MAX: u32 = 366;
 const WEEKLY_MAX: u32 = 520;
-/// A hundred years, as in S3. The date of such a lock still fits into a [`Time`].
+/// The longest object lock, a hundred years as in S3. The end date of such a lock still fits into a [`Time`].
 const OBJECT_LOCK_DAYS_MAX: u64 = 36_525;
 const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
 
-/// A word of the policy, by the number of its field in [`Kept`].
+/// A setting of the policy, identified by the number of its field in [`Kept`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 pub enum Word {
@@ -35,14 +35,15 @@ pub enum Word {
 
 impl Word {
     pub const ALL: [Word; 4] = [Word::Keep, Word::Versions, Word::Daily, Word::Weekly];
-    /// What 0.1.0's policy `snapshot` says. To set or unset it leaves the other words as they are.
+    /// The settings that 0.1.0's policy `snapshot` covers. Setting or unsetting that policy leaves the other
+    /// settings unchanged.
     pub const OF_SNAPSHOT: [Word; 2] = [Word::Keep, Word::Versions];
 
     pub fn from_number(number: u32) -> Option<Word> {
         Word::ALL.into_iter().find(|word| *word as u32 == number)
     }
 
-    /// As it is typed.
+    /// Returns the setting's name as users type it.
     pub fn name(self) -> &'static str {
         match self {
             Word::Keep => "keep",
@@ -52,7 +53,7 @@ impl Word {
         }
     }
 
-    /// What the policy says of this word.
+    /// Returns this setting's value in the policy.
     pub fn of(self, kept: &Kept) -> Option<u64> {
         match self {
             Word::Keep => kept.keep_ns,
@@ -62,7 +63,7 @@ impl Word {
         }
     }
 
-    /// The default of the word.
+    /// Returns the setting's default value.
     pub fn unsaid(self) -> u64 {
         match self {
             Word::Keep => ALL_TIME,
@@ -72,8 +73,9 @@ impl Word {
     }
 }
 
-/// A word that says how long files and their versions last, by the number of its field in [`Kept`]. Its value
-/// is in nanoseconds. These are apart from [`Word`], because released programs match all of those.
+/// A setting for how long files and their versions last, identified by the number of its field in [`Kept`].
+/// Its value is in nanoseconds. These settings are separate from [`Word`], because released programs match
+/// exhaustively on that enum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 #[non_exhaustive]
@@ -82,7 +84,7 @@ pub enum Lifetime {
     Noncurrent = 520,
     /// The age at which the janitor deletes a file.
     Expire = 521,
-    /// Versions may be locked. Unless it is 0, the gateway locks each upload for this long.
+    /// Allows versions to be locked. Unless the value is 0, the gateway locks each upload for this long.
     ObjectLock = 522,
 }
 
@@ -93,7 +95,7 @@ impl Lifetime {
         Lifetime::ALL.into_iter().find(|word| *word as u32 == number)
     }
 
-    /// As it is typed.
+    /// Returns the setting's name as users type it.
     pub fn name(self) -> &'static str {
         match self {
             Lifetime::Noncurrent => "noncurrent",
@@ -102,7 +104,7 @@ impl Lifetime {
         }
     }
 
-    /// The one value that is not typed as a time, and its text.
+    /// Returns the one value that is not typed as a duration, and its text.
     pub fn named_value(self) -> (u64, &'static str) {
         match self {
             Lifetime::Noncurrent => (ALL_TIME, "all"),
@@ -111,7 +113,7 @@ impl Lifetime {
         }
     }
 
-    /// What the policy says of this word.
+    /// Returns this setting's value in the policy.
     pub fn of(self, kept: &Kept) -> Option<u64> {
         match self {
             Lifetime::Noncurrent => kept.noncurrent_ns,
@@ -120,7 +122,7 @@ impl Lifetime {
         }
     }
 
-    /// The value that was set last, even if it still waits for its day.
+    /// Returns the value that was set last, even if its one-day delay has not passed yet.
     pub fn in_policies(self, policies: &Policies) -> Option<u64> {
         self.of(&policies.retention.as_ref()?.kept?)
     }
@@ -134,15 +136,15 @@ impl Lifetime {
     }
 }
 
-/// Whether a directory has a policy that 0.1.0 stored, and no other. It had no effect then, so everything is
-/// kept until the policy is set again.
+/// Returns whether a directory has only a policy that 0.1.0 stored. That policy had no effect then, so
+/// everything is kept until the policy is set again.
 pub fn keeps_all(own: &Policies) -> bool {
     own.snapshot.is_some() && own.retention.is_none()
 }
 
 impl DirectoryPlaces {
-    /// See [`keeps_all`]. That field is also set beside `versioning`, so that janitors of 0.3.0 leave the
-    /// versions alone.
+    /// Returns whether the directory has only a policy from 0.1.0. See [`keeps_all`]. That field is also set
+    /// together with `versioning`, so that 0.3.0 janitors leave the versions alone.
     pub fn has_policy_of_0_1_0(&self) -> bool {
         self.keeps_all && self.retention.is_none()
     }
@@ -153,18 +155,18 @@ pub fn of_scratch() -> Kept {
     Kept { keep_ns: Some(0), ..Kept::default() }
 }
 
-/// Whether a directory was made as a scratch directory. Where an admin has set `keep`, `snapshot` says the
-/// same.
+/// Returns whether a directory was created as a scratch directory. If an admin has set `keep` instead,
+/// `snapshot` is set to the same value.
 pub fn is_scratch(own: &Policies) -> bool {
     own.snapshot.is_none() && own.retention.as_ref().is_some_and(|own| own.kept == Some(of_scratch()))
 }
 
-/// What the policies say of locking daily and weekly snapshots.
+/// Returns the setting for locking daily and weekly snapshots.
 pub fn locked(policies: &Policies) -> Option<bool> {
     policies.retention.as_ref()?.kept?.locked
 }
 
-/// What a directory says itself.
+/// Returns a directory's own retention settings.
 pub fn own(own: &Policies) -> Option<Retention> {
     if keeps_all(own) {
         Some(Retention { kept: Some(of_snapshot(SnapshotPolicy::default())), ..Retention::default() })
@@ -173,7 +175,7 @@ pub fn own(own: &Policies) -> Option<Retention> {
     }
 }
 
-/// `near` where it says something, `far` elsewhere.
+/// Merges settings, using `near` where it is set and `far` elsewhere.
 fn over(near: &Kept, far: &Kept) -> Kept {
     Kept {
         keep_ns: near.keep_ns.or(far.keep_ns),
@@ -187,7 +189,8 @@ fn over(near: &Kept, far: &Kept) -> Kept {
     }
 }
 
-/// What holds in a directory from now on, when `far` holds in the one above. What was set before is left out.
+/// Returns the retention that applies in a directory from now on, given its own settings `near` and its
+/// parent's `far`. Former settings are omitted.
 pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Retention> {
     let Some(far) = far else { return near };
     let near = near.unwrap_or_default();
@@ -202,7 +205,7 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     Some(Retention { kept, before: Vec::new(), share, tiers, quotas, versioning, defaults: None })
 }
 
-/// What is wrong with it, for people.
+/// Validates retention settings, and returns a human-readable error if one is invalid.
 pub fn validate(kept: &Kept) -> Result<(), String> {
     if kept.versions.is_some_and(|versions| versions > VERSIONS_MAX && versions != ALL_VERSIONS) {
         return Err(format!("versions: at most {VERSIONS_MAX}, or all"));
@@ -219,12 +222,14 @@ pub fn validate(kept: &Kept) -> Result<(), String> {
     Ok(())
 }
 
-/// A directory's own policy after a change: `set` where it says something, without the words of `unset`. What
-/// held until `now` goes on to hold for [`POLICY_DELAY`]; with `at_once` not for the words that change.
-/// `None`: it has no policy of its own any more.
+/// Returns a directory's own policy after applying the values in `set` and removing the settings in `unset`.
+/// Returns `None` if the directory no longer has its own policy.
+///
+/// The settings in force until `now` continue to apply for [`POLICY_DELAY`]. With `at_once`, the changed
+/// settings take effect immediately.
 ///
 /// # Errors
-/// It was changed too often lately.
+/// Fails if the policy was changed too often recently.
 pub fn changed(
     retention: Option<Retention>,
     set: &Kept,
@@ -235,10 +240,10 @@ pub fn changed(
     changed_with(retention, set, (unset, &[]), now, at_once)
 }
 
-/// As [`changed`], and also unsets lifetimes.
+/// Works like [`changed`], and also unsets lifetimes.
 ///
 /// # Errors
-/// It was changed too often lately.
+/// Fails if the policy was changed too often recently.
 pub fn changed_with(
     retention: Option<Retention>,
     set: &Kept,
@@ -267,13 +272,14 @@ pub fn changed_with(
     let kept = change(former);
     before.retain(|former| former.until > now.0);
     if at_once {
-        // What was said of other words before still waits for its day.
+        // Earlier changes to other settings still wait for their delay to pass.
         for other in &mut before {
             other.kept = other.kept.map(change);
         }
         before.retain(|other| other.kept != Some(kept));
     } else if (Kept { object_lock_ns: former.object_lock_ns, ..kept }) != former {
-        // `object-lock` alone does not come here: locks that exist stay, so it ends nothing.
+        // A change to `object-lock` alone needs no delay, because existing locks stay and so it removes
+        // nothing.
         before.retain(|other| other.kept != Some(former));
         if before.len() >= FORMER_KEPT_MAX {
             return Err(
@@ -281,7 +287,7 @@ pub fn changed_with(
             );
         }
         let until = now.saturating_add(POLICY_DELAY).0;
-        // What `prolong` has kept for longer does not delay `expire`.
+        // Former policies that `prolong` has extended must not delay `expire`.
         for prolonged in before.iter_mut().filter(|other| other.until > until) {
             prolonged.kept.get_or_insert_default().expire_ns = kept.expire_ns;
         }
@@ -293,8 +299,8 @@ pub fn changed_with(
     Ok((retention != Retention::default()).then_some(retention))
 }
 
-/// Makes the former policies that still count hold `until` a later time. `expire` ends no history, so it
-/// waits only for its day.
+/// Extends the former policies that still apply to the later time `until`. `expire` removes no history, so it
+/// only waits for its normal one-day delay.
 pub fn prolong(own: &mut Retention, until: u64, now: Time) {
     let expire_ns = own.kept.and_then(|kept| kept.expire_ns);
     let mut copies = Vec::new();
@@ -313,7 +319,7 @@ pub fn prolong(own: &mut Retention, until: u64, now: Time) {
     }
 }
 
-/// The policy as 0.1.0's programs say it: `None` keeps everything there.
+/// Converts a policy from the format of 0.1.0, in which `None` keeps everything.
 pub fn of_snapshot(policy: SnapshotPolicy) -> Kept {
     Kept {
         keep_ns: Some(policy.keep_ns.unwrap_or(ALL_TIME)),
@@ -322,7 +328,7 @@ pub fn of_snapshot(policy: SnapshotPolicy) -> Kept {
     }
 }
 
-/// The policy as 0.1.0's programs read it; `None`: it is inherited.
+/// Converts a policy to the format that 0.1.0 programs read. Returns `None` if the policy is inherited.
 pub fn to_snapshot(kept: &Kept) -> Option<SnapshotPolicy> {
     let says_something = kept.keep_ns.is_some() || kept.versions.is_some();
     says_something.then_some(SnapshotPolicy {
@@ -371,14 +377,14 @@ mod tests {
         assert_eq!(both.kept, Some(Kept { versions: Some(5), ..keep(30 * DAY) }), "keep stays");
         let former = FormerKept { kept: Some(keep(30 * DAY)), until: now.0 + DAY };
         assert_eq!(both.before, [former]);
-        // A day later it is forgotten, and what is the same needs no memory.
+        // A day later the former policy is forgotten, and an unchanged policy adds no former one.
         let later = Time(now.0 + DAY);
         assert_eq!(set(Some(both.clone()), &versions, later, false).unwrap().before, []);
-        // `--now` is about the words that are named: the old versions are not.
+        // `--now` applies only to the named settings, so the change to `versions` is still delayed.
         let waits = FormerKept { kept: Some(keep(DAY)), until: now.0 + DAY };
         assert_eq!(set(Some(both.clone()), &keep(DAY), now, true).unwrap().before, [waits]);
         assert_eq!(set(Some(both), &versions, now, true).unwrap().before, []);
-        // Inherited again, and then there is nothing of its own.
+        // After all settings are unset, the directory has no policy of its own.
         let none = changed(first, &Kept::default(), &Word::ALL, now, true).unwrap();
         assert_eq!(none, None);
     }

@@ -1,16 +1,16 @@
-//! Which shards have no room, because a disk with their metadata is almost full.
+//! Determines which shards are out of space, because a disk with their metadata is almost full.
 
 use std::collections::BTreeMap;
 
 use crate::{ShardId, pb};
 
-/// The groups that have a replica on an almost full disk. What is added goes to all replicas, and a store
-/// stops when it cannot write its log. So one such replica is enough to refuse it.
+/// The groups that have a replica on an almost full disk. New data goes to all replicas, and a store stops
+/// when it cannot write its log, so one such replica is enough to refuse new data.
 #[derive(Debug, Clone, Default)]
 pub struct FullHosts(BTreeMap<u32, String>);
 
 impl FullHosts {
-    /// Stores that are down do not count.
+    /// Finds the affected groups in a map. Stores that are down do not count.
     pub fn from_map(map: &pb::ClusterMapReply) -> FullHosts {
         let full = map.stores.iter().filter(|store| store.alive && store.full);
         let full: BTreeMap<u64, &String> = full.map(|store| (store.id, &store.host)).collect();
@@ -18,7 +18,7 @@ impl FullHosts {
         FullHosts(map.groups.iter().filter_map(|place| Some((place.group, host(place)?.clone()))).collect())
     }
 
-    /// The host of such a replica of the shard, if it has one.
+    /// Returns the host of a replica of the shard that is on an almost full disk, if there is one.
     pub fn of(&self, shard: ShardId) -> Option<&str> {
         self.0.get(&u32::from(shard.0)).map(String::as_str)
     }

@@ -1,18 +1,18 @@
-//! The list of what can be set on a directory, and who may end it (ADR 0058).
+//! The kinds of settings that a directory can have, and who may remove them (ADR 0058).
 //!
 //! A setting belongs to the inode of its directory. `client/src/settings/` finds settings, and hands them
-//! over when another inode takes that place.
+//! over when another inode takes the directory's place.
 
 use crate::access::Role;
 use crate::pb::change_handover::Change;
 use crate::{pb, policy, retention, totals};
 
-/// The most directories in one request about settings.
+/// Maximum number of directories in one request about settings.
 pub const DIRECTORIES_MAX: usize = 4096;
-/// As the id of `ListHandovers`, it only asks whether a janitor works.
+/// An id for `ListHandovers` that only asks whether a janitor is running.
 pub const NO_HANDOVER: u64 = u64::MAX;
 
-/// A kind of thing that is set on a directory.
+/// A kind of setting on a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setting {
     Quota,
@@ -39,7 +39,7 @@ impl Setting {
         Setting::ShareLinks,
     ];
 
-    /// For people, as in "its quota".
+    /// Returns a human-readable name, for use in phrases like "its quota".
     pub fn name(self) -> &'static str {
         match self {
             Setting::Quota => "quota",
@@ -59,7 +59,7 @@ impl Setting {
 /// directory. `role_in` gives the caller's role for a list of areas.
 ///
 /// # Errors
-/// The reason, for people.
+/// Returns a human-readable reason for the refusal.
 pub fn check_may_end(
     own: &pb::Policies,
     areas: &[u64],
@@ -80,13 +80,13 @@ pub fn check_may_end(
     Err(format!("permission denied: this would end {what}"))
 }
 
-/// The key in which `eggsctl sync --follow` records its source. While a directory has it, nothing expires
-/// there.
+/// The key in which `eggsctl sync --follow` records its source. While a directory has this key, nothing
+/// expires there.
 pub const FOLLOWER_KEY: &str = ".follow";
-/// Begins the names of the snapshots that `eggsctl sync --follow` makes after each round.
+/// Prefix of the names of the snapshots that `eggsctl sync --follow` takes after each round.
 const FOLLOWER_SNAPSHOT: &str = "follow-";
 
-/// The name of the snapshot that has the source of a follower as it was `at` that instant.
+/// Returns the name of the snapshot that contains a follower's source as of the instant `at`.
 pub fn follower_snapshot(at: crate::Time) -> String {
     format!("{FOLLOWER_SNAPSHOT}{}", at.0)
 }
@@ -96,26 +96,27 @@ pub fn is_follower_snapshot(name: &str) -> bool {
 }
 
 impl pb::Pin {
-    /// Whether the janitor has made it, for an export or for a policy such as `daily=7`.
+    /// Returns whether the janitor took the snapshot, for an export or for a policy such as `daily=7`.
     pub fn is_automatic(&self) -> bool {
         self.is_of_export() || self.made_by.contains('=')
     }
 
-    /// The directory whose snapshot this is for people and grants. What it keeps is always below `directory`.
+    /// Returns the directory that the snapshot belongs to in listings and for grants. The history that the
+    /// snapshot keeps is always below `directory`.
     pub fn listed_at(&self) -> u64 {
         if self.successor == 0 { self.directory } else { self.successor }
     }
 }
 
 impl pb::ChangeHandover {
-    /// Whether the user of a handover asks for this, and not the janitor.
+    /// Returns whether this change is requested by the handover's user, as opposed to the janitor.
     pub fn is_of_sender(&self) -> bool {
         matches!(self.change, Some(Change::Add(_) | Change::Remove(_)))
     }
 }
 
 impl pb::Handover {
-    /// The top directories of its two trees.
+    /// Returns the top directories of the handover's two trees.
     pub fn tops(&self) -> impl Iterator<Item = u64> {
         self.old.iter().chain(&self.new).map(|top| top.inode)
     }

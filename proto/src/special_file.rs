@@ -1,12 +1,12 @@
-//! Pipes, sockets and devices: names that lead to no contents. The kernel of the host where a program opens
-//! one does the rest.
+//! Pipes, sockets and devices, which have names but no contents. When a program opens one, the kernel of its
+//! host provides the behaviour.
 
 use std::fmt;
 
-/// What mknod(2) makes, other than a regular file.
+/// A type of file that mknod(2) creates, other than a regular file.
 ///
-/// It has the id of a file, with this number in bits 52–49. Programs of 0.1.0 refuse a whole listing if they
-/// do not know the type of one entry, so to them it is an empty file.
+/// A special file has a file id with this number in bits 52–49. 0.1.0 programs refuse a whole listing if they
+/// do not know the type of one entry, so to them it appears as an empty file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum SpecialFile {
@@ -17,7 +17,7 @@ pub enum SpecialFile {
 }
 
 impl SpecialFile {
-    /// `None`: no special file has this number.
+    /// Returns the special file type with this number, if there is one.
     pub fn from_number(number: u32) -> Option<SpecialFile> {
         match number {
             1 => Some(SpecialFile::Fifo),
@@ -28,7 +28,7 @@ impl SpecialFile {
         }
     }
 
-    /// By `st_mode` of stat(2), whose type is the same number.
+    /// Returns the special file type from the `st_mode` of stat(2), whose type bits use the same numbers.
     pub fn of_mode(mode: u32) -> Option<SpecialFile> {
         SpecialFile::from_number((mode >> 12) & 15)
     }
@@ -37,7 +37,7 @@ impl SpecialFile {
         matches!(self, SpecialFile::CharacterDevice | SpecialFile::BlockDevice)
     }
 
-    /// As `stat` prints it.
+    /// Returns the type's name as `stat` prints it.
     pub fn as_str(self) -> &'static str {
         match self {
             SpecialFile::Fifo => "FIFO",
@@ -48,7 +48,7 @@ impl SpecialFile {
     }
 }
 
-/// For people.
+/// Formats the type as human-readable text.
 impl fmt::Display for SpecialFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

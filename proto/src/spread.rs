@@ -9,13 +9,13 @@ use crate::limits::DISK_RESERVE_SHARE;
 use crate::policy::mirror_bytes_max;
 use crate::{flags, pb};
 
-/// The number by which shards know a failure domain.
+/// Returns the number by which shards identify a failure domain.
 pub fn domain_id(name: &str) -> u64 {
     hash(name.bytes())
 }
 
-/// What a map says of where new blocks can go: the disks, their domains and drives, and whether they take
-/// blocks.
+/// Hashes the parts of a map that determine where new blocks can go: the disks, their domains and drives, and
+/// whether they accept blocks.
 pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
     let each = disks.iter().map(|disk| {
         let takes_blocks = u8::from(flags::writable(disk.flags) && !disk.read_only);
@@ -26,8 +26,9 @@ pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
     each.fold(0, u64::wrapping_add)
 }
 
-/// Whether spreading can use a disk: it takes blocks and has more than its reserve. The janitor and the
-/// registry must agree on this, or health would wait for moves that never come.
+/// Returns whether spreading can use a disk, because it accepts blocks and has more free space than its
+/// reserve. The janitor and the registry must agree on this, or the health report would wait for moves that
+/// never come.
 pub fn has_room(flags: u32, read_only: bool, available_bytes: u64, capacity_bytes: u64) -> bool {
     flags::writable(flags) && !read_only && available_bytes > capacity_bytes / DISK_RESERVE_SHARE
 }
@@ -50,7 +51,7 @@ impl pb::DiskDomains {
         pb::DiskDomains { drives: if drives == self.disks { Vec::new() } else { drives }, ..self }
     }
 
-    /// A disk that is not known is a drive of its own.
+    /// Returns a disk's drive. An unknown disk counts as its own drive.
     pub fn drive(&self, disk: u64) -> u64 {
         self.disks.binary_search(&disk).ok().and_then(|index| self.drives.get(index).copied()).unwrap_or(disk)
     }
@@ -64,17 +65,18 @@ impl pb::DiskDomains {
         self.domains.get(self.disks.binary_search(&disk).ok()?).copied()
     }
 
-    /// 0 if there are no disks.
+    /// Returns a digest of the disks, their domains and their drives, or 0 if there are no disks.
     pub fn digest(&self) -> u64 {
         let each = self.iter().map(|(disk, domain)| {
-            // The drive changes nothing for a disk that has its own, as all have below level 5.
+            // The drive does not affect the digest for a disk that is its own drive, as all disks are below
+            // level 5.
             hash([disk, domain].into_iter().flat_map(u64::to_le_bytes)) ^ disk ^ self.drive(disk)
         });
         each.fold(0, u64::wrapping_add)
     }
 }
 
-/// Of a disk that comes twice, the later domain counts.
+/// If a disk occurs twice, the later domain wins.
 impl FromIterator<(u64, u64)> for pb::DiskDomains {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(pairs: I) -> pb::DiskDomains {
         let mut sorted = BTreeMap::new();
@@ -84,13 +86,13 @@ impl FromIterator<(u64, u64)> for pb::DiskDomains {
     }
 }
 
-/// The shape of a span, and the failure domains that expose it. `None`: it has no blocks on disks. A disk
-/// whose domain is not known shares it with no other.
+/// Returns the shape of a span, and the failure domains whose loss would lose it. Returns `None` if the span
+/// has no blocks on disks. A disk whose domain is unknown shares it with no other disk.
 pub fn shape<D: Ord>(span: &pb::Span, domain_of: impl Fn(u64) -> Option<D>) -> Option<(pb::Shape, Vec<D>)> {
     shape_on_drives(span, domain_of, |disk| disk)
 }
 
-/// As [`shape`], where disks may share drives.
+/// Works like [`shape`], for disks that may share drives.
 pub fn shape_on_drives<D: Ord>(
     span: &pb::Span,
     domain_of: impl Fn(u64) -> Option<D>,
@@ -129,49 +131,50 @@ impl pb::Shape {
         !self.in_domains.is_empty()
     }
 
-    /// It has parity, and would be lost with one failure domain all the same.
+    /// Returns whether the span has parity, but would still be lost with one failure domain.
     pub fn is_exposed(&self) -> bool {
         self.parity > 0 && self.spare_domains() == 0
     }
 
-    /// `crowded` or `exposed`; `None` if it is not under-spread.
+    /// Returns `crowded` or `exposed`, or `None` if the span is not under-spread.
     pub fn word(&self) -> Option<&'static str> {
         self.is_under_spread().then(|| if self.is_exposed() { "exposed" } else { "crowded" })
     }
 
-    /// How many failure domains it can lose, whichever they are.
+    /// Returns how many failure domains the span can lose in the worst case.
     pub fn spare_domains(&self) -> u32 {
         spare(self.parity, &self.in_domains)
     }
 
-    /// How many disks it can lose, whichever they are.
+    /// Returns how many disks the span can lose in the worst case.
     pub fn spare_disks(&self) -> u32 {
         spare(self.parity, &self.on_disks)
     }
 
-    /// How many drives it can lose, whichever they are.
+    /// Returns how many drives the span can lose in the worst case.
     pub fn spare_drives(&self) -> u32 {
         spare(self.parity, self.blocks_on_drives())
     }
 
-    /// As `in_domains`, of drives.
+    /// Returns the number of blocks on each drive, in the format of `in_domains`.
     pub fn blocks_on_drives(&self) -> &[u32] {
         if self.on_drives.is_empty() { &self.on_disks } else { &self.on_drives }
     }
 
-    /// Whether failure domains with so many `disks` have a place for a block of the fullest domain, in one
-    /// with at least two fewer.
+    /// Returns whether a block of the fullest domain can move to a domain with at least two fewer blocks.
+    /// `disks` is the number of disks in each failure domain.
     ///
-    /// Without such a place, every domain has at most one block fewer than the fullest, or a block on each of
-    /// its disks. This returns `true` if the span has too few blocks for that. `false` is exact only if all
-    /// of its blocks are on these disks.
+    /// If no such move exists, every domain has at most one block fewer than the fullest, or a block on each
+    /// of its disks. This returns `true` if the span has too few blocks for that. `false` is exact only if
+    /// all of its blocks are on these disks.
     pub fn can_be_evened(&self, disks: &[u32]) -> bool {
         let Some(&most) = self.in_domains.first() else { return false };
         let fullest = self.in_domains.iter().filter(|&&count| count == most).count() as u64;
         places(disks, most.saturating_sub(1)) + fullest > self.blocks()
     }
 
-    /// Whether failure domains with so many `disks` can hold it so that it survives the loss of any one.
+    /// Returns whether the span can be placed so that it survives the loss of any one failure domain. `disks`
+    /// is the number of disks in each domain.
     pub fn can_be_safe(&self, disks: &[u32]) -> bool {
         places(disks, self.parity) >= self.blocks()
     }
@@ -181,12 +184,13 @@ impl pb::Shape {
     }
 }
 
-/// For how many blocks there is a disk if no domain gets more than `most`.
+/// Returns how many blocks can be placed, one per disk, if no domain gets more than `most`.
 fn places(disks: &[u32], most: u32) -> u64 {
     disks.iter().map(|&disks| u64::from(disks.min(most))).sum()
 }
 
-/// How many places `parity` covers, the fullest first. Those that `shared` leaves out have one block.
+/// Returns how many places can be lost within `parity`, losing the fullest first. Places that `shared` omits
+/// have one block.
 fn spare(parity: u32, shared: &[u32]) -> u32 {
     let mut left = parity;
     let mut lost = 0u32;

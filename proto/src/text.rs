@@ -1,6 +1,6 @@
-//! Counts, sizes and durations for people, so that daemons and commands write them the same way.
+//! Human-readable counts, sizes and durations, so that daemons and commands format them in the same way.
 //!
-//! Sizes and durations are rounded. Text that must be parsed again, like that of a policy, is written beside
+//! Sizes and durations are rounded. Text that must be parsed again, such as a policy, is formatted next to
 //! its parser.
 
 /// A number with its singular or plural: `1 disk takes`, `2 disks take`.
@@ -48,12 +48,13 @@ pub fn duration(seconds: u64) -> String {
     in_one_unit(seconds, [" s", " min", " h", " days"])
 }
 
-/// A duration with its unit in full, which nobody can take for another one: `6 minutes`, `6 months`,
-/// `400 days`. It is rounded.
+/// Formats a rounded duration with its unit spelled out, so that the unit cannot be mistaken: `6 minutes`, `6
+/// months`, `400 days`.
 #[doc(hidden)]
 pub fn period(seconds: u64) -> String {
     const DAY: u64 = 86_400;
-    // Each with the count from which it is used for any duration, and how near a smaller count must be.
+    // Each unit's length and name, the count from which it is used for any duration, and the largest rounding
+    // error allowed for a smaller count.
     const UNITS: [(u64, &str, u64, u64); 5] = [
         (31_557_600, "year", 5, DAY),
         (2_630_016, "month", 24, 60),

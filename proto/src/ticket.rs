@@ -1,12 +1,12 @@
-//! Tickets: rights to what lists no areas (ADR 0055).
+//! Tickets: rights to objects that do not list areas (ADR 0055).
 //!
 //! A block service does not know the file of a block. A lender may be outside the area of its borrower. An
-//! identity may have no inode any more. So a shard that answers a user with grants adds a ticket for each of
-//! these, and the user's requests show them.
+//! identity may no longer have an inode. A shard that replies to a user with grants therefore adds a ticket
+//! for each of these, and the user's requests present the tickets.
 //!
-//! A ticket is sealed for the number of its user. It needs no end of its own: a user who loses a grant gets
-//! another number. A ticket for an identity is sealed for the user's id and one area instead, so that locks
-//! and new versions there outlast the revoke of another grant.
+//! A ticket is sealed for the number of its user. It needs no expiry of its own, because a user who loses a
+//! grant gets a new number. A ticket for an identity is instead sealed for the user's id and one area, so
+//! that locks and new versions there survive the revocation of another grant.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +16,17 @@ use crate::pb::shard_reply::Result as Reply;
 use crate::pb::write_op::Op;
 use crate::pb::{self, TicketKind, shard_request};
 
-/// What the key of tickets is derived for.
+/// The key-derivation context for the key that seals tickets.
 const PURPOSE: &str = "EggsFS 2026-12-29 tickets of users";
-/// A request shows at most this many that count. It names no more blocks, lenders or identities than that.
+/// Maximum number of tickets that are considered per request. A request never names more blocks, lenders or
+/// identities than this.
 const SHOWN_MAX: usize = 1 << 16;
 
-/// What a ticket is for.
+/// The kind and id of the object that a ticket is for.
 pub type Subject = (TicketKind, u64);
 
-/// The area of the grant by which a user writes in an inode that lists `areas`. Of several it is the newest,
-/// which more often stays.
+/// Returns the area of the grant through which a user may write to an inode that lists `areas`. If there are
+/// several, returns the newest, which is more likely to remain.
 pub fn writing_area(grants: &[pb::Grant], areas: &[u64]) -> Option<u64> {
     areas.iter().copied().filter(|&area| granted(grants, &[area]) >= Role::Writer).max()
 }
@@ -44,7 +45,7 @@ impl Key {
     }
 }
 
-/// Without the key (DA-5).
+/// Omits the key itself (DA-5).
 impl std::fmt::Debug for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Key")
@@ -63,7 +64,7 @@ impl Office<'_> {
         if let Caller::Known { number, .. } = self.caller { *number } else { 0 }
     }
 
-    /// 0 in a pass from below level 4.
+    /// Returns the caller's id, which is 0 in a pass from below level 4.
     fn id(&self) -> u64 {
         if let Caller::Known { id, .. } = self.caller { *id } else { 0 }
     }
@@ -81,8 +82,8 @@ impl Office<'_> {
         u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 
-    /// The area of a good ticket for an identity; 0 if it is sealed for the number. Clients of 0.3.0 do not
-    /// say which it is.
+    /// Returns the area of a valid ticket for an identity, or 0 if the ticket is sealed for the user's
+    /// number. 0.3.0 clients do not send the area.
     fn area_of(&self, ticket: &pb::Ticket) -> Option<u64> {
         if ticket.seal == self.seal((TicketKind::TicketIdentity, ticket.subject)) {
             return Some(0);
@@ -93,13 +94,14 @@ impl Office<'_> {
         meant.find(|&area| ticket.seal == self.seal_in(area, ticket.subject))
     }
 
-    /// The identities of the good tickets, with their areas. Each operation of a request names at most one.
+    /// Returns the identities of the valid tickets, with their areas. Each operation of a request names at
+    /// most one identity.
     fn identities(&self, shown: &[pb::Ticket]) -> BTreeMap<u64, u64> {
         let shown = shown.iter().filter(|ticket| ticket.kind() == TicketKind::TicketIdentity);
         shown.take(BATCH_OPS_MAX).filter_map(|ticket| Some((ticket.subject, self.area_of(ticket)?))).collect()
     }
 
-    /// The subjects of the good tickets of a kind, in ascending order.
+    /// Returns the subjects of the valid tickets of a kind, in ascending order.
     pub fn accept(&self, kind: TicketKind, shown: &[pb::Ticket]) -> Vec<u64> {
         let is_good =
             |ticket: &&pb::Ticket| ticket.kind() == kind && ticket.seal == self.seal((kind, ticket.subject));
@@ -110,7 +112,7 @@ impl Office<'_> {
         good
     }
 
-    /// What limits a request of a caller that needs `role`. `None`: the caller has that role everywhere.
+    /// Returns the limits on a request that needs `role`, or `None` if the caller has that role everywhere.
     pub fn reach(&self, role: Role, shown: &[pb::Ticket]) -> Option<pb::Reach> {
         let everywhere = self.caller.role_in(&[]);
         if everywhere >= role {
@@ -137,8 +139,8 @@ impl Office<'_> {
         })
     }
 
-    /// The tickets for an answer, which has only what the caller may see. Those that the caller does not need
-    /// are left out.
+    /// Issues the tickets for a reply, which must contain only what the caller may see. Tickets that the
+    /// caller does not need are omitted.
     pub fn issue(&self, reply: &Reply) -> Vec<pb::Ticket> {
         let everywhere = self.caller.role_in(&[]);
         if everywhere >= Role::Writer || self.caller.grants().is_empty() {
@@ -159,11 +161,11 @@ impl Office<'_> {
     }
 }
 
-/// Gathers the subjects of an answer.
+/// Collects the ticket subjects of a reply.
 struct Named<'a> {
     caller: &'a Caller,
     subjects: Vec<Subject>,
-    /// Of the identities among them.
+    /// The areas of the identities among `subjects`.
     areas: BTreeMap<Subject, u64>,
 }
 
@@ -323,7 +325,7 @@ mod tests {
             crate::pass::Pass { name, role, id, number, grants, ..Default::default() }.caller()
         };
         let issued = tickets(&writer(1, 1, &[3, 4]));
-        // As a client of 0.3.0 shows them.
+        // Present the tickets as a 0.3.0 client does, without their areas.
         let shown = issued.iter().map(|ticket| pb::Ticket { area: 0, ..*ticket }).collect::<Vec<_>>();
         let reach = |caller: Caller| KEY.office(&caller).reach(Role::Writer, &shown).unwrap();
         let kept = reach(writer(1, 2, &[4]));

@@ -15,7 +15,7 @@ pub fn is_bucket(storage_class: u32, path: &str) -> bool {
     storage_class == u32::from(CLASS_CLOUD) && path.contains("://")
 }
 
-/// Whether the addresses of two buckets name the same objects, or one those of the other.
+/// Returns whether two bucket addresses name the same objects, or one contains the other.
 pub fn overlap(one: &str, other: &str) -> bool {
     let is_in = |inner: &str, outer| {
         inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -23,31 +23,31 @@ pub fn overlap(one: &str, other: &str) -> bool {
     is_in(one, other) || is_in(other, one)
 }
 
-/// The birthmarks of the stores of a registry, as far as they have reported. Empty while hosts may go back to
-/// a version without them.
+/// Returns the fingerprints that the registry's stores have reported. The result is empty while hosts may be
+/// downgraded to a version without fingerprints.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> Vec<pb::StoreBirthmark> {
     let stores = map.stores.iter().filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
     let reported = stores.filter(|store| store.birthmark != 0 && map.level >= LEVEL_NEEDS);
     reported.map(|store| pb::StoreBirthmark { store: store.id, birthmark: store.birthmark }).collect()
 }
 
-/// The registry remembers this many of its last [reigns](pb::Reign).
+/// The registry remembers this many of its last [leader epochs](pb::Reign).
 #[doc(hidden)]
 pub const REIGNS_MAX: usize = 32;
 
 impl pb::Span {
-    /// Whether it is in a bucket, and not on disks.
+    /// Returns whether the span is in a bucket, and not on disks.
     pub fn is_object(&self) -> bool {
         self.storage_class == u32::from(CLASS_CLOUD)
             && self.blocks.as_ref().is_some_and(|blocks| (blocks.data, blocks.parity) == (1, 0))
     }
 
-    /// Whether it has blocks on disks, and no copy in a bucket.
+    /// Returns whether the span has blocks on disks, and no copy in a bucket.
     pub fn is_only_on_disks(&self) -> bool {
         !self.is_object() && self.blocks.as_ref().is_some_and(|blocks| blocks.copy.is_none())
     }
 
-    /// The span as it would be without its blocks on disks. `None`: it has no copy in a bucket.
+    /// Returns the span as it would be without its blocks on disks, or `None` if it has no copy in a bucket.
     pub fn copy(&self) -> Option<pb::Span> {
         let (&pb::Span { offset, size, crc, .. }, copy) = (self, self.blocks.as_ref()?.copy.as_deref()?);
         let storage_class = CLASS_CLOUD.into();
@@ -55,31 +55,31 @@ impl pb::Span {
         Some(pb::Span { offset, size, crc, storage_class, blocks, ..Default::default() })
     }
 
-    /// The object of a span that is on disks, too.
+    /// Returns the object of a span that is both on disks and in a bucket.
     pub fn copy_block(&self) -> Option<&pb::Block> {
         self.blocks.as_ref()?.copy.as_ref()?.blocks.first()
     }
 
-    /// Its blocks and that of its copy, each with its size.
+    /// Returns the span's blocks and the block of its copy, each with its size.
     pub fn sized_blocks(&self) -> impl Iterator<Item = (&pb::Block, u32)> {
         let sets =
             self.blocks.iter().flat_map(|blocks| std::iter::once(blocks).chain(blocks.copy.as_deref()));
         sets.flat_map(|set| set.blocks.iter().map(|block| (block, set.stripes.saturating_mul(set.cell_size))))
     }
 
-    /// Its blocks and that of its copy.
+    /// Returns the span's blocks and the block of its copy.
     pub fn all_blocks(&self) -> impl Iterator<Item = &pb::Block> {
         self.sized_blocks().map(|(block, _)| block)
     }
 }
 
 impl Tiers {
-    /// The words that are set among these policies.
+    /// Returns the tiering settings in these policies.
     pub fn of(policies: &Policies) -> Tiers {
         policies.retention.as_ref().and_then(|retention| retention.tiers).unwrap_or_default()
     }
 
-    /// These words where they are set, and those of `far` elsewhere.
+    /// Merges settings, using `self` where it is set and `far` elsewhere.
     #[must_use]
     pub fn over(self, far: Tiers) -> Tiers {
         Tiers {
@@ -89,7 +89,7 @@ impl Tiers {
         }
     }
 
-    /// `None` if no word is set.
+    /// Returns `self`, or `None` if no setting is set.
     pub fn if_set(self) -> Option<Tiers> {
         (self != Tiers::default()).then_some(self)
     }
@@ -99,43 +99,44 @@ impl Tiers {
         self.local_ns.filter(|&age| age != NEVER)
     }
 
-    /// The age at which spans are copied to a bucket, also if they stay on the disks.
+    /// Returns the age at which spans are copied to a bucket, even if they stay on the disks.
     pub fn copies_at(&self) -> Option<u64> {
         self.cloud_ns.filter(|&age| age != NEVER)
     }
 }
 
 impl pb::Export {
-    /// Whether its last round has failed.
+    /// Returns whether the export's last round failed.
     pub fn has_failed(&self) -> bool {
         !self.problem.is_empty() && self.outcome() != pb::ExportOutcome::Finished
     }
 
-    /// Why the last round has failed, or which files the bucket lacks.
+    /// Returns why the last round failed, or which files the bucket lacks.
     pub fn problem_text(&self) -> Option<&str> {
         (!self.problem.is_empty()).then_some(&self.problem)
     }
 
-    /// The name of its snapshot of an instant.
+    /// Returns the name of the export's snapshot for an instant.
     pub fn pin_name(&self, instant: u64) -> String {
         format!("export-{}-{instant}", self.id)
     }
 
-    /// Whether the snapshot is one of its own. It may be of a directory that the export had before.
+    /// Returns whether a snapshot belongs to this export. The snapshot may be of a directory that the export
+    /// used before.
     pub fn has_pin(&self, pin: &pb::Pin) -> bool {
         pin.name == self.pin_name(pin.instant)
     }
 }
 
 impl pb::Pin {
-    /// Whether an export would take it for its own.
+    /// Returns whether an export would treat this snapshot as its own.
     pub fn is_of_export(&self) -> bool {
         let id = self.name.split('-').nth(1).and_then(|id| id.parse().ok());
         id.is_some_and(|id| self.name == pb::Export { id, ..Default::default() }.pin_name(self.instant))
     }
 }
 
-/// Changes the words of a directory. Those that have a value in `unset` are inherited again.
+/// Changes a directory's tiering settings. Settings that have a value in `unset` are inherited again.
 pub fn change(own: &mut Policies, set: Tiers, unset: Tiers) {
     let Tiers { cloud_ns, local_ns, spill } = set.over(Tiers::of(own));
     let tiers = Tiers {

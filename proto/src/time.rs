@@ -1,4 +1,4 @@
-//! Time as every part of the system sees it.
+//! Timestamps and the clocks that produce them.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,7 +12,7 @@ impl Time {
     pub const ZERO: Time = Time(0);
     pub const MAX: Time = Time(u64::MAX);
 
-    /// The next instant; saturates.
+    /// Returns the time one nanosecond later, saturating at the maximum.
     #[must_use]
     pub fn next(self) -> Time {
         Time(self.0.saturating_add(1))
@@ -28,7 +28,7 @@ impl Time {
         Time(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// How long after `earlier` this is; zero when it is before.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -86,24 +86,26 @@ impl Date {
     }
 }
 
-/// A hybrid logical clock: wall time that never goes back and never falls behind what it has seen.
+/// A hybrid logical clock. It follows wall time, but never goes backwards or falls behind a time it has
+/// observed.
 ///
-/// The wall clock is an argument; the clock itself only decides.
+/// The caller passes in the wall time. This type never reads a system clock.
 #[derive(Debug, Clone, Default)]
 pub struct HybridClock {
     last: Time,
 }
 
 impl HybridClock {
-    /// A time later than every one given or observed before, as near to `wall` as that allows.
+    /// Returns a time later than all times returned or observed so far, and as close to `wall` as that
+    /// allows.
     pub fn now(&mut self, wall: Time) -> Time {
         self.last = wall.max(self.last.next());
         self.last
     }
 
-    /// Takes in a time seen in a message. One further ahead of `wall` than
-    /// [`crate::limits::CLOCK_AHEAD_MAX`] is not believed (a peer with a broken clock would push
-    /// everybody's into the future); false says so.
+    /// Advances the clock to a time seen in a message. Returns false and ignores the time if it is more than
+    /// [`crate::limits::CLOCK_AHEAD_MAX`] ahead of `wall`, because a peer with a broken clock would otherwise
+    /// push every clock into the future.
     pub fn observe(&mut self, seen: Time, wall: Time) -> bool {
         let believed = seen <= self.last || seen <= wall.saturating_add(crate::limits::CLOCK_AHEAD_MAX);
         if believed {
@@ -112,42 +114,44 @@ impl HybridClock {
         believed
     }
 
-    /// How far it is ahead of `wall`: what others have pushed it, or the wall clock was set back.
+    /// Returns how far this clock is ahead of `wall`, either because peers advanced it or because the wall
+    /// clock was set back.
     pub fn lead(&self, wall: Time) -> Duration {
         self.last.since(wall)
     }
 }
 
-/// The clock of a client. It follows the servers' clocks: requests carry what it heard from them and never
-/// the client's own wall clock, so that a wrong one moves nobody's.
+/// A client's clock, which follows the servers' clocks. Requests carry the time received from servers, never
+/// the client's own wall clock, so a wrong client clock cannot affect any other clock.
 ///
-/// `at` is the time of a clock that goes on evenly, since any beginning.
+/// The `at` arguments are readings of a monotonic clock with an arbitrary origin.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ClientClock {
     heard: Time,
-    /// What was heard last, and when.
+    /// The most recently received server time, and the local time at which it arrived.
     last: (Time, Duration),
 }
 
 impl ClientClock {
-    /// Takes in the time of a reply.
+    /// Records the time carried by a reply.
     pub fn observe(&mut self, said: Time, at: Duration) {
         self.heard = self.heard.max(said);
         self.last = (said, at);
     }
 
-    /// The latest time heard, for the headers of requests: what was seen happened before what is asked for
-    /// now. Unset before the first reply.
+    /// Returns the highest time received so far, or an unset time before the first reply. Request headers
+    /// carry this time so that a request is ordered after everything the client has seen.
     pub fn heard(&self) -> Time {
         self.heard
     }
 
-    /// A server has refused the latest time heard: it was of a server whose clock is wrong, and is forgotten.
+    /// Resets the clock after a server has rejected the highest time received, which must have come from a
+    /// server with a wrong clock.
     pub fn forget(&mut self, said: Time, at: Duration) {
         (self.heard, self.last) = (said, (said, at));
     }
 
-    /// The cluster's time now, as far as can be told from here; `None` before the first reply.
+    /// Estimates the current cluster time. Returns `None` before the first reply.
     pub fn now(&self, at: Duration) -> Option<Time> {
         let (said, said_at) = self.last;
         let now = said.saturating_add(at.saturating_sub(said_at));
@@ -168,7 +172,7 @@ mod tests {
         assert_eq!(clock.now(Time(60)), Time(501));
         assert!(!clock.observe(Time(u64::MAX), Time(60)));
         assert_eq!(clock.now(Time(60)), Time(502));
-        // What it has said itself is believed after a step back of the wall clock.
+        // A time that the clock issued itself is still accepted after the wall clock jumps back.
         let late = Time(u64::MAX / 2);
         assert_eq!(clock.now(late), late);
         assert!(clock.observe(late, Time(60)));
@@ -185,7 +189,7 @@ mod tests {
         assert_eq!(clock.now(second(10)), Some(Time(100)));
         assert_eq!(clock.now(second(12)), Some(Time(2_000_000_100)));
         assert_eq!(clock.heard(), Time(100), "what time it may be was not heard");
-        // Another server is behind: what was heard of the first stays.
+        // A reply from a server that is behind does not lower the highest time received.
         clock.observe(Time(40), second(13));
         assert_eq!((clock.heard(), clock.now(second(13))), (Time(100), Some(Time(100))));
         clock.observe(Time::MAX, second(14));

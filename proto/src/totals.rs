@@ -1,10 +1,10 @@
-//! The arithmetic of totals, and the quotas that limit them.
+//! Arithmetic on totals, and the quotas that limit them.
 
 use crate::pb::{Policies, Quota, Retention, Totals};
 use crate::{InodeId, retention};
 
 impl Totals {
-    /// Of a living file or symlink. For a directory these are the totals of an empty one.
+    /// Returns the totals of a living file or symlink. For a directory, returns the totals of an empty one.
     pub fn of(inode: InodeId, size: u64) -> Totals {
         match inode {
             _ if inode.is_directory() => Totals::default(),
@@ -13,7 +13,7 @@ impl Totals {
         }
     }
 
-    /// What an inode with these totals adds to the directory whose entry owns it.
+    /// Returns what an inode with these totals contributes to the directory whose entry owns it.
     #[must_use]
     pub fn as_entry(self, inode: InodeId, is_dead: bool) -> Totals {
         if !is_dead {
@@ -22,8 +22,8 @@ impl Totals {
                 ..self
             };
         }
-        // Other names keep the contents of a hard link. After the last name, the link's shard reports them as
-        // past.
+        // The contents of a hard link stay alive through its other names. Once the last name is gone, the
+        // link's shard reports them as history.
         let bytes = if inode.is_link() { 0 } else { self.bytes };
         Totals {
             past_files: self.past_files.wrapping_add(self.files).wrapping_add(self.symlinks),
@@ -41,7 +41,7 @@ impl Totals {
         self.deleted_at = self.deleted_at.max(other.deleted_at);
     }
 
-    /// Takes back an addition. The instants stay.
+    /// Reverts an addition. The timestamps are left unchanged.
     pub fn subtract(&mut self, other: &Totals) {
         self.combine(other, u64::wrapping_sub);
     }
@@ -57,19 +57,19 @@ impl Totals {
         self.quotas = with(self.quotas, other.quotas);
     }
 
-    /// Only what a recount of the entries can confirm.
+    /// Returns only the totals that a recount of the entries can verify.
     #[must_use]
     pub fn countable(self) -> Totals {
         Totals { pinned_bytes: 0, changed_at: 0, deleted_at: 0, ..self }
     }
 
-    /// What a quota on files counts.
+    /// Returns the number of entries that count against a file quota.
     pub fn entries(&self) -> u64 {
         self.files.saturating_add(self.symlinks).saturating_add(self.directories)
     }
 }
 
-/// The quotas among these policies, the nearest first.
+/// Returns the quotas in these policies, nearest first.
 pub fn quotas(policies: &Policies) -> &[Quota] {
     policies.retention.as_ref().map_or(&[], |retention| &retention.quotas)
 }

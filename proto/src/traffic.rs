@@ -12,7 +12,7 @@ use crate::pb;
 pub const LATENCY_BUCKETS: usize = 44;
 const FIRST_POWER: u32 = 4;
 
-/// The bucket that counts a request with this latency.
+/// Returns the bucket that counts a request with this latency.
 pub fn latency_bucket(latency: Duration) -> usize {
     let micros = latency.as_micros().max(1 << FIRST_POWER);
     let power = micros.ilog2();
@@ -24,12 +24,12 @@ fn lower_bound_us(bucket: usize) -> u64 {
     (2 + bucket as u64 % 2) << (bucket as u32 / 2 + FIRST_POWER - 1)
 }
 
-/// The number of requests in all buckets.
+/// Returns the number of requests in all buckets.
 pub fn requests(latencies: &[u64]) -> u64 {
     latencies.iter().take(LATENCY_BUCKETS).fold(0, |sum, &count| sum.saturating_add(count))
 }
 
-/// The latency that the slowest 1 % of the requests exceed. `None` without requests.
+/// Returns the 99th percentile latency, or `None` if there were no requests.
 pub fn p99(latencies: &[u64]) -> Option<Duration> {
     let mut rank = requests(latencies) as f64 * 0.99;
     for (bucket, &count) in latencies.iter().enumerate().take(LATENCY_BUCKETS) {
@@ -49,7 +49,7 @@ impl pb::CacheTraffic {
         self.combine(other, u64::saturating_add);
     }
 
-    /// Takes away the counts of `earlier`; none goes below 0.
+    /// Subtracts the counts of `earlier`, saturating at 0.
     pub fn subtract(&mut self, earlier: &pb::CacheTraffic) {
         self.combine(earlier, u64::saturating_sub);
     }
@@ -68,7 +68,7 @@ impl pb::Traffic {
         self.combine(other, u64::saturating_add);
     }
 
-    /// Takes away the counts of `earlier`; none goes below 0.
+    /// Subtracts the counts of `earlier`, saturating at 0.
     pub fn subtract(&mut self, earlier: &pb::Traffic) {
         self.combine(earlier, u64::saturating_sub);
     }

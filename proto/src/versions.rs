@@ -1,7 +1,7 @@
-//! Which entries are versions of their names, as S3 has them (ADR 0080).
+//! Decides which directory entries are S3 object versions (ADR 0080).
 //!
-//! A version is not a copy: it is an entry of a directory, which the policy `versioning` keeps beyond `keep`.
-//! The collector, the gateway and `eggsctl` all ask here.
+//! A version is not a copy. It is a directory entry that the `versioning` policy retains beyond `keep`. The
+//! collector, the gateway and `eggsctl` all use this module.
 
 use crate::limits::POLICY_DELAY;
 use crate::pb::{
@@ -11,31 +11,33 @@ use crate::pb::{
 use crate::retention::{ALL_TIME, Lifetime};
 use crate::{Date, InodeId, Time};
 
-/// Why versioning is not suspended or unset.
+/// Error message for a refused attempt to suspend or unset versioning.
 pub const LOCK_NEEDS_VERSIONING: &str = "versioning must stay on under the policy object-lock";
 
-/// The most times that versioning is turned on or suspended in one directory. Every walk below it carries
-/// these instants. The number is odd, so that it can always be turned on.
+/// Maximum number of times versioning can be turned on or suspended in one directory. Every path walk below
+/// the directory carries these instants. The limit is odd so that versioning can always be turned on.
 const CHANGES_MAX: usize = 255;
 
 impl Versioning {
-    /// The policy among a directory's own or effective ones. `None` if it was never set, or was unset.
+    /// Returns the versioning policy from a directory's own or effective policies. Returns `None` if it was
+    /// never set, or has been unset.
     pub fn of(policies: &Policies) -> Option<&Versioning> {
         policies.retention.as_ref()?.versioning.as_ref().filter(|versioning| versioning.ends_at == 0)
     }
 
-    /// As it is typed.
+    /// Returns the state as the user types it.
     pub fn text(&self) -> &'static str {
         if self.is_on() { "on" } else { "suspended" }
     }
 
-    /// Until when it keeps its versions.
+    /// Returns the time until which the policy retains its versions.
     pub fn ends(&self) -> Time {
         if self.ends_at == 0 { Time::MAX } else { Time(self.ends_at) }
     }
 
-    /// What holds in a directory when `far` holds in the one above. Its own policy counts from its first
-    /// change on, so the versions that it had before stay, and keep their ids.
+    /// Returns the effective policy of a directory, given its own policy `near` and its parent's policy
+    /// `far`. The directory's own policy applies only from its first change on, so earlier versions are
+    /// retained and keep their ids.
     pub(crate) fn inherit(near: Option<Versioning>, far: Option<&Versioning>) -> Option<Versioning> {
         let near = near.filter(|near| near.ends_at == 0);
         let Some(far) = far.filter(|far| far.ends_at == 0) else { return near };
@@ -48,11 +50,12 @@ impl Versioning {
         Some(all)
     }
 
-    /// A directory's own policy after a change. One that is unset keeps its versions for [`POLICY_DELAY`],
-    /// unless `at_once`. They show again if it is set within that time.
+    /// Returns a directory's own policy after applying `change`. Unless `at_once` is true, a policy that is
+    /// unset retains its versions for [`POLICY_DELAY`]. They become visible again if the policy is set within
+    /// that time.
     ///
     /// # Errors
-    /// It was suspended too often.
+    /// Fails if versioning has been suspended too many times.
     pub fn changed(
         own: Option<Versioning>,
         change: VersioningChange,
@@ -81,10 +84,10 @@ impl Versioning {
         }
     }
 
-    /// The policy of a directory whose predecessor had these changes.
+    /// Returns the policy of a directory that takes over these changes from its predecessor.
     ///
     /// # Errors
-    /// No directory can have had them.
+    /// Fails if the changes are not a valid history for any directory.
     pub fn taken_over(
         own: Option<Versioning>,
         changes: &[u64],
@@ -97,19 +100,20 @@ impl Versioning {
         is_valid.then_some(all).ok_or_else(|| "the changes of versioning".to_owned())
     }
 
-    /// Whether new files get version ids. If not, it is suspended.
+    /// Returns whether new files get version ids. If not, versioning is suspended.
     pub fn is_on(&self) -> bool {
         !self.changes.len().is_multiple_of(2)
     }
 
-    /// What got its name while this is false has the version id `null`.
+    /// Returns whether versioning was on at `instant`. A file that got its name while versioning was off has
+    /// the version id `null`.
     pub fn was_on_at(&self, instant: Time) -> bool {
         !self.changes.partition_point(|&change| change <= instant.0).is_multiple_of(2)
     }
 
-    /// Whether a dead entry has become an old version at its death, and was not dropped since. A file must
-    /// have lived at some instant at which versioning was on. The former name of a directory counts too,
-    /// since it leads to versions.
+    /// Returns whether a dead entry became a noncurrent version when it died, and has not been dropped since.
+    /// A file qualifies if it was alive at some instant when versioning was on. The former name of a
+    /// directory also qualifies, because it leads to versions.
     pub fn has_kept(&self, entry: &Entry) -> bool {
         let state = entry.state();
         let owns_file = (entry.owned || entry.died_at == 0) && InodeId(entry.target).is_file();
@@ -127,7 +131,7 @@ impl VersionState {
         self.has_legal_hold || now.0 < self.locked_until
     }
 
-    /// As rows store it.
+    /// Returns the state as rows store it, with `None` for the default.
     pub fn if_set(self) -> Option<VersionState> {
         (self != VersionState::default()).then_some(self)
     }
@@ -142,28 +146,29 @@ impl Entry {
         self.key_state.unwrap_or_default()
     }
 
-    /// From when it became a version of its name to its death.
+    /// Returns the interval from when the entry became a version of its name until it died.
     pub fn life(&self) -> Interval {
         let since = Some(self.state().since).filter(|&since| since != 0).unwrap_or(self.created_at);
         Interval { since, until: if self.died_at == 0 { u64::MAX } else { self.died_at } }
     }
 
-    /// When it became a version of its name. This orders the versions of a name.
+    /// Returns when the entry became a version of its name. The versions of a name are ordered by this time.
     pub fn version_since(&self) -> Time {
         Time(self.part.unwrap_or(self.life()).since)
     }
 
-    /// `Time::MAX` while its key leads to it.
+    /// Returns when the entry stopped being the current version, or `Time::MAX` while its key still resolves
+    /// to it.
     pub fn version_until(&self) -> Time {
         Time(self.part.unwrap_or(self.life()).until)
     }
 
-    /// Whether it is history, but not a version any more.
+    /// Returns whether the entry is still in history but is no longer a version.
     pub fn is_dropped(&self) -> bool {
         self.is_dropped_until(Time::MAX)
     }
 
-    /// The same for what it was before `end`.
+    /// Like `is_dropped`, but considers only the part of the entry's life before `end`.
     pub fn is_dropped_until(&self, end: Time) -> bool {
         let since = self.version_since().0;
         let until = self.version_until().min(end).0;
@@ -173,7 +178,7 @@ impl Entry {
 }
 
 impl KeyState {
-    /// As rows store it.
+    /// Returns the state as rows store it, with `None` for the default.
     pub fn if_set(self) -> Option<KeyState> {
         (self != KeyState::default()).then_some(self)
     }
@@ -197,29 +202,31 @@ impl Interval {
 }
 
 impl DropVersion {
-    /// The living entry that it unlinks.
+    /// Returns the living entry that this operation unlinks, if any.
     pub fn unlinked(&self) -> Option<&VersionEntry> {
         self.dropped.as_ref().filter(|dropped| dropped.died_at == 0 && self.part.is_none_or(Interval::lasts))
     }
 }
 
-/// The policies that say which versions a directory shows.
+/// The policies that determine which versions a directory shows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Versioned {
     pub versioning: Versioning,
-    /// [`ALL_TIME`]: versions stay until they are dropped.
+    /// Retention time of noncurrent versions. With [`ALL_TIME`], versions are kept until they are dropped.
     pub noncurrent_ns: u64,
 }
 
 impl Versioned {
-    /// Takes a directory's own and inherited policies. `None`: it has no versioning.
+    /// Extracts the settings from a directory's own and inherited policies. Returns `None` if the directory
+    /// has no versioning.
     pub fn of(policies: &Policies) -> Option<Versioned> {
         let versioning = Versioning::of(policies)?.clone();
         let noncurrent_ns = Lifetime::Noncurrent.in_policies(policies).unwrap_or(ALL_TIME);
         Some(Versioned { versioning, noncurrent_ns })
     }
 
-    /// Whether a dead entry is a version `now`. One that `noncurrent` has ended may still be history.
+    /// Returns whether a dead entry is a version at time `now`. An entry that has expired under `noncurrent`
+    /// may still exist in history.
     pub fn shows(&self, entry: &Entry, now: Time) -> bool {
         let is_due = entry.version_until().0.saturating_add(self.noncurrent_ns) <= now.0;
         InodeId(entry.target).is_file()

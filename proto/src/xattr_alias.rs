@@ -1,15 +1,15 @@
-//! How mounts and local copies show what S3 knows of an object (ADR 0059).
+//! Exposes an object's S3 metadata in mounts and local copies (ADR 0059).
 //!
-//! Programs copy only extended attributes that they can list, and local file systems store no name that
-//! begins with `eggs.`. So these attributes have aliases among those of users. Nothing removes an alias when
-//! its file changes, and editors pass it on. So the record's alias begins with a stamp, the file's
-//! modification time, and holds only for a file with that time.
+//! Programs copy only the extended attributes that they can list, and local file systems do not store names
+//! that begin with `eggs.`. These attributes therefore have aliases in the user namespace. An alias is not
+//! removed when its file changes, and editors copy it along. For that reason the record's alias begins with a
+//! stamp, the file's modification time, and is valid only for a file with that time.
 //!
-//! A mount stores the stamp, since programs such as rsync and tar set the time last. Until then, the notes
-//! *wait*. No reader sees notes without a record that holds.
+//! A mount stores the stamp, because programs such as rsync and tar set the time last. Until then, the notes
+//! (the S3 metadata attributes) are *waiting*. Readers never see notes without a valid record.
 //!
 //! Clients [`settle`] what they read. Shards call [`confirm`], [`drop_waiting`] and [`outdate`] in `apply`,
-//! so a change of these needs a new level.
+//! so changing these functions requires a new level.
 
 use bytes::Bytes;
 
@@ -19,23 +19,23 @@ use crate::properties::{NOTED, RECORD, TAGS, Xattrs, drop_notes, take_notes};
 /// Each stored name with its alias.
 const ALIASES: [(&str, &str); 3] =
     [(RECORD, "user.eggsfs.s3"), (NOTED, "user.eggsfs.s3.noted"), (TAGS, "user.eggsfs.s3.tags")];
-/// Begins the names under which a client passes the hidden notes of an empty file to a mount. No such name is
-/// stored.
+/// Prefix of the names under which a client passes the hidden notes of an empty file to a mount. Names with
+/// this prefix are never stored.
 pub const HIDDEN: &[u8] = b"eggs.hidden.";
 const SECOND: i64 = 1_000_000_000;
 
-/// The alias of a stored name, if it has one.
+/// Returns the alias of a stored name, if it has one.
 pub fn alias_of(stored: &[u8]) -> Option<&'static [u8]> {
     ALIASES.iter().find(|(name, _)| name.as_bytes() == stored).map(|(_, alias)| alias.as_bytes())
 }
 
-/// The name that is stored for one that a program uses.
+/// Maps a name that a program uses to the name that is stored.
 pub fn stored_name(shown: &Bytes) -> Bytes {
     ALIASES.iter().find(|(_, alias)| shown == alias).map_or_else(|| shown.clone(), |&(name, _)| name.into())
 }
 
-/// The value that programs see of the stored attribute `name`. `mtime` is `None` for a directory, which has
-/// no contents to describe.
+/// Returns the value that programs see for the stored attribute `name`. `mtime` is `None` for a directory,
+/// which has no contents to describe.
 pub fn shown_value(name: &[u8], settled: &Bytes, mtime: Option<Time>) -> Bytes {
     if name != RECORD.as_bytes() {
         return settled.clone();
@@ -47,8 +47,8 @@ fn stamp(mtime: Option<Time>) -> i64 {
     mtime.map_or(0, |time| time.0.cast_signed())
 }
 
-/// Takes the stamp off a record if the file has that time, or only its seconds, as after tar. Returns false
-/// if it has another.
+/// Strips the stamp from a record if it matches the file's time, either exactly or truncated to seconds (as
+/// tar does). Returns false if the stamp does not match.
 pub fn confirm(record: &mut Bytes, mtime: Option<Time>) -> bool {
     let digits = record.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'-').count();
     let stamped = std::str::from_utf8(&record[..digits]).ok().and_then(|text| text.parse::<i64>().ok());
@@ -60,7 +60,7 @@ pub fn confirm(record: &mut Bytes, mtime: Option<Time>) -> bool {
     fits
 }
 
-/// Leaves no stamp, and no notes without a record that holds. Returns the notes that it has removed.
+/// Strips the stamp, and removes the notes if they have no valid record. Returns the removed notes.
 pub fn settle(xattrs: &mut Xattrs, mtime: Option<Time>) -> Xattrs {
     let holds = match xattrs.iter_mut().find(|(name, _)| name == RECORD) {
         Some((_, record)) => confirm(record, mtime),
@@ -69,22 +69,23 @@ pub fn settle(xattrs: &mut Xattrs, mtime: Option<Time>) -> Xattrs {
     if holds { Xattrs::new() } else { take_notes(xattrs) }
 }
 
-/// Whether the record has a stamp that the file's time does not fit.
+/// Returns whether the record has a stamp that does not match the file's time.
 fn are_waiting(xattrs: &Xattrs, mtime: Time) -> bool {
     xattrs.iter().any(|(name, record)| name == RECORD && !confirm(&mut record.clone(), Some(mtime)))
 }
 
-/// Removes notes that wait, because others take their place.
+/// Removes waiting notes, because new notes are replacing them.
 pub fn drop_waiting(xattrs: &mut Xattrs, mtime: Time) {
     if are_waiting(xattrs, mtime) {
         drop_notes(xattrs);
     }
 }
 
-/// Removes the notes of a file that had the time `mtime`, and gets other contents.
+/// Removes the notes of a file whose contents are being replaced. `mtime` is the file's previous time.
 ///
-/// Notes that wait stay, since tar sets them before it writes. [`NOTED`] stays, too: `rsync -X --inplace`
-/// sets all short attributes again after it has written, and only that list shows which of them are notes.
+/// Waiting notes are kept, because tar sets them before it writes. [`NOTED`] is kept too: `rsync -X
+/// --inplace` sets all short attributes again after writing, and only that list shows which of them are
+/// notes.
 pub fn outdate(xattrs: &mut Xattrs, mtime: Time) {
     if are_waiting(xattrs, mtime) {
         return;

@@ -1,10 +1,10 @@
-//! Extended attributes: valid names, bounded bytes, sorted by name. The same rules for a coordinator that
-//! logs a new directory and for the shard that makes it.
+//! Rules for extended attributes: names must be valid, the total size is bounded, and attributes are sorted
+//! by name. The coordinator that logs a new directory and the shard that creates it apply the same rules.
 
 use crate::limits::{XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX};
 use crate::pb::ExtendedAttribute;
 
-/// Why an inode cannot have these extended attributes.
+/// The reason why a set of extended attributes is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum XattrError {
     #[error(
@@ -15,7 +15,7 @@ pub enum XattrError {
     TooLarge,
 }
 
-/// Those of a new inode, each name once.
+/// Builds the attributes of a new inode, keeping one value per name.
 ///
 /// # Errors
 /// See [`XattrError`].
@@ -25,10 +25,10 @@ pub fn of_new(given: &[ExtendedAttribute]) -> Result<Vec<ExtendedAttribute>, Xat
     Ok(xattrs)
 }
 
-/// Adds attributes to sorted ones, or replaces those of the same name.
+/// Adds attributes to a sorted list, replacing any with the same name.
 ///
 /// # Errors
-/// See [`XattrError`]; some may be set then.
+/// See [`XattrError`]. Some attributes may already have been set when an error is returned.
 pub fn set(xattrs: &mut Vec<ExtendedAttribute>, new: &[ExtendedAttribute]) -> Result<(), XattrError> {
     let size = |xattr: &ExtendedAttribute| xattr.name.len() + xattr.value.len();
     let mut bytes: usize = xattrs.iter().map(size).sum();
@@ -48,10 +48,10 @@ pub fn set(xattrs: &mut Vec<ExtendedAttribute>, new: &[ExtendedAttribute]) -> Re
     Ok(())
 }
 
-/// Where an attribute is among sorted ones.
+/// Returns the index of an attribute in a sorted list.
 ///
 /// # Errors
-/// Where it would be.
+/// Returns the insertion index if the attribute is missing.
 pub fn find(xattrs: &[ExtendedAttribute], name: &[u8]) -> Result<usize, usize> {
     xattrs.binary_search_by(|xattr| xattr.name[..].cmp(name))
 }

@@ -1,15 +1,16 @@
-//! Clusters get ten million directories by the rule, and no shard has much more than the others.
+//! Simulates the placement of ten million directories, and checks that no shard gets many more than the
+//! others.
 
 use eggs_proto::balance::{Balance, has_enough, mean};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::pb::Placing;
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
-/// So many directories are made before a new map says so: those of a few seconds.
+/// Number of directories created between two cluster map updates, which is a few seconds' worth.
 const LATE: u64 = 30_000;
 const MANY: u64 = 10_000_000;
 
-/// The weights of the shards, and what the coordinator and the leaders know of them.
+/// The shard weights, and the coordinator's and leaders' view of them.
 struct Cluster {
     weights: Vec<u64>,
     balance: Balance,
@@ -36,7 +37,7 @@ impl Cluster {
         (self.mean, self.balance) = (mean(&map), Balance::from_map(&map));
     }
 
-    /// A directory below one of this shard. `None`: the parent is the root.
+    /// Creates a directory whose parent is on shard `parent`. `None` means that the parent is the root.
     fn mkdir(&mut self, parent: Option<ShardId>, spread: bool) -> ShardId {
         let inode = |shard| InodeId::new(InodeType::Directory, shard, 1);
         let full = parent.is_some_and(|shard| has_enough(self.weights[usize::from(shard.0)], self.mean));
@@ -62,8 +63,8 @@ impl Cluster {
         shard
     }
 
-    /// How many times as much as the mean the fullest shard has, and the share of directories that a shard
-    /// made alone, in percent.
+    /// Returns the ratio of the fullest shard's weight to the mean, and the percentage of directories that a
+    /// shard created without the coordinator.
     fn result(&self, what: &str) -> (f64, u64) {
         let fullest = *self.weights.iter().max().unwrap() as f64;
         let uneven = fullest * f64::from(SHARDS) / self.made as f64;
@@ -107,7 +108,8 @@ fn a_tree_by_date() {
     assert!(uneven <= 1.3 && alone >= 80, "{uneven}, {alone} %");
 }
 
-/// The worst case for time: nearly all leave. But each shard takes only so many.
+/// The slowest case: nearly all directories are placed on other shards. Each shard still gets only a limited
+/// number.
 #[test]
 fn a_million_in_one_directory() {
     let mut cluster = Cluster::new();
@@ -120,7 +122,8 @@ fn a_million_in_one_directory() {
     assert!(*fullest <= 50_000, "{fullest}");
 }
 
-/// A thousand homes that grow at the same rate. Most new directories are in the last one, others anywhere.
+/// Simulates a thousand home directories that grow at the same rate. A new directory goes either below the
+/// newest one or below a random one.
 fn homes(spread: bool) -> (f64, u64) {
     let mut cluster = Cluster::new();
     let above = cluster.mkdir(None, false);

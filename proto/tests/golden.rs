@@ -1,4 +1,4 @@
-//! Bytes on the wire and in the log that other versions must go on reading.
+//! Golden wire and log encodings that other versions must remain able to read.
 
 use eggs_proto::pb;
 use prost::Message;

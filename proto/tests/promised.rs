@@ -1,8 +1,8 @@
-//! Messages, fields, enums and calls of a released version are there as they were: other programs and stored
-//! rows have them.
+//! Checks that the messages, fields, enums and RPCs of released versions are unchanged, because other
+//! programs and stored rows depend on them.
 //!
-//! `tests/compat/RELEASE/messages.txt` has a line for each. A line that does not hold any more is a broken
-//! promise, not a file to be updated; [`record`] writes that of the next release.
+//! `tests/compat/RELEASE/messages.txt` has a line for each. A line that no longer matches is a compatibility
+//! break, so do not update the file. [`record`] writes the file for the next release.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, ServiceDescriptorProto};
 
-/// Whose promises hold.
+/// The releases that we must stay compatible with.
 const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 fn messages_of(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(release).join("messages.txt")
 }
 
-/// What the `.proto` files say, a line for each thing that others rely on.
+/// Returns one line for each definition in the `.proto` files that others rely on.
 fn facts() -> BTreeSet<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
     let files = std::fs::read_dir(folder.join("eggs/v1")).unwrap().map(|file| file.unwrap().path());
@@ -89,7 +89,7 @@ fn nothing_on_the_wire_or_in_storage_was_changed() {
     }
 }
 
-/// Writes what holds now, for a new release.
+/// Records the current definitions for a new release.
 fn record(release: &str) {
     let text: String = facts().iter().map(|fact| format!("{fact}\n")).collect();
     std::fs::write(messages_of(release), text).unwrap();

@@ -1,5 +1,5 @@
-//! What requests are about, in words for the audit log: changes of the past that only admins may make, and
-//! whatever was refused.
+//! Describes the objects of requests for the audit log. The log records changes to history that only admins
+//! may make, and all refused requests.
 
 use eggs_daemon::audit::{self, Object};
 use eggs_proto::access::Role;
@@ -10,14 +10,14 @@ use eggs_proto::pb::{write_op, write_result};
 /// One operation of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
-    /// Its place in the request.
+    /// The index of the operation in the request.
     at: usize,
-    /// The role that it needs.
+    /// The role that the operation needs.
     needs: Role,
     object: Object,
 }
 
-/// What a request asks for.
+/// Returns the operations of a write request.
 pub(crate) fn asked(op: &Op) -> Vec<Asked> {
     let Op::Write(write) = op else { return Vec::new() };
     let ops = write.ops.iter().enumerate().filter_map(|(at, op)| Some((at, op.op.as_ref()?)));
@@ -61,7 +61,7 @@ fn object(op: &write_op::Op) -> Object {
         | Op::EndReaderLease(_) => Object::Other("a lease"),
         Op::SetLock(op) => Object::Inode("file", op.lock.unwrap_or_default().identity),
         Op::TakeNumbers(_) => Object::Other("numbers for new files"),
-        // Users have no reason to ask for the others.
+        // Users have no reason to request the other operations.
         op => Object::Other(op.name()),
     }
 }
@@ -70,9 +70,9 @@ fn version(directory: u64, entry: Option<&eggs_proto::pb::VersionEntry>) -> Obje
     entry.map_or(Object::Inode("directory", directory), |entry| audit::entry(directory, &entry.name))
 }
 
-/// What the log names after this answer: the changes that only admins may make, or what was refused. One
-/// operation of a `Write` may fail while others do not. A caller without the role is refused for the whole
-/// request, and one with grants for single operations.
+/// Returns the objects to log for this reply: the admin-only changes that were made, or the objects that were
+/// refused. One operation of a `Write` may fail while others succeed. A caller without the required role is
+/// refused for the whole request, and a caller with grants for individual operations.
 pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
     match answer {
         Answer::Write(write) => {
@@ -82,7 +82,7 @@ pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
             };
             objects(asked, |asked| asked.needs == Role::Admin && is_made(asked.at))
         }
-        // The log has the name of the operation that needs most, so these are its objects.
+        // The log names the operation that needs the highest role, so return its objects.
         Answer::Error(error) if audit::is_refusal(error) => {
             let most = asked.iter().map(|asked| asked.needs).max();
             objects(asked, |asked| Some(asked.needs) == most)
@@ -91,7 +91,7 @@ pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
     }
 }
 
-/// The object of the first operation of a `Write` that the caller's grants do not allow.
+/// Returns the object of the first operation of a `Write` that the caller's grants do not allow.
 pub(crate) fn beyond_grants(asked: &[Asked], answer: &Answer) -> Option<String> {
     let Answer::Write(write) = answer else { return None };
     let is_refused = |asked: &&Asked| {

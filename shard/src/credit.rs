@@ -1,5 +1,5 @@
-//! Fetches from the registry what [`eggs_shard_core::quota`] lacks to admit a write. In a cluster without
-//! quotas nothing here runs.
+//! Fetches from the registry whatever [`eggs_shard_core::quota`] needs to admit a write. This code does not
+//! run in a cluster without quotas.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,17 +17,20 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// The wait for credit. The registry answers sooner unless it is away, and a queue then draws on its reserve.
+/// Timeout for credit requests. The registry replies sooner unless it is offline, in which case a queue draws
+/// on its reserve.
 const ASK_MAX: Duration = Duration::from_secs(1);
-/// A reserve may be refused by a count of this age: a hold only saves time.
+/// Maximum age of a count on which a reserve may be refused. A stale count is acceptable because a write
+/// delegation is only an optimization.
 const RESERVE_COUNT_NS: u64 = 2_000_000_000;
 
-/// What one write has learned in its attempts.
+/// The quota state that one write accumulates across its attempts.
 #[derive(Debug)]
 pub(crate) struct Bill {
     pub asked_at: Time,
     purse: Purse,
-    /// A refusal must not rest on where a directory was before the write was asked for.
+    /// The oldest acceptable time for cached directory locations. A refusal must not be based on where a
+    /// directory was before the write was requested.
     places_since: Time,
 }
 
@@ -36,7 +39,7 @@ pub(crate) struct Credit {
     pub quotas: Quotas,
     clock: Handle,
     spender: Mutex<Spender>,
-    /// This host has reported a quota, which its map may not have yet.
+    /// Set once this host has reported a quota, which its map may not show yet.
     has_noted: AtomicBool,
     /// Signals that a lease may be ending.
     ending: Notify,
@@ -71,14 +74,14 @@ impl Credit {
         cluster.has_quotas || self.has_noted.load(Ordering::Relaxed)
     }
 
-    /// Makes the map tell all hosts that there are quotas.
+    /// Tells the registry that there are quotas, so that the map informs all hosts.
     pub async fn note_quotas(&self, registry: &Registry) -> Result<(), String> {
         self.quotas.ask(registry, pb::TakeCredit { notes_quotas: true, ..Default::default() }).await?;
         self.has_noted.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Call this while `command` is prepared.
+    /// Charges `command` against the quotas. Must be called while the command is being prepared.
     pub fn admit(
         &self,
         (shard, view): (ShardId, &dyn Table),
@@ -97,7 +100,7 @@ impl Credit {
         Ok(lack)
     }
 
-    /// The error says for people why the write must still wait.
+    /// Fetches the missing information. The error is a human-readable reason why the write must still wait.
     pub async fn fetch(&self, registry: &Registry, lack: Lack, bill: &Mutex<Bill>) -> Result<(), String> {
         match lack {
             Lack::Places(directories) => {
@@ -157,7 +160,8 @@ impl Credit {
         }
     }
 
-    /// Gives back the reserves of the leases that a write has ended. If that fails, they end by themselves.
+    /// Returns the reserves of the leases that a write has ended to the registry. If that fails, they expire
+    /// by themselves.
     pub fn release(&self, registry: &Registry, write: &pb::Write, reply: &pb::WriteReply) {
         for (op, result) in write.ops.iter().zip(&reply.results) {
             if let Some(Op::EndLease(pb::EndLease { lease })) = op.op
@@ -172,7 +176,7 @@ impl Credit {
         }
     }
 
-    /// Returns once the holder of a lease must stop, because a quota has no room for its queue any more.
+    /// Returns once the holder of a lease must stop, because a quota has no capacity left for its queue.
     pub async fn until_ending(&self, lease: u64) {
         loop {
             let signalled = self.ending.notified();

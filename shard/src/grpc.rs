@@ -1,5 +1,5 @@
-//! How requests come to the [`Handler`] by gRPC: one in a call, many over one stream, or several steps of the
-//! coordinator together.
+//! The gRPC interfaces of the [`Handler`]: one request per call, many requests over one stream, or a batch of
+//! coordinator steps.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Answers requests, whatever transport they came by.
+//! Handles shard requests, independently of the transport they arrived on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -36,50 +36,51 @@ mod acts;
 mod object_locks;
 mod reads;
 
-/// A write with this many operations waits while the store is busy with others like it.
+/// A write with at least this many operations is a bulk write, and waits while the store is busy with other
+/// bulk writes.
 const BULK_OPS: usize = 32;
-/// Questions to the registry for one write, after which it is answered as busy.
+/// Maximum number of credit requests to the registry for one write. After that, the write fails as busy.
 const FETCHES_MAX: usize = 32;
-/// How the service answers when consensus does not.
+/// Timeout and error mapping for requests that consensus does not answer.
 pub(crate) const SHELL: ShellOptions =
     ShellOptions { agree_max: Duration::from_secs(5), refusal: unanswered };
 
-/// What limits a caller that has only grants for its request.
+/// Access limits of a caller whose request is authorized only by grants.
 type Reach = Option<Arc<pb::Reach>>;
 
-/// An answer, and the shared holds that come with it.
+/// A response, and the read delegations granted with it.
 type Granting = (Answer, Option<pb::Shared>);
 
-/// Who asks for a write, and what the registry has said of it.
+/// The caller of a write, and the results of the registry's checks on that write.
 struct Writer {
     caller: Caller,
     authorized: bool,
     reach: Reach,
     locks: Option<pb::PurgeCheck>,
-    /// By directory, why no file may be locked there.
+    /// Directories in which files must not be locked, each with the error to return.
     refused_locks: BTreeMap<u64, pb::Error>,
     refused_renames: object_lock::RefusedRenames,
     /// `None` in a cluster without quotas.
     bill: Option<Mutex<Bill>>,
 }
 
-/// How one attempt at a write has ended.
+/// Outcome of one attempt at a write.
 enum Attempt {
     Answered(pb::WriteReply),
-    /// Readers are in its way, at most until this time of [`Readers::now`].
+    /// The write is blocked by read delegations, at most until this time on the [`Readers::now`] clock.
     Waits(Duration),
-    /// Quotas need an answer of the registry.
+    /// The quota check needs a reply from the registry first.
     Lacks(Lack),
 }
 
-/// Everything that requests need. Cheap to clone.
+/// Shared state needed to handle requests. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Handler {
     pub(crate) shell: Shell,
     pub(crate) secret: Secret,
     /// Set once the cluster is known.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
-    /// The block services in the latest map of shuckle.
+    /// The block services in the latest cluster map from shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) readers: Arc<Readers>,
@@ -91,7 +92,7 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    /// Answers one request. Failures are answers, too.
+    /// Handles one request. Errors are returned inside the reply.
     pub(crate) async fn call(&self, request: pb::ShardRequest, caller: &Caller) -> pb::ShardReply {
         let measured = Measured::begin("eggs_shard_request_seconds", request.op.as_ref().map(Op::name));
         let is_of_user = |op: &Op| op.needs().role <= Role::Writer && op.kept_for().is_zero();
@@ -175,7 +176,7 @@ impl Handler {
         reply.map(Answer::Write)
     }
 
-    /// Begins what quotas need for a write. `None`: the cluster has none.
+    /// Starts quota accounting for a write. Returns `None` if the cluster has no quotas.
     async fn bill(&self, header: &pb::RequestHeader, write: &pb::Write) -> Result<Option<Bill>, pb::Error> {
         let has_quotas = self.credit.has_quotas(&self.cluster.borrow());
         if !has_quotas && !sets_quota(write) {
@@ -189,7 +190,8 @@ impl Handler {
         Ok(Some(Bill::new(self.credit.quotas.asked_at((header.session, header.sequence)))))
     }
 
-    /// A holder that gets an error here sends its queue, and ends its lease (QU-4).
+    /// Waits for a change, or fails if a quota requires the lease to end. On an error, the holder of the
+    /// write delegation flushes its queue and ends its lease (QU-4).
     async fn await_change_or_end(
         &self,
         shard: ShardId,
@@ -203,7 +205,8 @@ impl Handler {
         }
     }
 
-    /// Tries a write until it is answered, or has waited too long for readers or for credit.
+    /// Retries a write until it gets a reply, or until it has waited too long for readers or for quota
+    /// credit.
     async fn attempts(
         &self,
         shard: ShardId,
@@ -216,7 +219,8 @@ impl Handler {
         let mut failures = Vec::new();
         loop {
             let released = self.readers.released(shard);
-            // A write that has had its turn does not wait for another one, in which its credit could end.
+            // Only queue as a bulk write before the first credit fetch. The fetched credit could expire while
+            // the write waits in the queue again.
             let is_bulk = write.ops.len() >= BULK_OPS && fetches == 0;
             let until = match self
                 .attempt((shard, header), Arc::clone(writer), write.clone(), is_bulk)
@@ -225,7 +229,8 @@ impl Handler {
                 Attempt::Answered(reply) => return Ok(reply),
                 Attempt::Waits(until) => until,
                 Attempt::Lacks(lack) => {
-                    // One failure may be that of a reserve, which the write does without.
+                    // Tolerate one failure: it may have been a fetch of reserve credit, which the write does
+                    // not need.
                     if fetches >= FETCHES_MAX || (failures.len() > 1 && self.readers.now() >= give_up_at) {
                         let why =
                             failures.pop().unwrap_or_else(|| "credit for a quota comes too late".to_owned());
@@ -247,7 +252,7 @@ impl Handler {
         }
     }
 
-    /// Prepares a write, and proposes it unless readers are in its way (HO-9).
+    /// Prepares a write, and proposes it unless read delegations block it (HO-9).
     async fn attempt(
         &self,
         (shard, header): (ShardId, &pb::RequestHeader),
@@ -318,7 +323,7 @@ impl Handler {
         }
     }
 
-    /// Adds the registry's answer about the purges of a request (GC-13).
+    /// Asks the registry to check the purges in a request, and adds the result to `reach` (GC-13).
     async fn with_purges(
         &self,
         mut reach: Arc<pb::Reach>,
@@ -335,15 +340,15 @@ impl Handler {
         Ok(reach)
     }
 
-    /// The registry's answer about locked snapshots, if the request needs one (BK-7).
+    /// Asks the registry about locked snapshots, if the request needs that check (BK-7).
     async fn locks(&self, write: &pb::Write) -> Result<Option<pb::PurgeCheck>, pb::Error> {
         let Some(entries) = locked::question(write) else { return Ok(None) };
         let Some(registry) = self.checker()? else { return Ok(None) };
         registry.check_locks(entries).await.map(Some).map_err(|why| ShardError::Busy.with(why))
     }
 
-    /// Makes garbage wait for a janitor that does not know of backups: one of 0.3.0, or one with an old map
-    /// (BK-2). Only janitors ask for loans.
+    /// Delays garbage collection for a janitor that is unaware of backups, because it runs 0.3.0 or has a
+    /// stale map (BK-2). Janitors are recognized by `with_loans`, which no other caller sets.
     fn with_horizon(&self, mut op: Op) -> Result<Op, pb::Error> {
         if let Op::ListGarbage(list) = &mut op
             && list.with_loans
@@ -355,7 +360,7 @@ impl Handler {
         Ok(op)
     }
 
-    /// The registry, once the cluster has the level at which that checks purges.
+    /// Returns the registry, if the cluster has reached the level at which the registry checks purges.
     fn checker(&self) -> Result<Option<&Registry>, pb::Error> {
         let registry = self.registry.get().ok_or(ShardError::Busy)?;
         // This store may not have a map yet.
@@ -363,8 +368,7 @@ impl Handler {
         Ok((level >= LEVEL_NEEDS).then_some(registry))
     }
 
-    /// Asks the holder of a directory to let go. If that fails, it is tried again with the next request that
-    /// is refused.
+    /// Recalls the write delegation on a directory. If the recall fails, the next refused request retries it.
     async fn recall(&self, directory: InodeId) {
         let command = move |view: &dyn Table, _| {
             holds::recall_of(view, directory)
@@ -401,7 +405,7 @@ impl Writer {
         now: Time,
         cluster: &Cluster,
     ) -> Result<pb::ShardCommand, pb::Error> {
-        // The command will get an instant that is later than all before it, whatever the clock here says.
+        // The command's instant will be later than all earlier ones, even if the local clock is behind.
         let now = now.max(eggs_machine::group::clock(view).unwrap_or(now));
         let mut command = prepare(shard, view, write, self.authorized, now, &mut entropy, cluster)?;
         settings::guard(view, &mut command, &self.caller).map_err(|error| internal(shard, &error))?;
@@ -411,22 +415,22 @@ impl Writer {
         object_lock::refuse(&mut command, &self.refused_locks);
         object_lock::refuse_renames(&mut command, &self.refused_renames);
         let by = self.caller.name().to_string();
-        // Only reads go by the ways.
+        // Only reads use `ways`, so leave it out of the command.
         let reach = self.reach.as_deref().map(|reach| pb::Reach { ways: Vec::new(), ..reach.clone() });
         Ok(pb::ShardCommand { by, reach, ..command })
     }
 }
 
 pub(crate) fn entropy() -> u64 {
-    // The system's source of entropy worked at the start, and does not fail afterwards. A cookie made from
-    // the clock could be guessed, so the only safe reaction is to stop.
+    // The system's entropy source worked at startup and is not expected to fail later. A cookie derived from
+    // the clock could be guessed, so the only safe reaction is to abort.
     getrandom::u64().unwrap_or_else(|error| {
         tracing::error!(%error, "no entropy from the system");
         std::process::abort()
     })
 }
 
-/// The answer to a request that consensus has not answered.
+/// Builds the error for a request that consensus did not answer.
 fn unanswered(group: GroupId, why: Unanswered) -> pb::Error {
     match why {
         Unanswered::NotLeader { why: Some(why), .. } => {

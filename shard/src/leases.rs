@@ -1,4 +1,4 @@
-//! What a leader keeps in memory for leases: their timers, and the reads that wait for a change.
+//! A leader's in-memory lease state: the timers, and the reads that are waiting for a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// Reads that wait in one store. Further ones are answered at once, and their clients poll.
+/// Maximum number of waiting reads per store. Further reads are answered immediately, and their clients poll.
 const WAITING_MAX: usize = 16_384;
-/// The pause before the leases of a shard are read again, if that has failed.
+/// Delay before retrying a failed read of a shard's leases.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
-/// Shard, subject, and a number that tells the reads of one subject apart.
+/// Shard, subject, and a number that distinguishes reads of the same subject.
 type WaiterId = (ShardId, Vec<u8>, u64);
 
 #[derive(Debug)]
@@ -33,15 +33,15 @@ pub(crate) struct Leases {
 #[derive(Debug, Default)]
 struct State {
     timers: Timers,
-    /// Shards that are led here, and whose timers are not started yet.
+    /// Shards that this store leads and whose timers have not been started yet.
     unread: BTreeSet<ShardId>,
-    /// To drop a sender wakes its read.
+    /// The waiting reads. Dropping a sender wakes its read.
     waiting: BTreeMap<WaiterId, oneshot::Sender<()>>,
     waiters: u64,
     is_stopping: bool,
 }
 
-/// A read that hears of changes until it is dropped.
+/// A read's subscription to changes, which lasts until it is dropped.
 pub(crate) struct Waiter<'a> {
     leases: &'a Leases,
     id: WaiterId,
@@ -60,7 +60,7 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Ends all waits when it is dropped, since they would delay the end of the daemon.
+/// Ends all waits when dropped, since they would delay the daemon's shutdown.
 struct Serving<'a>(&'a Leases);
 
 impl Drop for Serving<'_> {
@@ -104,7 +104,8 @@ impl Leases {
         }
     }
 
-    /// Call this before the read, so that no change is missed. `None`: the read must not wait.
+    /// Subscribes to changes of `subject`. Call this before the read, so that no change is missed. Returns
+    /// `None` if the read must not wait.
     pub fn listen(&self, shard: ShardId, subject: Vec<u8>) -> Option<Waiter<'_>> {
         let mut state = self.state.lock();
         if state.is_stopping || state.waiting.len() >= WAITING_MAX {
@@ -116,14 +117,14 @@ impl Leases {
         Some(Waiter { leases: self, id, woken })
     }
 
-    /// Ends the leases that are not renewed. Does not end; once it is dropped, no read waits any more.
+    /// Expires leases that are not renewed. Never returns. Once the future is dropped, reads no longer wait.
     pub async fn expire(self: &Arc<Self>, shell: &Shell) {
         let _serving = Serving(self);
         let mut proposed = FuturesUnordered::new();
         loop {
             if !self.state.lock().unread.is_empty() {
                 let leases = Arc::clone(self);
-                // After a failure the shards are still unread.
+                // On failure, the shards stay in `unread` and are retried.
                 let _ = shell.consensus.local(move |views, _| leases.start_timers(views)).await;
             }
             let pause = {
@@ -143,7 +144,8 @@ impl Leases {
         }
     }
 
-    /// Runs on the consensus thread, so no effect comes between the rows and their timers.
+    /// Runs on the consensus thread, so no effect can be applied between reading the rows and starting their
+    /// timers.
     fn start_timers(&self, views: &Views<'_>) {
         let State { timers, unread, .. } = &mut *self.state.lock();
         unread.retain(|&shard| {
@@ -156,7 +158,8 @@ impl Leases {
     }
 }
 
-/// The result does not matter: a timer runs out again and again until its lease has ended.
+/// Proposes a lease's expiry. The result is ignored, because the timer keeps firing until the lease has
+/// ended.
 async fn propose(shell: &Shell, (shard, command): (ShardId, pb::ShardCommand)) {
     let command = Bytes::from(command.encode_to_vec());
     let written = shell.consensus.write(shard.into(), SessionId(0), 0, move |_, _| Ok(command));

@@ -1,4 +1,4 @@
-//! Says which shard and directory a request of a user keeps busy.
+//! Attributes the load of a user's request to a shard and a directory.
 
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
@@ -6,7 +6,7 @@ use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_replica::Loads;
 
-/// What a request is about, as far as that is known before its answer.
+/// The shard and directory that a request targets, as far as they are known before it is answered.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Subject {
     shard: ShardId,
@@ -28,7 +28,8 @@ impl Subject {
         })
     }
 
-    /// A walk counts where it ends. Otherwise the shard of `/` would seem to have the requests of all paths.
+    /// Counts the request. A walk is counted where it ends, because otherwise the shard of `/` would be
+    /// charged with the requests for all paths.
     pub(crate) fn count(self, answer: &Answer, loads: &Loads) {
         let Answer::Walk(walk) = answer else { return loads.count(self.shard, self.directory) };
         let last = if walk.stopped.is_some() { walk.inode } else { walk.directory };
@@ -39,7 +40,7 @@ impl Subject {
     }
 }
 
-/// The directory of the operations that users send most.
+/// Returns the target directory of the most common write operations.
 fn written(op: &write_op::Op) -> Option<u64> {
     use write_op::Op;
     match op {

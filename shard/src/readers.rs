@@ -1,4 +1,4 @@
-//! The shell of [`SharedHolds`]: its clock and timer, and the requests that wait for it (ADR 0063).
+//! The I/O shell around [`SharedHolds`]: its clock and timer, and the requests that wait on it (ADR 0063).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::handler::{entropy, internal};
 
-/// The pause before the leases of a shard are read again, if that has failed.
+/// Delay before retrying a failed read of a shard's leases.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Readers {
     began: Instant,
     state: Mutex<State>,
-    /// One for each shard.
+    /// Wakes blocked writes. There is one entry per shard.
     writers: Vec<Notify>,
     /// Wakes [`Readers::expire`].
     work: Notify,
@@ -36,10 +36,10 @@ pub(crate) struct Readers {
 #[derive(Debug, Default)]
 struct State {
     holds: SharedHolds,
-    /// Shards that are led here, and whose leases may not be read yet.
+    /// Shards that this store leads and whose leases may not have been loaded yet.
     unread: BTreeSet<ShardId>,
-    /// The latest `AwaitRecall` of each lease, so `READER_LEASES_MAX` bounds them. To drop a sender wakes its
-    /// request.
+    /// The latest `AwaitRecall` request of each lease, so `READER_LEASES_MAX` bounds the size. Dropping a
+    /// sender wakes its request.
     kept: BTreeMap<(ShardId, u64), oneshot::Sender<()>>,
     is_stopping: bool,
 }
@@ -50,7 +50,7 @@ struct Kept {
     longest: Duration,
 }
 
-/// Ends all waits of readers when it is dropped, since they would delay the end of the daemon.
+/// Ends all waits of readers when dropped, since they would delay the daemon's shutdown.
 struct Serving<'a>(&'a Readers);
 
 impl Drop for Serving<'_> {
@@ -67,12 +67,12 @@ impl Readers {
         Readers { began: Instant::now(), state: Mutex::default(), writers, work: Notify::new() }
     }
 
-    /// The time that the core goes by.
+    /// Returns the current time on the clock that the core uses.
     pub fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Calls the core, and wakes what it says.
+    /// Calls the core, then performs the wakeups that it requested.
     fn with<R>(&self, call: impl FnOnce(&mut State, Duration) -> R) -> R {
         let mut state = self.state.lock();
         let next = state.holds.next();
@@ -108,7 +108,7 @@ impl Readers {
         });
     }
 
-    /// Call this in a confirmed read, before it looks.
+    /// Grants the requested read delegations. Call this within a confirmed read, before reading any data.
     pub fn grant(
         &self,
         views: &Views<'_>,
@@ -127,12 +127,12 @@ impl Readers {
         self.state.lock().holds.add_homes(|shard: ShardId| views.get(shard.into()), answer)
     }
 
-    /// As [`Readers::add_homes`], for a read that goes on after this instant.
+    /// Like [`Readers::add_homes`], but for a read that continues after this instant.
     pub fn homes(&self, shard: ShardId) -> Option<Homes> {
         self.state.lock().holds.homes(shard)
     }
 
-    /// Call this while the command is prepared.
+    /// Checks a command against the read delegations. Call this while the command is being prepared.
     pub fn admit(
         &self,
         shard: ShardId,
@@ -150,12 +150,14 @@ impl Readers {
         self.state.lock().holds.landed(flight);
     }
 
-    /// Ends when the writes of a shard should be prepared again. It hears that from this call on.
+    /// Returns a future that completes when the shard's blocked writes should be prepared again. The future
+    /// sees every notification sent after this call.
     pub fn released(&self, shard: ShardId) -> Notified<'_> {
         self.writers[usize::from(shard.0)].notified()
     }
 
-    /// It takes one confirmed read. While it waits, it has no place in the queues of consensus.
+    /// Renews a reader's lease with one confirmed read, then waits for a recall. While waiting, the request
+    /// occupies no slot in the consensus queues.
     pub async fn await_recall(
         self: &Arc<Self>,
         shell: &Shell,
@@ -195,7 +197,7 @@ impl Readers {
             if longest.is_zero() {
                 return Ok(None);
             }
-            // An answer would come back as the next request at once.
+            // Fail, because after a normal reply the client would immediately send its next request.
             if state.is_stopping {
                 return Err(ShardError::Busy.with(format_args!("shard {shard}: the daemon is stopping")));
             }
@@ -205,7 +207,8 @@ impl Readers {
         })
     }
 
-    /// Ends the leases that are not renewed. Does not end; once it is dropped, no reader waits any more.
+    /// Expires leases that are not renewed. Never returns. Once the future is dropped, readers no longer
+    /// wait.
     pub async fn expire(self: &Arc<Self>, shell: &Shell) {
         let _serving = Serving(self);
         let mut proposed = FuturesUnordered::new();
@@ -213,7 +216,7 @@ impl Readers {
             let has_unread = !self.state.lock().unread.is_empty();
             if has_unread {
                 let readers = Arc::clone(self);
-                // After a failure the shards are still unread.
+                // On failure, the shards stay in `unread` and are retried.
                 let _ = shell.consensus.local(move |views, _| readers.read_leases(views)).await;
             }
             let (due, pause) = self.with(|state, now| {
@@ -230,7 +233,8 @@ impl Readers {
         }
     }
 
-    /// Runs on the consensus thread, so no effect comes between the rows and the memory.
+    /// Runs on the consensus thread, so no effect can be applied between reading the rows and updating the
+    /// in-memory state.
     fn read_leases(&self, views: &Views<'_>) {
         self.with(|state, now| {
             for shard in std::mem::take(&mut state.unread) {
@@ -241,7 +245,8 @@ impl Readers {
         });
     }
 
-    /// The result does not matter: a lease is due again and again until it has ended.
+    /// Proposes the expiry of due leases. The result is ignored, because a lease keeps coming due until it
+    /// has ended.
     async fn propose_expiry(self: &Arc<Self>, shell: &Shell, shard: ShardId) {
         let readers = Arc::clone(self);
         let command = move |_: &dyn Table, _| {
@@ -254,7 +259,7 @@ impl Readers {
 }
 
 impl State {
-    /// Tells the core what consensus knows of a shard, if that is led here.
+    /// Updates the core with a shard's consensus state, if this store leads the shard.
     fn catch_up(&mut self, views: &Views<'_>, shard: ShardId, now: Duration) -> Result<(), TableError> {
         let Some(view) = views.get(shard.into()) else { return Ok(()) };
         self.holds.lead(shard, view, entropy, now)?;

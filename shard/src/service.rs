@@ -1,4 +1,4 @@
-//! A shard service's life: open, join the cluster, serve, stop.
+//! Lifecycle of a shard service: open, join the cluster, serve, stop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,11 +23,13 @@ use crate::handler::{Handler, SHELL};
 use crate::leases::Leases;
 use crate::readers::Readers;
 
-/// How often the deadlines of files in writing are checked. They are an hour long.
+/// Interval between checks of the deadlines of files being written. The deadlines are one hour long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Shards that count their spans again at the same time. All shards of a host wait for their steps.
+/// Maximum number of shards that recount their spans concurrently. Each recount step delays all shards on the
+/// host.
 const COUNTING_MAX: usize = 4;
-/// The longest rest between such steps, since a step that was only lost needs none.
+/// Maximum pause between recount steps. The pause is capped because a step that was slow only because it got
+/// lost needs none.
 const COUNTING_REST_MAX: Duration = Duration::from_secs(1);
 
 /// The shards of one process.
@@ -35,7 +37,7 @@ const COUNTING_REST_MAX: Duration = Duration::from_secs(1);
 pub struct Service {
     handler: Handler,
     cluster: watch::Sender<Arc<Cluster>>,
-    /// Signals that a shard led here cannot report how its spans are spread.
+    /// Signals that a shard led by this store cannot report how its spans are distributed.
     uncounted: Notify,
     store: Store,
 }
@@ -82,8 +84,7 @@ impl StoreService for Service {
         grpc::router(self.handler.clone())
     }
 
-    /// Its work is to follow the cluster map, expire leases and files without a writer, raise levels and
-    /// count spans.
+    /// Follows the cluster map, expires leases and abandoned files, raises levels and counts spans.
     fn run<'a>(
         &'a self,
         advertised: &'a str,
@@ -119,7 +120,7 @@ impl StoreService for Service {
 }
 
 impl Service {
-    /// What the shards that are led here have, for the heartbeat.
+    /// Collects statistics for the heartbeat from the shards that this store leads.
     async fn reported(&self) -> Reported {
         let cluster = Arc::clone(&self.cluster.borrow());
         let reported = self.handler.shell.consensus.local(move |views, _| {
@@ -135,7 +136,7 @@ impl Service {
             }
             reported
         });
-        // There is no answer only if this store stops.
+        // This only fails while the store is stopping.
         let reported = reported.await.unwrap_or_default();
         if reported.spans.len() < reported.weights.len() {
             self.uncounted.notify_one();
@@ -143,7 +144,7 @@ impl Service {
         reported
     }
 
-    /// Does not end.
+    /// Keeps `cluster` up to date with the cluster map. Never returns.
     async fn follow(&self, mut map: MapWatch) {
         while map.changed().await {
             self.cluster.send_replace(Arc::new(Cluster::from_map(&map.get())));
@@ -151,20 +152,20 @@ impl Service {
         std::future::pending::<()>().await;
     }
 
-    /// Does not end.
+    /// Periodically expires files that are past their deadline. Never returns.
     async fn expire(&self) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
             let due = |view: &dyn Table, now| eggs_shard_core::expiry(view, now).ok().flatten();
             match self.tidy(usize::MAX, due).await {
-                // The new leader will do it.
+                // The new leader will expire the files.
                 Ok(_) | Err(ConsensusError::NotLeader { .. }) => {}
                 Err(error) => tracing::warn!(%error, "files past their deadline could not be expired"),
             }
         }
     }
 
-    /// Raises the shards that are led here to the level that the cluster has switched to.
+    /// Raises the shards that this store leads to the cluster's current level.
     pub fn raise_levels(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let cluster = Arc::clone(&self.cluster.borrow());
@@ -175,7 +176,7 @@ impl Service {
         })
     }
 
-    /// The shards whose replicas here have not reached the cluster's level yet.
+    /// Returns the shards whose local replicas have not reached the cluster's level yet.
     pub fn shards_below_level(&self) -> BoxFuture<'_, BTreeSet<ShardId>> {
         let cluster = Arc::clone(&self.cluster.borrow());
         Box::pin(async move {
@@ -183,23 +184,24 @@ impl Service {
                 let is_due = |view| matches!(eggs_shard_core::level::due(view, &cluster), Ok(Some(_)));
                 ShardId::all().filter(|&shard| views.local(shard.into()).is_some_and(is_due)).collect()
             });
-            // There is no answer only if this store stops.
+            // This only fails while the store is stopping.
             below.await.unwrap_or_default()
         })
     }
 
-    /// Does not end.
+    /// Raises the shards' levels whenever the cluster map changes. Never returns.
     async fn follow_level(&self) {
         let mut clusters = self.cluster.subscribe();
         loop {
-            // A failed write is tried again after this time at the latest.
+            // The timeout ensures that a failed write is retried even if the map does not change.
             let _ = tokio::time::timeout(EXPIRY_INTERVAL, clusters.changed()).await;
             clusters.mark_unchanged();
             self.raise_levels().await;
         }
     }
 
-    /// Tells the registry of quotas that were set below level 4, if the root is led here. Does not end.
+    /// Notifies the registry of quotas that were set below level 4, if this store leads the root's shard.
+    /// Never returns.
     async fn report_quotas(&self, registry: &Registry) {
         let mut clusters = self.cluster.subscribe();
         loop {
@@ -220,7 +222,8 @@ impl Service {
         }
     }
 
-    /// Logs new failure domains, and counts spans again where that is due, in half of the time. Does not end.
+    /// Logs new failure domains, and recounts spans where needed, pausing between steps for as long as they
+    /// took. Never returns.
     async fn count_spans(&self) {
         let mut clusters = self.cluster.subscribe();
         loop {
@@ -241,8 +244,8 @@ impl Service {
         }
     }
 
-    /// Proposes a command for each shard that is led here and needs one, but for no more than `most`. Returns
-    /// for how many. If this host no longer leads a shard, the command is refused.
+    /// Proposes a command for each shard that this store leads and that needs one, up to `most` shards.
+    /// Returns the number of proposals. A command is refused if this host no longer leads its shard.
     async fn tidy(
         &self,
         most: usize,
@@ -265,7 +268,7 @@ impl Service {
         let proposed = writes.len();
         while let Some(written) = writes.join_next().await {
             match written {
-                // The new leader will do it.
+                // The new leader will propose the command.
                 Ok(Ok(Ok(_) | Err(ConsensusError::NotLeader { .. })) | Err(_)) | Err(_) => {}
                 Ok(Ok(Err(error))) => return Err(error),
             }

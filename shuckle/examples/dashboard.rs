@@ -1,9 +1,9 @@
-//! A shuckle with a made-up cluster registered through its real port, to look at the dashboard:
+//! Runs a shuckle with a simulated cluster, registered through its real port, for viewing the dashboard:
 //! `cargo run -p eggs-shuckle --example dashboard [ADDR:PORT]`.
 //!
-//! Four hosts: one falls silent, one is drained and its shards are on their way, one has a clock that is off.
-//! Twelve disks (one lost, those of one host fall silent), a coordinator, reported blocks, a flag. Three
-//! mounts: one falls silent, one has errors.
+//! There are four hosts: one stops reporting, one is being drained of its shards, and one has a wrong clock.
+//! There are twelve disks (one is lost, and one host's disks stop reporting), a coordinator, reported blocks
+//! and a flag. There are three mounts: one stops reporting, and one has errors.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ async fn pretend(registry: Registry, stop: &CancellationToken) -> anyhow::Result
     while !stop.is_cancelled() {
         let map = registry.map(false).await?;
         for (number, host) in HOSTS.iter().enumerate() {
-            // One host falls silent after everything was founded.
+            // One host stops reporting after all groups have been created.
             if *host == SILENT && round > 6 {
                 continue;
             }
@@ -72,7 +72,7 @@ async fn pretend(registry: Registry, stop: &CancellationToken) -> anyhow::Result
                 registry.call(store(&map, number, kind, round)).await?;
             }
         }
-        // A disk is lost only after it was there.
+        // A disk must be registered before it can be lost.
         let lively =
             [disks("10.0.0.11:5003", 1..5, 3, round > 0), disks("10.0.0.12:5003", 5..9, 2, round > 0)];
         for op in silent.take().iter().chain(&lively) {
@@ -108,7 +108,7 @@ async fn pretend(registry: Registry, stop: &CancellationToken) -> anyhow::Result
     Ok(())
 }
 
-/// The heartbeat of a store: it leads what it is to lead, and moves one shard after the other.
+/// Builds the heartbeat of a store that leads the groups assigned to it, and moves shards one after another.
 fn store(map: &pb::ClusterMapReply, number: usize, kind: StoreKind, round: u64) -> Op {
     let id = 0xe995_0000_0000_0000 + (number as u64 + 1) * 16 + kind as u64;
     let silent = 0xe995_0000_0000_0000 + HOSTS.len() as u64 * 16 + kind as u64;
@@ -215,7 +215,7 @@ fn disks(address: &str, range: std::ops::Range<u64>, storage_class: u32, lose: b
             used_bytes,
             blocks: used_bytes / (9 << 20),
             io_errors: if lost { 4 } else { 0 },
-            // Hostile on purpose: it must show as text.
+            // The markup is deliberate: the dashboard must show it as plain text.
             problem: if lost {
                 "identity file is gone: <b>No such file</b> (os error 2)".to_owned()
             } else {

@@ -1,4 +1,4 @@
-//! How a registry founds or joins a cluster: the settings that `eggs-shuckle` and `eggs-host` share.
+//! Settings for creating or joining a cluster, shared by `eggs-shuckle` and `eggs-host`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,20 +10,20 @@ use crate::Config;
 
 #[derive(Debug, Clone, Args)]
 pub struct FoundingArgs {
-    /// All shuckles with which the cluster begins, as they advertise themselves, in the same order on every
-    /// host. The first one creates the cluster once all others answer, and the others join it. Not needed at
-    /// later starts
+    /// All shuckles that the cluster starts with, by advertised address, in the same order on every host. The
+    /// first one creates the cluster once all others respond, and the others join it. Not needed on later
+    /// starts
     #[arg(long, value_name = "HOST:PORT,…", value_parser = advertised_address, value_delimiter = ',')]
     pub peers: Vec<String>,
-    /// How many hosts have a copy of all metadata: 1, 3 or 5. This counts only when the cluster is created;
+    /// Number of hosts that keep a copy of all metadata: 1, 3 or 5. Only used when the cluster is created;
     /// `eggsctl shard set-replicas` raises it later [default: 3 with three --peers or more, else 1]
     #[arg(long, value_name = "COUNT", value_parser = replicas)]
     replicas: Option<u32>,
-    /// The cluster exists. So if this host has lost its data and knows no other, it refuses to start, and
-    /// creates no second one
+    /// The cluster already exists. If this host has lost its data and knows no other host, it refuses to
+    /// start instead of creating a second cluster
     #[arg(long)]
     pub founded: bool,
-    /// A store that was silent for this many seconds is replaced: other hosts get its replicas
+    /// Move a store's replicas to other hosts after it has been unreachable for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = Config::REPLACE_AFTER.as_secs(), value_parser = clap::value_parser!(u64).range(10..))]
     replace_after: u64,
 }
@@ -34,8 +34,10 @@ fn replicas(text: &str) -> Result<u32, String> {
 }
 
 impl FoundingArgs {
+    /// Checks that starting would not create a second cluster.
+    ///
     /// # Errors
-    /// For people: the registry in `directory` would found a second cluster.
+    /// A human-readable message if the registry in `directory` would create a second cluster.
     pub fn check(&self, directory: &Path, host: &str, advertised: &str) -> Result<(), String> {
         let is_alone = self.peers.iter().all(|peer| peer == advertised);
         if self.founded && is_alone && !directory.join("FORMAT").exists() {

@@ -1,4 +1,4 @@
-//! What people change about the cluster, in words for the audit log.
+//! Describes changes to the cluster for the audit log.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use eggs_proto::{BlockServiceId, GroupId, InodeId, pb};
 use eggs_shuckle_core::operation_name;
 use eggs_shuckle_core::repairs::task_kind;
 
-/// What a request changes. `None`: nothing that belongs in the audit log.
+/// Describes what a request changes. Returns `None` if the request does not belong in the audit log.
 pub(crate) fn object(op: &Op) -> Option<String> {
     match op {
         Op::AddUser(op) => {
@@ -71,7 +71,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::ScrubDisks(op) => op.progress.is_none().then(|| disks(&op.block_services)),
         Op::RaiseReplicas(op) => Some(format!("{} replicas", op.replicas)),
         Op::ChangeBackups(op) => op.change.as_ref().map(backups),
-        // A shard has logged what it reports for a user.
+        // A shard has already logged the changes that it reports on behalf of a user.
         Op::NoteChange(op) => op.user.is_empty().then(|| format!("{}: {}", op.operation, op.object)),
         Op::SetUser(op) if op.clears_owner => {
             Some(with_settings(&format!("{}, no uid and gid", op.name), op.owner, op.expires_at))
@@ -121,8 +121,8 @@ pub(crate) fn object(op: &Op) -> Option<String> {
     }
 }
 
-/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers
-/// do get none.
+/// Returns the audit entry that the registry stores with the change. The log is bounded, so routine work and
+/// operations by writers get no entry.
 pub(crate) fn entry(
     op: &Op,
     caller: &Caller,
@@ -140,7 +140,7 @@ pub(crate) fn entry(
             return None;
         }
         Op::DeletePin(op) if is_routine(&op.name) && !op.breaks_lock => return None,
-        // An admin can claim that a policy has made it.
+        // Only trust a daemon that a policy created the snapshot, because an admin could claim that too.
         Op::PutPin(pb::PutPin { pin: Some(pin), .. })
             if pin.is_locked() && !(pin.is_automatic() && is_daemon) =>
         {
@@ -152,9 +152,9 @@ pub(crate) fn entry(
         }
         Op::PutJob(_) | Op::ChangeHandover(_) if op.needs().role < Role::Admin => return None,
         Op::DeletePin(op) if is_of_export(&op.name) || !is_any_admin => return None,
-        // Every user could fill the list with these.
+        // Any user could fill the audit log with these.
         Op::AddAccessKey(_) | Op::RemoveAccessKey(_) if !caller.may(Needs::ADMIN, has_secret) => return None,
-        // A new entry would also make every place write the registry again.
+        // A new entry would also cause the registry to be rewritten at every backup location.
         Op::ChangeBackups(op) if !is_audited(op) => return None,
         op => (operation_name(op), object(op)?),
     };
@@ -164,13 +164,14 @@ pub(crate) fn entry(
         operation: operation.to_owned(),
         object,
         reported: matches!(op, Op::NoteChange(_)),
-        // A stranger changes the cluster only with an admin's invitation.
+        // An unauthenticated caller can change the cluster only with an admin's invitation.
         is_by_grant: !is_admin && !caller.is_stranger(),
         ..Default::default()
     })
 }
 
-/// The entry for what a shard or the coordinator has done for an admin. Its address is not known here.
+/// Builds the entry for an operation that a shard or the coordinator performed for an admin. The admin's
+/// address is not known here.
 fn entry_of_shard(note: &pb::NoteChange) -> pb::AuditEntry {
     let pb::NoteChange { user, operation, object, is_by_grant, purged, .. } = note.clone();
     pb::AuditEntry { user, operation, object, is_by_grant, purged, ..Default::default() }
@@ -208,7 +209,7 @@ fn is_of_export(name: &str) -> bool {
     pb::Pin { name: name.to_owned(), instant, ..Default::default() }.is_of_export()
 }
 
-/// Each round of a bucket's backup makes such a snapshot, and removes one.
+/// Returns whether `name` is a backup snapshot. Each round of a bucket backup creates one and removes one.
 fn is_of_backup(name: &str) -> bool {
     name.strip_prefix("backup-").is_some_and(|instant| instant.parse::<u64>().is_ok())
 }

@@ -1,5 +1,5 @@
-//! Answers `TakeCredit`: reads places and sizes from the shards, and runs the counts that
-//! [`eggs_shuckle_core::credit`] asks for.
+//! Handles `TakeCredit`: reads directory locations and sizes from the shards, and runs the counts that
+//! [`eggs_shuckle_core::credit`] requests.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,20 +19,22 @@ use tokio::time::{Instant, timeout};
 use crate::registry::{Registry, decode, encode, storage};
 use crate::service::GROUP;
 
-/// A request waits this long for counts, and for the credit of others to end. Then its sender asks again.
+/// How long a request waits for counts, and for other callers' credit to expire. After that, the sender
+/// retries.
 const WAIT_MAX: Duration = Duration::from_millis(300);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Reading a large tree, as a count does while a shard is away, may take long.
+/// Timeout for a count. While a shard is offline, a count reads the whole tree, which can take long.
 const COUNT_MAX: Duration = Duration::from_secs(600);
-/// Of each list of a request. A write with more is larger than any that the library sends.
+/// Maximum length of each list in a request. This is more than the client library ever needs for one write.
 const LISTED_MAX: usize = 16_384;
 const READS_AT_ONCE: usize = 16;
-/// All are forgotten then. They are of use for a second.
+/// Maximum number of cached parents. When it is reached, the whole cache is cleared, since entries are only
+/// useful for a second.
 const PARENTS_MAX: usize = 65_536;
 
 #[derive(Debug, Clone, Copy)]
 struct Parent {
-    /// `None`: the directory is the root, or is gone.
+    /// The parent, or `None` if the directory is the root or is gone.
     directory: Option<InodeId>,
     own_quota: Option<pb::Quota>,
     read_at: Time,
@@ -40,7 +42,7 @@ struct Parent {
 
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
-    /// Spares the shards of the upper directories a read for each directory below.
+    /// A cache that saves the shards of upper directories one read for each directory below them.
     parents: Mutex<HashMap<InodeId, Parent>>,
     counted: Notify,
 }
@@ -131,7 +133,7 @@ impl Registry {
     async fn grant(&self, op: &pb::TakeCredit) -> Result<pb::Credits, pb::Error> {
         let consensus = &self.inner.shell.consensus;
         let confirmed = consensus.now();
-        // A leader that was replaced must give no credit that its successor does not wait for (QU-3).
+        // A deposed leader must not grant credit that its successor does not wait for (QU-3).
         let leads = |views: &Views<'_>, _: Time| views.get(GROUP).map(|_| Ok(()));
         self.as_leader(consensus.read(vec![GROUP], leads)).await?;
         if op.ended_lease != 0 {

@@ -1,4 +1,4 @@
-//! What the dashboard reads of this replica.
+//! Provides the dashboard with this replica's view of the cluster.
 
 use eggs_daemon::BoxFuture;
 use eggs_proto::{ClusterId, pb};

@@ -1,8 +1,8 @@
-//! The registry's only view of directories: their areas, their ways, their paths, and whether files may be
-//! locked there.
+//! The registry's only view of directories: their areas, their ancestors, their paths, and whether files may
+//! be locked in them.
 //!
-//! Shards know these. The registry asks them as a client with the cluster secret, and never on the consensus
-//! thread.
+//! Shards hold this information. The registry queries them as a client with the cluster secret, and never on
+//! the consensus thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,10 +20,10 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-/// For one request to a shard. The caller asks again.
+/// Timeout for one request to a shard. The caller retries.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A list must come while a shard is down. After this time it goes without the directories that are still
-/// unknown.
+/// Timeout for a listing, which must work while a shard is down. Directories that are still unknown after
+/// this time are left out.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const STATS_AT_ONCE: usize = 64;
 /// Enough for the directories of all snapshots and all areas.
@@ -38,11 +38,11 @@ pub(crate) struct Directories {
     pub deleted: DeletedNames,
 }
 
-/// No inode leaves or enters an area by a move (ADR 0055). So its areas stay as they are until another area
-/// is marked.
+/// A cache of the areas of inodes. No inode leaves or enters an area through a move (ADR 0055), so entries
+/// stay valid until another area is marked.
 #[derive(Debug, Default)]
 struct Remembered {
-    /// The areas that were marked when `areas` began to fill.
+    /// The areas that were marked when `areas` was last cleared.
     marked: Vec<u64>,
     areas: BTreeMap<u64, Vec<u64>>,
 }
@@ -58,7 +58,7 @@ impl Directories {
         }
     }
 
-    /// A client with the cluster secret.
+    /// Returns a client that has the cluster secret.
     pub async fn client(&self) -> Result<&Client, pb::Error> {
         let connect = || {
             let secret = ClusterSecret::new(self.secret.to_bytes());
@@ -70,15 +70,15 @@ impl Directories {
         })
     }
 
-    /// The areas that an inode lists.
+    /// Returns the areas that an inode lists.
     pub async fn areas(&self, inode: InodeId) -> Result<Vec<u64>, pb::Error> {
         let found = Upkeep::new(self.client().await?).attributes_of(inode).await;
         let found = found.map_err(|error| failed(&error))?;
         Ok(found.ok_or_else(|| RegistryError::NotFound.with("the inode"))?.areas)
     }
 
-    /// The areas of many directories, as far as shards tell them in time. `marked` has the numbers of all
-    /// areas that are marked.
+    /// Returns the areas of many directories, as far as the shards reply in time. `marked` has the numbers of
+    /// all marked areas.
     pub async fn areas_of_all(&self, wanted: BTreeSet<u64>, marked: Vec<u64>) -> BTreeMap<u64, Vec<u64>> {
         let mut found = BTreeMap::new();
         {
@@ -103,11 +103,12 @@ impl Directories {
         found
     }
 
-    /// A directory, then those above it, then those that were above any of them: at most [`WAY_MAX`].
+    /// Returns a directory, then its ancestors, then the former ancestors of any of them, up to [`WAY_MAX`]
+    /// in total.
     pub async fn way(&self, directory: InodeId) -> Result<Vec<u64>, pb::Error> {
         let upkeep = Upkeep::new(self.client().await?);
         let mut way = Vec::new();
-        // The present parent is pushed last, so the present way comes first.
+        // The current parent is pushed last, so that the current ancestors come first.
         let mut waiting = vec![directory.0];
         while let Some(next) = waiting.pop().filter(|_| way.len() < WAY_MAX) {
             if next == 0 || way.contains(&next) {
@@ -125,21 +126,21 @@ impl Directories {
         Ok(way)
     }
 
-    /// Refuses a move that would take locked versions from their keys.
+    /// Refuses a move that would separate locked versions from their keys.
     pub async fn check_move(&self, op: &pb::AllowMove) -> Result<(), pb::Error> {
         let Err(error) = Internal(self.client().await?).check_keeps_keys(op).await else { return Ok(()) };
         match &error {
             ClientError::Refused { reason, .. } if error.is_object_locked() => {
                 Err(pb::Error { message: reason.clone(), ..RegistryError::Malformed.bare() })
             }
-            // The move fails for the same reason.
+            // The move itself will fail for the same reason.
             _ if error.is_not_found() => Ok(()),
             _ => Err(failed(&error)),
         }
     }
 
-    /// Refuses a directory that is not under the policy `object-lock`. A removed one has the policies of its
-    /// last place.
+    /// Refuses a directory that is not under the `object-lock` policy. A removed directory has the policies
+    /// of its last location.
     pub async fn check_object_lock(&self, directory: InodeId) -> Result<(), pb::Error> {
         let upkeep = Upkeep::new(self.client().await?);
         let mut lineage = Lineage::of(directory);
@@ -155,14 +156,15 @@ impl Directories {
         Err(pb::Error { message: message.to_owned(), ..RegistryError::Malformed.bare() })
     }
 
-    /// The present path of a directory, or its inode in words. This lists each directory above it.
+    /// Returns the current path of a directory, or a description of its inode. This lists every ancestor
+    /// directory.
     pub async fn path(&self, directory: InodeId) -> Result<Vec<u8>, pb::Error> {
         let mut paths = DirectoryPaths::new(self.client().await?);
         paths.directory(directory).await.map_err(|error| failed(&error))
     }
 }
 
-/// The error may name what the user must not see, so only the log has it.
+/// Converts a client error. The details may name things that the user must not see, so they are only logged.
 fn failed(error: &ClientError) -> pb::Error {
     tracing::debug!(%error, "cannot look at a directory");
     match error.refusal() {

@@ -1,8 +1,7 @@
-//! How a shuckle with an empty directory becomes part of a cluster: it founds one, or joins that of its
-//! peers.
+//! Decides whether a shuckle with an empty directory creates a new cluster or joins its peers' cluster.
 //!
-//! Only the first peer may found a cluster, and only if all others answer that they have none. One that does
-//! not answer may have one.
+//! Only the first peer may create a cluster, and only if all others reply that they have none. A peer that
+//! does not reply may have one.
 
 use eggs_daemon::Secret;
 use eggs_daemon::channel::{self, Channel};
@@ -13,27 +12,28 @@ use eggs_proto::{ClusterId, StoreId};
 /// The answer of a peer to a greeting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Greeting {
-    /// It is part of this cluster. It may also name its store.
+    /// The peer is part of this cluster. It may also report its store id.
     Cluster(ClusterId, Option<StoreId>),
-    /// It has no cluster, and waits, too.
+    /// The peer has no cluster, and is also waiting.
     NoCluster,
-    /// The answer does not help, for this reason.
+    /// The peer's state is unknown, for the given reason.
     Unknown(String),
 }
 
 /// The other shuckles from the list in the settings.
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
-    /// This one is the first of the list.
+    /// Whether this shuckle is first in the list.
     pub first: bool,
-    /// This one is in the list.
+    /// Whether this shuckle is in the list.
     pub listed: bool,
-    /// Without a channel until [`connect`](Peers::connect), or if the address is invalid.
+    /// The other peers. The channel is `None` until [`connect`](Peers::connect) is called, or if the address
+    /// is invalid.
     others: Vec<(String, Option<Channel>)>,
 }
 
 impl Peers {
-    /// `me` is the address at which others reach this one. It need not be in the list.
+    /// Creates the list. `me` is the address at which others reach this shuckle, and need not be in the list.
     pub fn new(listed: &[String], me: &str) -> Peers {
         let mut others: Vec<(String, Option<Channel>)> = Vec::new();
         for address in listed.iter().filter(|address| *address != me) {
@@ -45,8 +45,8 @@ impl Peers {
         Peers { first: listed.first().is_none_or(|first| first == me), listed: is_listed, others }
     }
 
-    /// Call this before the first greeting. Who makes the secret depends on the list, so it is not known when
-    /// that is read.
+    /// Creates the channels. Call this before the first greeting. This is a separate step because the list
+    /// determines who creates the secret, so the secret is not known when the list is read.
     pub fn connect(&mut self, secret: &Secret) {
         for (address, channel) in &mut self.others {
             *channel = channel::connect(address, Some(secret)).ok();
@@ -65,7 +65,7 @@ impl Peers {
         self.others.iter().map(|(address, _)| address)
     }
 
-    /// Greets all of them at once.
+    /// Greets all peers concurrently.
     pub async fn greet(&self) -> Vec<(String, Greeting)> {
         let mut greetings = tokio::task::JoinSet::new();
         for (at, (address, channel)) in self.others.iter().cloned().enumerate() {
@@ -100,7 +100,7 @@ async fn greet(address: &str, channel: Channel) -> Greeting {
     }
 }
 
-/// What the first peer does after a round of greetings.
+/// The first peer's next step after a round of greetings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Found,

@@ -1,4 +1,4 @@
-//! What a registry last knew, read from its data directory while nothing runs there.
+//! Reads a registry's last known state from its data directory while the registry is not running.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use eggs_daemon::BoxFuture;
 use eggs_proto::pb;
 use eggs_shuckle_core::{Health, RegistryMachine};
 
-/// The stores of the cluster, as the replica in `options.directory` last knew them. Must be called within a
-/// tokio runtime.
+/// Returns the stores of the cluster, as the replica in `options.directory` last knew them. Must be called
+/// within a tokio runtime.
 ///
 /// # Errors
 /// If the directory cannot be read.

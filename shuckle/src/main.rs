@@ -12,8 +12,8 @@ use eggs_daemon::{CancellationToken, metrics, systemd};
 use eggs_shuckle::args::FoundingArgs;
 use eggs_shuckle::{Config, SecretSource, Service};
 
-/// The registry of an EggsFS cluster: it knows which hosts serve which metadata, which disks exist, and their
-/// health. Its port also has the dashboard, JSON under /api/v1/, /metrics and /healthz.
+/// The registry of an EggsFS cluster: it tracks which hosts serve which metadata, which disks exist, and
+/// their health. Its port also serves the dashboard, JSON under /api/v1/, /metrics and /healthz.
 #[derive(Debug, Parser)]
 #[command(
     name = "eggs-shuckle",
@@ -29,8 +29,8 @@ struct Args {
     host: HostArgs,
     #[command(flatten)]
     replica: ReplicaArgs,
-    /// File with the cluster secret, of which every other daemon needs a copy. It is made if it does not
-    /// exist; with --peers only by the first of them, and the other hosts need a copy before they start
+    /// File with the cluster secret, which every other daemon needs a copy of. Created if it does not exist.
+    /// With --peers, only the first peer creates it, and the other hosts need a copy before they start
     /// [default: DIR/secret]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
@@ -38,9 +38,9 @@ struct Args {
     founding: FoundingArgs,
     #[command(flatten)]
     certificate: eggs_dashboard::DashboardArgs,
-    /// Create a closed cluster: it answers only people and programs with a login, hosts that were invited,
-    /// and the local user who runs it. Without this, it answers everybody who reaches its ports, until
-    /// `eggsctl close`
+    /// Create a closed cluster, which serves only users and programs with a login, invited hosts, and the
+    /// local user who runs it. Otherwise the cluster serves anyone who can reach its ports, until `eggsctl
+    /// close`
     #[arg(long)]
     closed: bool,
 }

@@ -1,4 +1,4 @@
-//! Gives paths to what shards and the coordinator report for the audit log. They know only inodes (ADR 0078).
+//! Adds paths to the audit notes from shards and the coordinator, which know only inodes (ADR 0078).
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use eggs_proto::{InodeId, pb};
 
 use crate::registry::Registry;
 
-/// While a shard above the directory is away, the entry names an inode.
+/// Timeout for resolving a path. If a shard above the directory is offline, the entry names an inode instead.
 const PATH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Registry {
-    /// Puts the path before the object of a note that a daemon has sent for a user.
+    /// Prepends the path to the object of a note that a daemon sent on behalf of a user.
     pub(crate) async fn add_path(&self, note: &mut pb::NoteChange) {
         let directory = InodeId(note.directory);
         if note.user.is_empty() || directory.is_null() {
@@ -27,7 +27,7 @@ impl Registry {
     }
 
     async fn path_for_note(&self, directory: InodeId) -> Option<Vec<u8>> {
-        // Another replica refuses the note anyway.
+        // A replica that does not lead will refuse the note anyway.
         if !self.leads() {
             return None;
         }

@@ -1,7 +1,7 @@
-//! Checks purges for users with grants, who cannot see all that needs an entry (GC-13, ADR 0057), and for all
-//! logins while a snapshot is locked (BK-7).
+//! Checks purges for users with grants, who cannot see everything that depends on an entry (GC-13, ADR 0057),
+//! and for all logins while a snapshot is locked (BK-7).
 //!
-//! The registry runs the check of the client library, as a client with the cluster secret.
+//! The registry runs the client library's check, as a client with the cluster secret.
 
 use eggs_client::ClientError;
 use eggs_client::upkeep::Upkeep;
@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::directories::Directories;
 
-/// Further checks are refused as busy.
+/// Maximum number of concurrent checks. Further checks are refused as busy.
 const CHECKS_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Purges {
         Purges { running: Semaphore::new(CHECKS_MAX) }
     }
 
-    /// The answer names only the snapshots that are `visible`.
+    /// Checks a purge. The reply names only the snapshots in `visible`.
     pub async fn check(
         &self,
         directories: &Directories,
@@ -35,7 +35,7 @@ impl Purges {
         upkeep.check_purge(op, visible).await.map_err(|error| failed(&error))
     }
 
-    /// What the locked ones among `all` snapshots keep.
+    /// Determines which entries the locked snapshots in `all` protect.
     pub async fn check_locks(
         &self,
         directories: &Directories,
@@ -59,7 +59,7 @@ impl Purges {
     }
 }
 
-/// The error may name what the user must not see, so only the log has it.
+/// Converts a client error. The details may name things that the user must not see, so they are only logged.
 fn failed(error: &ClientError) -> pb::Error {
     tracing::info!(%error, "cannot check a purge");
     let code = if error.is_unreachable() { RegistryError::Busy } else { RegistryError::Malformed };

@@ -1,11 +1,11 @@
-//! Answers requests to the registry. The transports are thin wrappers around [`Registry::handle`].
+//! Handles requests to the registry. The transports are thin wrappers around [`Registry::handle`].
 //!
-//! Both cores run only on the consensus thread, between its turns. The [`Health`] of the heartbeats checks a
-//! request against the present rows, and what is worth logging is proposed at once. Other threads take the
-//! lock around it only to note that a heartbeat was passed on. `Health` starts empty whenever this replica
-//! becomes the leader, so what a former leader has heard is lost.
+//! Both cores run only on the consensus thread, between its iterations. [`Health`], which holds the heartbeat
+//! state, checks a request against the current rows, and anything worth logging is proposed immediately.
+//! Other threads take its lock only to record that a heartbeat was forwarded. `Health` starts empty whenever
+//! this replica becomes the leader, so the heartbeats that a former leader received are lost.
 //!
-//! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
+//! Replicas that do not lead either name the leader or forward requests to it. They also answer `Hello`.
 
 mod guards;
 mod known;
@@ -45,7 +45,7 @@ use crate::service::GROUP;
 const NO_PASS: &str = "this cluster is closed, and the request has no valid pass: log in (`eggsctl login`), or ask whoever \
                        runs the cluster";
 
-/// How the registry answers when consensus does not.
+/// Timeout and error mapping for requests that consensus does not answer.
 const SHELL: ShellOptions = ShellOptions { agree_max: Duration::from_millis(900), refusal: unanswered };
 
 /// Answers requests. Cheap to clone.
@@ -60,17 +60,17 @@ pub(crate) struct Inner {
     pub secret: Secret,
     cluster: Arc<OnceLock<ClusterId>>,
     patience: Duration,
-    /// The times of heartbeats come from this clock, not from the hybrid one.
+    /// The monotonic clock that timestamps heartbeats, which do not use the hybrid clock.
     pub stopwatch: Stopwatch,
     started: Time,
     pub health: Arc<Mutex<Health>>,
     /// Wakes the planner.
     news: Notify,
-    /// For the writes that set the wanted replicas or leaders of groups.
+    /// Serializes the writes that set the wanted replicas or leaders of groups.
     placement: Turns,
-    /// Wakes the search for ways.
+    /// Wakes the task that finds the ancestors of areas.
     pub areas_changed: Notify,
-    /// This store as part of the cluster, for requests to others.
+    /// This store's connection to the cluster, for sending requests to other replicas.
     joined: OnceLock<Joined>,
     purges: Purges,
     pub credit: crate::credit::Credit,
@@ -105,7 +105,7 @@ impl Registry {
         Registry { inner: Arc::new(inner) }
     }
 
-    /// The cluster, once it is known.
+    /// Returns the cluster id, once it is known.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.inner.cluster.get().copied()
     }
@@ -123,9 +123,9 @@ impl Registry {
         let _ = self.inner.joined.set(joined);
     }
 
-    /// The refusal of a stranger's request in a closed cluster. Other services leave it to the port, but
-    /// there are requests to the registry that strangers may make. A client whose pass has ended gets a new
-    /// one after this status.
+    /// Refuses an unauthenticated request in a closed cluster. Other services leave this to the port, but
+    /// some registry requests are open to unauthenticated callers. A client whose pass has expired gets a new
+    /// one when it receives this status.
     fn refuse_stranger(&self, request: &pb::RegistryRequest, extensions: &Extensions) -> Result<(), Status> {
         let caller = caller_of(extensions);
         if !caller.is_stranger() {
@@ -142,8 +142,8 @@ impl Registry {
         }
     }
 
-    /// Answers a call, here or through the leader. A wrong login or invitation is logged here in both cases,
-    /// because only this port knows the stranger's address.
+    /// Handles a call, locally or through the leader. In both cases a wrong login or invitation is logged
+    /// here, because only this port knows the caller's address.
     pub(crate) async fn call(
         &self,
         request: Request<pb::RegistryRequest>,
@@ -161,7 +161,8 @@ impl Registry {
         Ok(reply)
     }
 
-    /// Answers one request. Errors are answers, too. The port has noted in `extensions` who asks.
+    /// Handles one request. Errors are returned inside the reply. The port has recorded the caller in
+    /// `extensions`.
     pub async fn handle(&self, request: pb::RegistryRequest, extensions: &Extensions) -> pb::RegistryReply {
         let result = self.answer(request, extensions).await.unwrap_or_else(Answer::Error);
         let reply = pb::RegistryReply { header: self.inner.shell.header(), result: Some(result) };
@@ -234,7 +235,8 @@ impl Registry {
                 self.with_clock(answer, report).await?
             }
             Op::ListPins(op) => {
-                // The fence is a write to the log. Shards refuse the purges of other callers anyway.
+                // Raising the fence writes to the log, so only do it for admins. Shards refuse purges by
+                // other callers anyway.
                 if caller.may(Needs::ADMIN, has_secret) || caller.has_grant(Role::Admin) {
                     self.fence_purge(Time(op.purges_until)).await?;
                 }
@@ -246,7 +248,7 @@ impl Registry {
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(Box::pin(self.pass(Claim::Login(op))).await?),
             Op::ListGrants(op) if is_limited && !op.own => Box::pin(self.managed_grants(op, &caller)).await?,
-            // These answers have secrets.
+            // These replies contain secrets.
             Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_)
                 if !is_private(extensions) =>
             {
@@ -274,7 +276,7 @@ impl Registry {
         Ok(answer)
     }
 
-    /// The identity of the cluster, from any shuckle with a replica.
+    /// Returns the identity of the cluster. Any shuckle with a replica can answer this.
     pub(crate) async fn hello(&self) -> Result<pb::HelloReply, pb::Error> {
         let cluster = self.cluster().ok_or_else(pb::Error::no_cluster)?;
         let consensus = &self.inner.shell.consensus;
@@ -285,7 +287,8 @@ impl Registry {
         let store = consensus.store().0;
         let hello = match (hello, self.inner.joined.get()) {
             (Some(hello), _) => hello,
-            // It has no replica of the registry, or not any more, but knows the cluster from the others.
+            // This shuckle has no replica of the registry, or no longer has one, but knows the cluster from
+            // the others.
             (None, Some(joined)) => pb::HelloReply {
                 cluster_id: Bytes::copy_from_slice(&cluster.0),
                 version: PROTOCOL_VERSION,
@@ -304,20 +307,21 @@ impl Registry {
         Ok(pb::HelloReply { store, access: Some(self.inner.secret.gate().access()), ..hello })
     }
 
-    /// Tells the port of this process who is let in. What it has heard from others may be newer, and stays.
+    /// Passes the access state to this process's port. Newer state that the port has learned elsewhere is
+    /// kept.
     pub(crate) fn learn(&self, access: Option<&pb::Access>) {
         if let Some(access) = access {
             self.inner.secret.gate().learn(access);
         }
     }
 
-    /// Whether strangers are refused, as far as it is known here.
+    /// Returns whether unauthenticated callers are refused, as far as this replica knows.
     pub(crate) fn is_closed(&self) -> bool {
         self.inner.secret.gate().access().closed
     }
 
-    /// The present cluster map (RG-8: with keys only on request). The leader asks the others whether it still
-    /// leads, unless the caller has this map already.
+    /// Returns the current cluster map, with keys only on request (RG-8). The leader confirms its leadership
+    /// with the other replicas, unless the caller already has this map.
     async fn map(&self, op: pb::ClusterMap) -> Result<pb::ClusterMapReply, pb::Error> {
         if op.known_version != 0 {
             let here = self.map_here(op).await?;
@@ -329,9 +333,9 @@ impl Registry {
         Ok(self.finished(&*self.as_leader(read).await?, op))
     }
 
-    /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know
-    /// the newest snapshots, and what they keep would be collected. A `limited` caller gets those that a
-    /// purge may name to it.
+    /// Returns all snapshots. The leader confirms its leadership first, because a deposed leader may not know
+    /// the newest snapshots, and the data that they protect would be collected. A `limited` caller gets only
+    /// the snapshots that a purge may name to it.
     pub(crate) async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
         let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, now| {
@@ -346,16 +350,16 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// Rows for a backup. The leader asks the others whether it still leads, so they have all that was
-    /// acknowledged.
+    /// Returns rows for a backup. The leader confirms its leadership first, so that the rows include every
+    /// acknowledged write.
     async fn rows(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, pb::Error> {
         let read =
             move |views: &Views<'_>, _: Time| views.get(GROUP).map(|view| backups::read_rows(view, &op));
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// The answer does not say which passes have ended, so this port reads that from the rows. The others
-    /// hear it with their heartbeats.
+    /// Renews a login. The reply does not say which passes became invalid, so this port reads that from the
+    /// rows. Other ports learn it through their heartbeats.
     async fn renew_user(
         &self,
         op: Op,
@@ -367,7 +371,7 @@ impl Registry {
         Ok(answer)
     }
 
-    /// An access key for a gateway, with a pass of its user.
+    /// Returns an access key for a gateway, with a pass of the key's user.
     async fn access_key(&self, op: pb::GetAccessKey) -> Result<Answer, pb::Error> {
         let secret = self.inner.secret.to_array();
         let epoch = self.inner.secret.gate().access().epoch;
@@ -390,13 +394,13 @@ impl Registry {
         answer
     }
 
-    /// The cluster map as this leader knows it. It does not ask the others whether it still leads, so a
-    /// sleeping group stays asleep.
+    /// Returns the cluster map as this leader knows it. Leadership is not confirmed, so a sleeping group
+    /// stays asleep.
     async fn map_here(&self, op: pb::ClusterMap) -> Result<Arc<SharedMap>, pb::Error> {
         self.as_leader(self.inner.shell.consensus.local(self.map_reader(op))).await
     }
 
-    /// Awaits a read that gives `None` on a replica that does not lead.
+    /// Awaits a read that returns `None` on a replica that does not lead.
     pub(crate) async fn as_leader<T>(
         &self,
         read: impl Future<Output = Result<Option<Result<T, TableError>>, ConsensusError>>,
@@ -407,8 +411,8 @@ impl Registry {
         }
     }
 
-    /// Gets the map on the consensus thread, if this replica leads. The answers are copied from it on other
-    /// threads.
+    /// Returns a closure that gets the map on the consensus thread, if this replica leads. Replies are copied
+    /// from that map on other threads.
     fn map_reader(
         &self,
         op: pb::ClusterMap,
@@ -425,7 +429,7 @@ impl Registry {
         }
     }
 
-    /// The answer to `op`, with what the core does not know.
+    /// Builds the reply to `op`, and adds the fields that the core does not know.
     fn finished(&self, map: &SharedMap, op: pb::ClusterMap) -> pb::ClusterMapReply {
         let mut map = map.answer(&op, self.inner.stopwatch.now());
         if let Some(counts) = &mut map.access_counts {
@@ -435,8 +439,8 @@ impl Registry {
         map
     }
 
-    /// Runs a request on the consensus thread. What is worth logging is logged before the answer, with its
-    /// `entry` of the audit log. `limited` is the caller, if only its grants can allow the request.
+    /// Runs a request on the consensus thread. Anything worth logging is logged before the reply, together
+    /// with its audit `entry`. `limited` is the caller, if only its grants can authorize the request.
     pub(crate) async fn run(
         &self,
         op: Op,
@@ -494,14 +498,14 @@ impl Registry {
         Ok(self.complete(answer))
     }
 
-    /// Asks the others whether this replica still leads. One that was replaced would refuse writes by
-    /// outdated rows (RG-31).
+    /// Confirms with the other replicas that this one still leads. A deposed leader would refuse writes based
+    /// on outdated rows (RG-31).
     async fn confirm_leader(&self) -> Result<(), pb::Error> {
         let read = |views: &Views<'_>, _: Time| views.get(GROUP).map(|_| Ok(()));
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// The numbers under which the log remembers the answer (RG-31).
+    /// Returns the id under which the log remembers the reply (RG-31).
     async fn in_log(&self, write: WriteId, op: &Op) -> Result<WriteId, pb::Error> {
         if write == WriteId::NONE {
             return Ok(write);
@@ -515,7 +519,7 @@ impl Registry {
         write.map_err(|error| storage(&error))
     }
 
-    /// Adds to an answer what the core does not know.
+    /// Adds the fields that the core does not know to a reply.
     fn complete(&self, answer: Answer) -> Answer {
         let secret = &self.inner.secret;
         match answer {
@@ -538,12 +542,13 @@ impl Registry {
 
     // ---- leading ----
 
-    /// Waits until the planner should look.
+    /// Waits until the planner should run.
     pub(crate) async fn news(&self) {
         self.inner.news.notified().await;
     }
 
-    /// Logs what the leader changes by itself: expiries, epochs, what the planner finds, and the history.
+    /// Logs the changes that the leader makes on its own: expiries, epochs, the planner's changes, and the
+    /// history.
     pub(crate) async fn plan(&self) -> Result<(), pb::Error> {
         if !self.leads() {
             return Ok(());
@@ -587,10 +592,11 @@ impl Registry {
     }
 }
 
-/// What a stranger shows to get in, for the audit log: the operation, and whose login or what it is.
+/// Returns the operation and a description of the credential that an unauthenticated caller presents, for the
+/// audit log.
 fn shown(op: &Op) -> Option<(&'static str, String)> {
     let object = match op {
-        // Strangers choose the name.
+        // Truncate the name, because unauthenticated callers choose it.
         Op::GetPass(login) | Op::GetAccessKey(pb::GetAccessKey { login: Some(login), .. }) => {
             format!("the login of {}", login.name.chars().take(USER_NAME_BYTES_MAX).collect::<String>())
         }
@@ -600,7 +606,7 @@ fn shown(op: &Op) -> Option<(&'static str, String)> {
     Some((operation_name(op), object))
 }
 
-/// The answer to a request that consensus has not answered.
+/// Builds the error for a request that consensus did not answer.
 fn unanswered(_: GroupId, why: Unanswered) -> pb::Error {
     match why {
         Unanswered::NotLeader { leader, why } => {

@@ -1,7 +1,8 @@
-//! Answers that depend on where directories are: passes with their ways, and what users with grants ask about
-//! snapshots and grants.
+//! Handles requests that depend on where directories are: passes with the ancestors of their areas, and
+//! snapshot and grant requests from users with grants.
 //!
-//! The cores decide. This file brings them what only shards know ([`directories`](crate::directories)).
+//! The cores make the decisions. This module supplies them with what only shards know
+//! ([`directories`](crate::directories)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,13 +22,14 @@ use futures_util::{StreamExt as _, stream};
 use crate::registry::Registry;
 use crate::service::GROUP;
 
-/// A login must work while a shard is down. After this time its pass gets the ways that the rows have.
+/// Timeout for finding ancestors during a login, which must work while a shard is down. After this time the
+/// pass gets the ancestors stored in the rows.
 const CLIMB_FOR_PASS: Duration = Duration::from_millis(700);
-/// How long one search for missing ways lasts, and how often there is one if no area has changed.
+/// Time limit for one search for missing ancestors, and the interval between searches while no area changes.
 const CLIMB_INTERVAL: Duration = Duration::from_secs(10);
 const CLIMBS_AT_ONCE: usize = 64;
 
-/// What shows that a pass may be given.
+/// The credential on which a pass is issued.
 #[derive(Debug, Clone)]
 pub(crate) enum Claim {
     Login(pb::GetPass),
@@ -48,19 +50,19 @@ impl Claim {
 }
 
 impl Registry {
-    /// A signed pass, with the ways that its areas have now.
+    /// Returns a signed pass with the current ancestors of its areas.
     pub(crate) async fn pass(&self, claim: Claim) -> Result<pb::Pass, pb::Error> {
         let (mut pass, areas) = self.read_pass(claim.clone()).await?;
         if self.extend_ways(areas, CLIMB_FOR_PASS).await {
             pass = self.read_pass(claim).await?.0;
         }
-        // The rows of an old backup are behind the ports until the planner has logged the epoch.
+        // Rows restored from an old backup lag behind the ports until the planner has logged the epoch.
         pass.epoch = pass.epoch.max(self.inner.secret.gate().access().epoch);
         Ok(eggs_shuckle_core::signed(&pass, &pass::key(&self.inner.secret.to_array())))
     }
 
-    /// A pass, and the areas of its ways. The leader asks the others whether it still leads: one that was
-    /// replaced may not know who was removed.
+    /// Returns a pass, and the areas whose ancestors it includes. The leader confirms its leadership first,
+    /// because a deposed leader may not know who was removed.
     async fn read_pass(&self, claim: Claim) -> Result<(Pass, Vec<pb::Area>), pb::Error> {
         let health = Arc::clone(&self.inner.health);
         let read = move |views: &Views<'_>, time: Time| {
@@ -76,8 +78,8 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await?
     }
 
-    /// Asks shards for the ways of areas, for at most `patience`. Returns whether one has grown, and that was
-    /// logged.
+    /// Asks shards for the ancestors of areas, for at most `patience`. Returns whether new ancestors were
+    /// found and logged.
     async fn extend_ways(&self, areas: Vec<pb::Area>, patience: Duration) -> bool {
         let climb = |area: pb::Area| async move {
             ways::growth(&area, self.directories().way(InodeId(area.directory)).await.ok()?)
@@ -95,8 +97,8 @@ impl Registry {
         shell.agreed(GROUP, written).await.is_ok()
     }
 
-    /// Finds the ways of new areas, and of those that have a new top. The passes of access keys and links
-    /// have only these. Does not end.
+    /// Finds the ancestors of new areas, and of areas that have a new top directory. The passes of access
+    /// keys and links rely only on these stored results. Never returns.
     pub(crate) async fn keep_ways(&self) {
         loop {
             let _ = tokio::time::timeout(CLIMB_INTERVAL, self.inner.areas_changed.notified()).await;
@@ -107,8 +109,8 @@ impl Registry {
         }
     }
 
-    /// A limited caller, with the role that it has in the directory which `op` is about. The path of a grant
-    /// becomes the true one, because the audit log and other admins go by it.
+    /// Returns a limited caller with the role that it has in the directory that `op` targets. The path of a
+    /// grant is replaced with the real one, because the audit log and other admins rely on it.
     pub(crate) async fn in_directory(&self, op: &mut Op, caller: &Caller) -> Result<Caller, pb::Error> {
         if !matches!(op, Op::PutPin(_) | Op::DeletePin(_) | Op::SetGrant(_)) {
             return Ok(caller.clone());
@@ -131,7 +133,7 @@ impl Registry {
         Ok(limited::in_areas(caller, &areas))
     }
 
-    /// All snapshots, or those that cover something of a limited caller.
+    /// Returns all snapshots, or for a limited caller only the snapshots that cover one of its areas.
     pub(crate) async fn covering_pins(
         &self,
         caller: &Caller,
@@ -147,7 +149,7 @@ impl Registry {
         Ok(limited::covering(all, caller, &areas, &listed))
     }
 
-    /// The grants that the admin of some directories may change.
+    /// Returns the grants that a directory admin may change.
     pub(crate) async fn managed_grants(
         &self,
         op: pb::ListGrants,

@@ -35,9 +35,9 @@ pub const GROUP: GroupId = GroupId::SHUCKLE;
 
 /// How often the planner runs.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the metrics of the cluster are set, which takes the whole map.
+/// Interval for updating the cluster metrics, which requires the whole map.
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause before the planner runs after a change was logged, since often more follow.
+/// Delay before the planner runs after a change was logged, since more changes often follow.
 const NEWS_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between rounds of greetings while there is no cluster.
 const GREET_INTERVAL: Duration = Duration::from_millis(200);
@@ -49,8 +49,9 @@ const FOUND_PAUSE: Duration = Duration::from_millis(2);
 /// The default for a cluster that is founded with three or more peers, so that one host may be lost.
 const REPLICAS_OF_MANY: u32 = 3;
 
-/// How long a new cluster keeps everything that is deleted, whatever policies say. Tests do not wait for an
-/// hour: they set a shorter time with the variable, which is read only when a cluster is founded.
+/// Returns how long a new cluster keeps everything that is deleted, regardless of policies. Tests cannot wait
+/// an hour, so they set a shorter time with an environment variable, which is read only when a cluster is
+/// created.
 fn grace() -> Duration {
     let seconds = std::env::var("EGGS_TEST_GRACE_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let Some(seconds) = seconds else { return GRACE };
@@ -69,38 +70,38 @@ fn nanoseconds(duration: Duration) -> u64 {
 /// The settings of a registry.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Its data directory; made when absent.
+    /// The registry's data directory, which is created if it does not exist.
     pub directory: PathBuf,
     pub secret: SecretSource,
-    /// The name of its host. Everything on one host can fail together.
+    /// The name of the registry's host. Everything on one host can fail together.
     pub host: String,
-    /// HOST:PORT at which others reach it.
+    /// The HOST:PORT at which others reach this registry.
     pub advertised: String,
-    /// HOST:PORT of every shuckle with which the cluster begins, including this one. The first one founds it.
-    /// If the list is empty, this one founds it alone. Once the directory is part of a cluster, the list only
-    /// helps to find the others if all have moved.
+    /// The HOST:PORT of every shuckle that the cluster starts with, including this one. The first one creates
+    /// the cluster. If the list is empty, this shuckle creates it alone. Once the directory is part of a
+    /// cluster, the list only helps to find the others if all of them have moved.
     pub peers: Vec<String>,
-    /// The number of replicas that every group should have. It is used when the cluster is founded and must
-    /// stay the same, also after `eggsctl shard set-replicas`. 0: that of the cluster (when founding: 1, or 3
-    /// with three or more peers).
+    /// The number of replicas that every group should have. It is used when the cluster is created and must
+    /// stay the same, even after `eggsctl shard set-replicas`. 0 means the cluster's own number, which for a
+    /// new cluster is 1, or 3 with three or more peers.
     pub replicas: u32,
-    /// Found a closed cluster, which answers only those that it knows. It has no effect on a cluster that
-    /// exists.
+    /// Whether to create a closed cluster, which serves only known callers. This has no effect on an existing
+    /// cluster.
     pub closed: bool,
-    /// After this time, other stores get the replicas of a silent one.
+    /// How long a store may be silent before other stores take over its replicas.
     pub replace_after: Duration,
     /// Let a leader with a lease answer reads without asking the others.
     pub read_lease: bool,
     pub snapshot_bytes_per_second: u64,
-    /// How long a new leader believes its rows about hosts that it has not heard of: [`Config::PATIENCE`], or
-    /// zero if this process holds the whole cluster.
+    /// How long a new leader trusts its rows about hosts that have not reported yet: [`Config::PATIENCE`], or
+    /// zero if this process runs the whole cluster.
     pub patience: Duration,
 }
 
 impl Config {
-    /// For a registry whose daemons are other processes.
+    /// The `patience` for a registry whose daemons are separate processes.
     pub const PATIENCE: Duration = STALE_AFTER;
-    /// Longer than a machine takes to restart.
+    /// The default for `replace_after`, which is longer than a machine takes to reboot.
     pub const REPLACE_AFTER: Duration = eggs_shuckle_core::REPLACE_AFTER;
 }
 
@@ -109,13 +110,15 @@ impl Config {
 pub enum SecretSource {
     /// The secret is known already, as in an embedded cluster.
     Given(Secret),
-    /// This file. If it does not exist, the shuckle that may found the cluster makes it.
+    /// The secret is in this file. If the file does not exist, the shuckle that may create the cluster
+    /// creates it.
     File(PathBuf),
-    /// The file `secret` in the data directory, which is made if it does not exist. Not with peers.
+    /// The file `secret` in the data directory, which is created if it does not exist. This cannot be used
+    /// with peers.
     InDirectory,
 }
 
-/// Why the registry cannot run. One line each.
+/// The reasons why the registry cannot run. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(transparent)]
@@ -171,7 +174,7 @@ pub struct Service {
     closed: bool,
     directory: String,
     failed: Arc<AtomicBool>,
-    /// [`Config::patience`] for its next leadership.
+    /// The [`Config::patience`] to use the next time this replica becomes the leader.
     patience: Arc<Mutex<Duration>>,
 }
 
@@ -203,7 +206,7 @@ impl Service {
                     *heard.lock() = begin();
                 }
             };
-            // It asks itself first, because a shuckle with a replica knows the cluster.
+            // List this shuckle first, because a shuckle with a replica already knows the cluster.
             let shuckle = std::iter::once(&config.advertised).chain(peers.addresses()).cloned().collect();
             let settings = eggs_replica::Config {
                 data: config.directory.clone(),
@@ -238,7 +241,7 @@ impl Service {
         })
     }
 
-    /// Continues with the contents of the directory.
+    /// Resumes from the contents of the data directory.
     async fn begin(&self) -> Result<(), OpenError> {
         let handle = self.store.handle();
         let cluster = self.registry.cluster();
@@ -258,9 +261,10 @@ impl Service {
         // The replica waits for its first snapshot.
         let Some(hello) = rows else { return Ok(()) };
         let hello = hello.map_err(|error| damaged(error.to_string()))?;
-        // SU-6.
+        // SU-6: tell the port whether the cluster is closed before serving.
         self.registry.learn(hello.as_ref().and_then(|hello| hello.access.as_ref()));
-        // The last addresses of the others: without a leader there is no other source.
+        // Use the last known addresses of the other replicas, since there is no other source without a
+        // leader.
         let before = self.registry.last_map().await.map_err(|error| damaged(error.message))?;
         let shuckles = before.stores.iter().filter(|info| info.kind() == pb::StoreKind::StoreShuckle);
         handle.addresses(shuckles.map(|info| (StoreId(info.id), info.address.clone())).collect());
@@ -290,9 +294,9 @@ impl Service {
         }
     }
 
-    /// Founds the cluster, or finishes founding it. The group gets its first record before the directory gets
-    /// the cluster's id, and the directory before the log (SU-1). So the founding can continue after a crash
-    /// at any point.
+    /// Creates the cluster, or finishes creating it. The group gets its first record before the directory
+    /// gets the cluster's id, and the directory gets the id before the log does (SU-1). This order lets
+    /// creation resume after a crash at any point.
     async fn found(&self) -> Result<(), OpenError> {
         let handle = self.store.handle();
         handle.found(vec![(GROUP, vec![handle.store()])]);
@@ -324,7 +328,7 @@ impl Service {
             level: LEVEL,
             keep_ns: nanoseconds(KEPT_AT_FIRST),
             grace_ns: nanoseconds(grace()),
-            // A secret that was kept of a closed cluster closes all ports of this host.
+            // A secret kept from a closed cluster closes all ports of this host.
             closed: self.closed || self.registry.is_closed(),
         };
         let command = Some(Command::Found(found));
@@ -332,7 +336,7 @@ impl Service {
         loop {
             let command = command.clone();
             match handle.write(GROUP, SessionId(0), 0, move |_, _| Ok(command)).await {
-                // It will elect itself in a moment.
+                // This replica will elect itself in a moment.
                 Err(ConsensusError::NotLeader { .. } | ConsensusError::Busy) => {
                     tokio::time::sleep(FOUND_PAUSE).await;
                 }
@@ -350,23 +354,24 @@ impl Service {
         }
     }
 
-    /// The cluster, once it is known. That is at once if it was founded here or known before.
+    /// Returns the cluster id, once it is known. It is known immediately if the cluster was created here or
+    /// known before.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.registry.cluster()
     }
 
-    /// The stores of the cluster, as this registry last knew them. It asks no other host.
+    /// Returns the stores of the cluster as this registry last knew them, without contacting other hosts.
     pub fn known_stores(&self) -> BoxFuture<'_, Vec<pb::StoreInfo>> {
         Box::pin(async move { self.registry.last_map().await.unwrap_or_default().stores })
     }
 
-    /// Call this when the process no longer holds the whole cluster. A new leader then waits for heartbeats
-    /// before it misses a host.
+    /// Call this when the process no longer runs the whole cluster. A new leader then waits for heartbeats
+    /// before it considers a host down.
     pub fn expect_other_hosts(&self) {
         *self.patience.lock() = Config::PATIENCE;
     }
 
-    /// Answers requests of callers in the same process.
+    /// Returns the request handler, for callers in the same process.
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
@@ -395,8 +400,8 @@ impl Service {
         &self.dashboard
     }
 
-    /// Whether this daemon works. This is not about the cluster, because a failing /healthz restarts the
-    /// daemon.
+    /// Returns a health check for this daemon. It does not reflect the cluster's health, because a failing
+    /// /healthz restarts the daemon.
     pub fn health(&self) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
         let failed = Arc::clone(&self.failed);
         let store = Arc::downgrade(&self.store);
@@ -408,11 +413,11 @@ impl Service {
         }
     }
 
-    /// Joins the cluster and stays part of it until `stop`. Leads it when it is elected. The port must be
-    /// served meanwhile. At the end it hands over its leadership.
+    /// Joins the cluster and stays part of it until `stop`, leading when elected. The port must be served
+    /// meanwhile. Hands over leadership before returning.
     ///
     /// # Errors
-    /// Those that no retry solves, and storage that has failed.
+    /// If storage has failed, or on an error that retrying cannot fix.
     pub fn run<'a>(&'a self, stop: CancellationToken) -> BoxFuture<'a, Result<(), OpenError>> {
         Box::pin(async move {
             let result = tokio::select! {
@@ -458,11 +463,11 @@ impl Service {
         );
     }
 
-    /// Waits until this one has created the cluster, or leaves that to another. The port must be served
-    /// meanwhile.
+    /// Waits until this shuckle has created the cluster, or has left that to another one. The port must be
+    /// served meanwhile.
     ///
     /// # Errors
-    /// If the founding fails.
+    /// If creating the cluster fails.
     pub async fn found_or_join(&self) -> Result<(), OpenError> {
         if !self.peers.listed {
             // This is right for a host that is added to a cluster. But if no peer recognises itself in the
@@ -490,7 +495,7 @@ impl Service {
         }
     }
 
-    /// Runs the planner about once a second, and soon after something was logged. Does not end.
+    /// Runs the planner about once a second, and soon after something was logged. Never returns.
     async fn plan(&self) {
         loop {
             tokio::select! {
@@ -505,8 +510,8 @@ impl Service {
         }
     }
 
-    /// Searches for the others while the replica here knows no leader: the listed peers may have moved since
-    /// they last registered. Does not end.
+    /// Searches for the other replicas while this one knows no leader, because the listed peers may have
+    /// moved since they last registered. Never returns.
     async fn find_others(&self) {
         let handle = self.store.handle();
         loop {
@@ -524,17 +529,17 @@ impl Service {
         }
     }
 
-    /// Keeps the metrics current. Does not end.
+    /// Keeps the metrics current. Never returns.
     async fn gauges(&self) {
         const LEADS: &str = "eggs_shuckle_leader";
-        // Several registries can run in one process. The labels are those of the metrics of consensus.
+        // Several registries can run in one process. The labels match the consensus metrics.
         let store = format!("{:016x}", self.store.handle().store().0);
         let mut is_shown = false;
         loop {
             let leads = f64::from(u8::from(self.registry.leads()));
             metrics::gauge!(LEADS, "kind" => "shuckle", "store" => store.clone()).set(leads);
-            // Only the leader shows these, so that a query over all hosts finds one value, and the present
-            // one.
+            // Only the leader exports these, so that a query over all hosts finds exactly one value, which is
+            // current.
             let pause = match self.registry.known_here().await {
                 Some(known) => {
                     known.record();
@@ -563,7 +568,8 @@ impl Service {
     }
 }
 
-/// With peers, only the one that may found the cluster makes a secret. Otherwise there would be several.
+/// Loads or creates the cluster secret. If there are peers, only the one that may create the cluster creates
+/// a secret, so that there is only one.
 fn secret(config: &Config, peers: &Peers) -> Result<Secret, OpenError> {
     match &config.secret {
         SecretSource::Given(secret) => Ok(secret.clone()),
@@ -582,7 +588,7 @@ fn new_cluster_id() -> Result<ClusterId, OpenError> {
     loop {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).map_err(|error| OpenError::Entropy(error.to_string()))?;
-        // All zeros mean that there is none.
+        // Retry if the id is all zeros, which means no cluster.
         if let Some(cluster) = ClusterId::from_bytes(&bytes) {
             return Ok(cluster);
         }

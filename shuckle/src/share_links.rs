@@ -1,5 +1,5 @@
-//! Reads share links. The leader asks the others whether it still leads: one that was replaced may not know
-//! what was revoked.
+//! Reads share links. The leader confirms its leadership first, because a deposed leader may not know what
+//! was revoked.
 
 use eggs_consensus::Views;
 use eggs_proto::access::{Caller, Role};
@@ -11,8 +11,8 @@ use crate::registry::Registry;
 use crate::service::GROUP;
 
 impl Registry {
-    /// Those of `user`, who is the caller or empty for all, and those in the directories whose admin the
-    /// caller is.
+    /// Returns the links of `user`, plus the links in directories that the caller administers. `user` is the
+    /// caller, or empty for all users.
     pub(crate) async fn managed_share_links(&self, user: &str, caller: &Caller) -> Result<Answer, pb::Error> {
         if user.is_empty() || !caller.has_grant(Role::Admin) {
             return self.list_share_links(pb::ListShareLinks { user: user.to_owned() }).await;
@@ -28,7 +28,7 @@ impl Registry {
         Ok(answer)
     }
 
-    /// Lets the admin of a directory revoke a link to it, whoever has made that.
+    /// Lets the admin of a directory revoke a link to it, regardless of who created the link.
     pub(crate) async fn name_maker(
         &self,
         op: &mut pb::RemoveShareLink,

@@ -1,4 +1,4 @@
-//! The cluster's state, whose model is in `eggs-report-core`, and the metrics that are made from it.
+//! The cluster's state, whose model is in `eggs-report-core`, and the metrics derived from it.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct Known {
     pub cluster: ClusterId,
     /// When the cluster was created; unset if that is not known here yet.
     pub created_at: Time,
-    /// Since this shuckle started.
+    /// Time since this shuckle started.
     pub uptime: Duration,
     /// This shuckle leads the registry.
     pub leads: bool,
@@ -86,7 +86,7 @@ impl Known {
         Maintenance::of(&self.map)
     }
 
-    /// By host and mountpoint.
+    /// Returns the mounts, sorted by host and mountpoint.
     pub fn mounts(&self) -> Vec<Mount> {
         self.mounts.iter().map(|info| Mount::of(&self.map, info)).collect()
     }
@@ -156,7 +156,8 @@ fn record_findings(map: &pb::ClusterMapReply) {
     }
 }
 
-/// What janitors have found. They listen on loopback, where a monitoring system does not reach them.
+/// Records what janitors have found. Janitors listen on loopback, where a monitoring system cannot reach
+/// them.
 fn record_damage(map: &pb::ClusterMapReply) {
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
     let left = repairs::emptying(map).into_iter().map(|(info, state)| match state {
@@ -181,9 +182,9 @@ fn record_damage(map: &pb::ClusterMapReply) {
     metrics::gauge!("eggs_shuckle_janitor_alive").set(f64::from(u8::from(is_alive)));
 }
 
-/// What is not known is left out.
+/// Records the backup metrics. Unknown values are left out.
 fn record_backups(map: &pb::ClusterMapReply) {
-    // Places come and go.
+    // Backup locations can disappear, so remove the old series first.
     eggs_daemon::metrics::withdraw(|name| name.contains("_shuckle_backup_"));
     let Some(backups) = eggs_shuckle_core::backups::Backups::of(map) else { return };
     let seconds = |age: Option<Duration>| age.map_or(f64::NAN, |age| age.as_secs_f64());
@@ -198,7 +199,7 @@ fn record_backups(map: &pb::ClusterMapReply) {
     metrics::gauge!("eggs_shuckle_backup_drill_age_seconds").set(seconds(drill_age));
 }
 
-/// What the cluster can lose now. What is not known is NaN.
+/// Records the cluster's current fault tolerance. Unknown values are NaN.
 fn record_safety(safety: &safety::Safety) {
     let spare = safety.spare.ok();
     for (what, spare) in

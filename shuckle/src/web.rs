@@ -19,7 +19,7 @@ use crate::state::{Known, Maintenance};
 
 const NO_STORE: [(HeaderName, &str); 1] = [(header::CACHE_CONTROL, "no-store")];
 
-/// To be merged with the other routes of the port.
+/// Returns the routes, to be merged with the port's other routes.
 pub fn router(registry: Registry) -> Router {
     Router::new().nest("/api/v1", api()).nest("/api", api()).with_state(registry)
 }
@@ -54,7 +54,7 @@ fn api() -> Router<Registry> {
         .route("/version", get(|| async { Json(json!({ "version": eggs_daemon::VERSION, "api": 1 })) }))
 }
 
-/// RG-37. The port has decided about strangers.
+/// Refuses users who have only grants (RG-37). The port has already decided about unauthenticated callers.
 async fn refuse_limited(request: Request, next: Next) -> Response {
     let caller = caller_of(request.extensions());
     if caller.is_stranger() || caller.may(Needs::READER, false) {

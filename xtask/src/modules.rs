@@ -1,8 +1,8 @@
-//! Imports within a crate go one way, too: no circle between its top-level modules, and no command of
-//! `eggsctl` imports another.
+//! Checks that imports within a crate go in one direction: its top-level modules must not form a cycle, and
+//! no `eggsctl` command may import another command.
 //!
-//! This reads text, not syntax: every path that begins with `crate::` or `super::`, outside of comments and
-//! tests.
+//! The check scans the text without parsing it. It considers every path that begins with `crate::` or
+//! `super::`, outside of comments and tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,12 +14,13 @@ use crate::steps::root;
 
 const CHECKED: [&str; 4] = ["base/consensus/src", "client/src", "client/trees/src", "client/eggsctl/src"];
 
-/// The text of each file, by its module, as in `commands::ls`. The crate's root is the empty string.
+/// The source text of each file, keyed by module path, such as `commands::ls`. The key of the crate root is
+/// the empty string.
 type Sources = BTreeMap<String, String>;
-/// What each top-level module imports.
+/// The imports of each top-level module.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// One line for each circle, and for each command that imports another.
+/// Returns one message for each import cycle, and for each command that imports another command.
 pub fn wrong() -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for folder in CHECKED {
@@ -48,7 +49,7 @@ fn read(folder: &Path, module: &str, sources: &mut Sources) -> Result<()> {
 }
 
 fn wrong_in(sources: &Sources) -> BTreeSet<String> {
-    // `crate::Name` counts as an import of the module from which the root takes that name.
+    // `crate::Name` counts as an import of the module from which the crate root re-exports that name.
     let exports = sources.get("").map(|text| paths(text)).unwrap_or_default();
     let home = |name: &str| {
         let exported = exports.iter().find(|path| path.len() > 1 && path[path.len() - 1] == name);
@@ -95,12 +96,12 @@ fn reaches<'a>(graph: &'a Graph, from: &'a str, to: &str, seen: &mut BTreeSet<&'
             && graph.get(from).into_iter().flatten().any(|next| reaches(graph, next, to, seen))
 }
 
-/// All paths in the code of a file, as their parts. `a::{b, c}` is two paths.
+/// Returns all paths in the code of a file, split into segments. `a::{b, c}` counts as two paths.
 fn paths(text: &str) -> Vec<Vec<String>> {
     let lines = text.lines().take_while(|line| !matches!(*line, "mod tests {" | "pub(crate) mod tests {"));
     let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n") + "\n";
-    // `open` has what stands before each brace that is open.
+    // `open` holds the path prefix in front of each brace that is still open.
     let mut found = Vec::new();
     let mut path = String::new();
     let mut open = Vec::<String>::new();

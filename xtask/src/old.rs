@@ -1,18 +1,17 @@
-//! `cargo xtask old VERSION`: the programs of an earlier version beside today's, to upgrade from and to
-//! compare with.
+//! `cargo xtask old VERSION`: builds the binaries of an earlier version next to the current ones, for upgrade
+//! tests and comparisons.
 //!
 //! ```text
-//! target/old/0.2.0/release/eggsctl …    the programs; nothing else stays
-//! target/old/0.2.0/debug/eggsctl …      the same for the tests of a development build
-//! target/old/0.2.0.build/source/        its sources, while they are built
+//! target/old/0.2.0/release/eggsctl …    the binaries; nothing else is kept
+//! target/old/0.2.0/debug/eggsctl …      the binaries for the tests of a development build
+//! target/old/0.2.0.build/source/        the sources, only during the build
 //! target/old/0.2.0.build/target/
 //! ```
 //!
-//! An earlier version has a target directory of its own. Cargo does not tell the crates of two checkouts of
-//! one workspace apart: in a common directory it takes what today's sources gave for what the old ones would
-//! give, without a word. What comes from outside the workspace is told apart by version, features and
-//! settings, so what today's build has of that is copied, and the earlier version is built with today's
-//! profiles.
+//! Each earlier version has its own target directory. Cargo does not distinguish the crates of two checkouts
+//! of one workspace, so in a shared directory it would silently reuse the current artifacts for the old
+//! sources. Cargo does distinguish external dependencies by version, features and settings, so their
+//! artifacts are copied from the current build, and the earlier version is built with the current profiles.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,7 +23,7 @@ use crate::programs::binary;
 use crate::steps::{cargo_without_lints, git, root, run};
 use crate::test::Profile;
 
-/// Members of the workspace whose programs are tools for developers.
+/// Workspace members whose binaries are developer tools.
 const TOOLS: [&str; 4] = ["xtask", "eggs-bench", "eggs-simulation", "eggs-tests"];
 
 #[derive(Debug, Args)]
@@ -53,14 +52,14 @@ impl Old {
     }
 }
 
-/// An earlier version. One that was not released has its commit as its name.
+/// An earlier version. An unreleased version is named after its commit.
 #[derive(Debug, Clone)]
 pub struct Release {
     pub name: String,
     pub commit: String,
 }
 
-/// The releases in the table of the changelog, the newest first.
+/// Returns the releases listed in the changelog's table, newest first.
 pub fn releases() -> Result<Vec<Release>> {
     let changelog = std::fs::read_to_string(root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
     let releases = changelog.lines().filter_map(|line| {
@@ -76,12 +75,12 @@ pub fn releases() -> Result<Vec<Release>> {
 }
 
 impl Release {
-    /// Returns the folder that has its programs, once they are built.
+    /// Returns the folder that contains this release's binaries once they are built.
     pub fn folder(&self, profile: Profile) -> Result<PathBuf> {
         Ok(binary("old", &self.name)?.join(profile.folder()))
     }
 
-    /// Builds its programs, unless they are there.
+    /// Builds this release's binaries, unless they already exist.
     pub fn build(&self, profile: Profile) -> Result<()> {
         let place = self.folder(profile)?;
         if place.exists() {
@@ -91,7 +90,7 @@ impl Release {
     }
 }
 
-/// The full hash of a commit.
+/// Returns the full hash of a commit.
 fn resolve(commit: &str) -> Result<String> {
     let found =
         git(&["rev-parse", "--verify", "--quiet", "--end-of-options", &format!("{commit}^{{commit}}")]);
@@ -107,7 +106,7 @@ fn build(commit: &str, profile: Profile, folder: &Path, place: &Path) -> Result<
     let source = folder.join("source");
     let target = folder.join("target");
     std::fs::create_dir_all(folder)?;
-    // One that was interrupted goes on with the dependencies that it has compiled.
+    // An interrupted build resumes with the dependencies that it has already compiled.
     let archive = folder.join("source.tar");
     git(&["archive", "--prefix=source/", "--output", &archive.to_string_lossy(), commit])?;
     let mut unpack = Command::new("tar");
@@ -140,7 +139,8 @@ fn build(commit: &str, profile: Profile, folder: &Path, place: &Path) -> Result<
     std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))
 }
 
-/// Replaces the profiles of a manifest by today's. They are at its end in every version.
+/// Replaces the profiles in a manifest with the current ones. In every version, the profiles are at the end
+/// of the manifest.
 fn copy_profiles(manifest: &Path) -> Result<()> {
     const BEGIN: &str = "\n[profile.";
     let earlier = std::fs::read_to_string(manifest)?;
@@ -150,7 +150,8 @@ fn copy_profiles(manifest: &Path) -> Result<()> {
     Ok(std::fs::write(manifest, [packages, BEGIN, profiles].concat())?)
 }
 
-/// What is compiled already, with its times: cargo goes by them.
+/// Copies the compiled dependencies. Preserves their modification times, which cargo uses to decide what to
+/// rebuild.
 fn copy_dependencies(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for part in [".fingerprint", "build", "deps"].map(|part| from.join(part)) {

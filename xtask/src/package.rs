@@ -1,5 +1,6 @@
-//! The files that the Debian package takes from this checkout must exist. client/eggsctl/Cargo.toml lists
-//! them; without this check a file that has moved is missed only by whoever makes the package.
+//! Checks that the files which the Debian package takes from this checkout exist. They are listed in
+//! `client/eggsctl/Cargo.toml`. Without this check, a moved file would go unnoticed until someone builds the
+//! package.
 
 use std::path::{Path, PathBuf};
 
@@ -8,10 +9,10 @@ use serde::Deserialize;
 
 use crate::steps::cargo;
 
-/// The crate whose Cargo.toml has the list.
+/// The crate whose `Cargo.toml` lists the packaged files.
 const CRATE: &str = "eggsctl";
 const BUILT: &str = "target/release";
-/// What deploy/debian/build.sh makes there.
+/// The subdirectory of `BUILT` that `deploy/debian/build.sh` generates.
 const MADE: &str = "package";
 
 #[derive(Deserialize)]
@@ -78,7 +79,7 @@ fn exists(workspace: &Workspace, folder: &Path, source: &str) -> bool {
             .any(|target| target.kind.iter().any(|kind| kind == "bin") && built == Path::new(&target.name))
 }
 
-/// The name may begin with `*`.
+/// Returns whether a file matches `pattern`, whose file name may begin with `*`.
 fn matches_a_file(pattern: &Path) -> bool {
     let Some(suffix) = pattern.file_name().and_then(|name| name.to_str()?.strip_prefix('*')) else {
         return pattern.is_file();
@@ -96,7 +97,8 @@ mod tests {
         check().unwrap();
     }
 
-    /// The pages for users. Those of docs/internals also link to the source code.
+    /// Checks only the user documentation, because the pages in `docs/internals` also link to the source
+    /// code.
     #[test]
     fn the_package_has_the_pages_that_its_pages_link_to() {
         let root = crate::steps::root().canonicalize().unwrap();

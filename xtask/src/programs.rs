@@ -1,7 +1,7 @@
-//! The programs behind `sim` and `bench`: built, then run.
+//! Builds and runs the programs behind the `sim` and `bench` commands.
 //!
-//! `cargo xtask` itself is a development build of few dependencies, so that it starts at once. Figures need
-//! the release build, and the simulation has a profile of its own.
+//! `cargo xtask` itself is a development build with few dependencies, so that it starts quickly. Benchmarks
+//! need the release build, and the simulation has its own profile.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -13,7 +13,7 @@ use clap::Args;
 
 use crate::steps::{cargo, run};
 
-/// What the program behind a command takes; its own help says what.
+/// Arguments passed on to the program behind a command. See that program's help.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Rest {
@@ -29,13 +29,13 @@ impl Rest {
 
 /// The profile with the checks of a development build, and enough optimisation for the simulation.
 pub const SEARCH: &str = "search";
-/// What `cargo run` builds.
+/// The packages that `cargo run` builds.
 pub const FIRST: &[&str] = &["eggsctl"];
 pub const BENCH: &[&str] = &["eggsctl", "eggs-blockd", "eggs-bench"];
-/// What `bench hosts` runs besides.
+/// The additional packages that `bench hosts` runs.
 const HOSTS: &[&str] = &["eggs-shuckle", "eggs-shard", "eggs-crossdir"];
 
-/// Load the release build of a cluster and print the figures.
+/// Runs a load against the release build of a cluster and prints the results.
 pub fn bench(rest: &Rest) -> Result<()> {
     let mut build = cargo(&["build", "--release", "--locked"]);
     let hosts: &[&str] = if rest.arguments.iter().any(|word| word == "hosts") { HOSTS } else { &[] };
@@ -45,10 +45,10 @@ pub fn bench(rest: &Rest) -> Result<()> {
     bail!("cannot run eggs-bench: {error}");
 }
 
-/// Replays a seed or looks for trouble in a range of them.
+/// Replays a seed, or searches a range of seeds for failures.
 #[derive(Debug, Args)]
 pub struct Sim {
-    /// Optimise fully: worth it from thousands of seeds on
+    /// Optimise fully, which pays off for thousands of seeds or more
     #[arg(long)]
     release: bool,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub fn simulation(release: bool) -> Result<PathBuf> {
     binary(profile, "eggs-simulation")
 }
 
-/// A program that was built.
+/// Returns the path of a built program in the target directory.
 pub fn binary(profile: &str, name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().context("where this program lies")?;
     let target = own.parent().and_then(|profile| profile.parent()).context("no target directory")?;

@@ -1,8 +1,8 @@
-//! `cargo xtask proto`: writes the Rust code of the messages again, after a change of the `.proto` files.
+//! `cargo xtask proto`: regenerates the Rust code of the messages after a change to the `.proto` files.
 //!
-//! The code is in the repository, because a build that made it would first have to compile the compiler of
-//! these files. The commands here are built without that compiler too: only the tests have it. So a test
-//! writes the code when it is told to, and compares it.
+//! The generated code is checked in, because otherwise every build would first have to compile the protobuf
+//! compiler. The xtask commands are built without that compiler too, and only the tests depend on it. A test
+//! therefore writes the code on request, and compares it with the checked-in file.
 
 use anyhow::Result;
 
@@ -24,7 +24,7 @@ mod tests {
 
     const CODE: &str = "proto/src/generated/eggs.v1.rs";
 
-    /// In the order of their messages in the code.
+    /// The `.proto` files, in the order in which their messages appear in the generated code.
     const FILES: [&str; 13] = [
         "common", "backup", "shard", "crossdir", "registry", "block", "log", "storage", "peer", "login",
         "cache", "history", "doubt",
@@ -33,7 +33,7 @@ mod tests {
     /// `eggs-proto` has gRPC only with this feature.
     const RPC: &str = "#[cfg(feature = \"rpc\")]";
 
-    /// What the `.proto` files give.
+    /// Returns the code generated from the `.proto` files.
     fn compiled() -> String {
         let folder = root().join("proto/proto");
         let there = std::fs::read_dir(folder.join("eggs/v1")).unwrap().count();
@@ -46,7 +46,7 @@ mod tests {
             .server_mod_attribute(".", RPC)
             .codec_path("crate::codec::MessageCodec")
             .bytes(".")
-            // Policies are in many messages, and these are in few.
+            // Box these fields, because many messages contain policies but few set these fields.
             .boxed(".eggs.v1.Retention.defaults")
             .boxed(".eggs.v1.SpanCounts.root_policies")
             .out_dir(&scratch)

@@ -9,15 +9,15 @@ use anyhow::{Context, Result, bail};
 
 const COMPILER_WRAPPER: &str = "RUSTC_WORKSPACE_WRAPPER";
 
-/// The top of the checkout. `cargo run` says where it is: a target folder used by several checkouts may hold
-/// a program another one built.
+/// Returns the root of the checkout. Prefers the location that `cargo run` passes at run time, because a
+/// target folder shared by several checkouts may contain a binary that another checkout built.
 pub fn root() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     Path::new(&manifest).parent().unwrap_or(Path::new(".")).to_owned()
 }
 
-/// `cargo`, the one that runs us, at the top of the checkout.
+/// Returns a command that runs, in the root of the checkout, the same `cargo` that started this program.
 pub fn cargo(arguments: &[&str]) -> Command {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(program);
@@ -39,8 +39,8 @@ pub fn builds_have_lints() -> bool {
     std::env::var_os(COMPILER_WRAPPER).is_some_and(|wrapper| Path::new(&wrapper).ends_with("clippy-driver"))
 }
 
-/// Removes the variables that cargo sets for the program it runs, which is this one. `ring` is built again
-/// when they change, and so is everything above it.
+/// Removes the variables that cargo has set for this program. When they change, cargo rebuilds `ring` and
+/// everything that depends on it.
 pub fn forget_own_package(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CARGO_PKG_")
@@ -51,12 +51,13 @@ pub fn forget_own_package(command: &mut Command) {
     }
 }
 
-/// What git says, without the line's end.
+/// Runs git and returns its output, without the trailing newline.
 pub fn git(arguments: &[&str]) -> Result<String> {
     output(Command::new("git").args(arguments).current_dir(root()))
 }
 
-/// What a program prints, without the line's end. A failure is an error with its complaint.
+/// Runs a program and returns its output, without the trailing newline. If the program fails, the error
+/// includes its standard error.
 pub fn output(command: &mut Command) -> Result<String> {
     let shown = shown(command);
     let output = command.output().with_context(|| format!("cannot run {shown}"))?;
@@ -73,7 +74,7 @@ pub fn cargo_has(name: &str) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Runs a program to its end; a failure is an error that says what was run.
+/// Runs a program to completion. If the program fails, the error includes the command line.
 pub fn run(mut command: Command) -> Result<()> {
     let shown = shown(&command);
     let status = command.status().with_context(|| format!("cannot run {shown}"))?;
@@ -89,7 +90,7 @@ fn shown(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// Steps that are all tried, whatever becomes of the ones before: one run shows everything that is wrong.
+/// Runs a sequence of steps and continues after failures, so that one run reports every problem.
 #[derive(Debug, Default)]
 pub struct Steps {
     done: Vec<Done>,
@@ -115,7 +116,7 @@ impl Steps {
         self.done.push(Done { name, took, error });
     }
 
-    /// Prints what became of each step; an error when one failed.
+    /// Prints the result of each step. Returns an error if any step failed.
     pub fn finish(self) -> Result<()> {
         for done in &self.done {
             let word = if done.error.is_some() { "FAILED" } else { "ok" };

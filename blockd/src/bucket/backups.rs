@@ -13,7 +13,7 @@ use crate::limits::BUCKET_BATCH_MAX;
 
 const BACKUP: &str = "backup/";
 
-/// What a bucket has under the name of a file.
+/// The result of reading a backup file from a bucket.
 #[derive(Debug)]
 pub(crate) enum Found {
     File(Bytes),
@@ -21,11 +21,11 @@ pub(crate) enum Found {
     Corrupt,
 }
 
-/// A page of the names of files.
+/// A page of backup file names.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub names: Vec<String>,
-    /// `None`: this is the last page.
+    /// The token for the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -33,7 +33,7 @@ fn path(name: BackupFileName) -> String {
     format!("{BACKUP}{name}")
 }
 
-/// Objects with foreign names are left out.
+/// Lists a page of backup files. Objects whose names are not valid backup file names are skipped.
 pub(crate) async fn list(objects: &eggs_cloud::Bucket, page: Option<String>) -> eggs_cloud::Result<Page> {
     let page = objects.list(BACKUP, page).await?;
     let names = page.objects.into_iter().map(|object| object.name);

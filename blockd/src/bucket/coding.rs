@@ -1,18 +1,19 @@
-//! How the bytes of a block or a backup lie in their object: as they are, or encrypted (BL-14).
+//! How the bytes of a block or a backup are stored in their object: plain or encrypted (BL-14).
 //!
-//! An encrypted object is a sequence of chunks, each for [`CHUNK_BYTES`] of contents, or for the rest. So a
-//! range needs one request, and neither side holds more than a chunk. Empty contents have one chunk.
+//! An encrypted object is a sequence of chunks. Each holds [`CHUNK_BYTES`] of contents, except that the last
+//! may be shorter. Reading a range therefore takes one request, and neither side buffers more than a chunk.
+//! Empty contents have one chunk.
 //!
 //! ```text
 //! nonce (12, random)   contents, by AES-256-GCM   tag (16)
 //! associated data:     u64 number of the chunk, little-endian   u8 1 if it is the last one
 //! ```
 //!
-//! Each object has its own key, which follows from the bucket's key, its block service and the object's path.
-//! So no chunk is valid in another object or at another position, and no object can be cut short.
+//! Each object has its own key, derived from the bucket's key, its block service and the object's path. No
+//! chunk is valid in another object or at another position, and truncation of an object is detected.
 //!
-//! The id of an encrypted prefix says that it is encrypted. The registry has that id, so no writer of the
-//! bucket can make it plain.
+//! The id of an encrypted prefix marks it as encrypted. The registry stores that id, so write access to the
+//! bucket is not enough to downgrade it to plaintext.
 
 use std::fmt;
 use std::ops::Range;
@@ -33,7 +34,7 @@ const STORED_CHUNK_BYTES: u64 = CHUNK_BYTES + OVERHEAD_BYTES;
 
 const ROOT_CONTEXT: &str = "EggsFS 2026-12-31 objects of a bucket";
 const FINGERPRINT_CONTEXT: &str = "EggsFS 2026-12-31 fingerprint of a bucket";
-/// The first byte of what is hashed under the root key.
+/// Domain separation tags: the first byte of the input that is hashed under the root key.
 const FOR_KEY: u8 = 0;
 const FOR_CRC: u8 = 1;
 /// The lower half of the id of every encrypted prefix.
@@ -43,11 +44,11 @@ const LOWER_HALF: u64 = 0xffff_ffff;
 /// The coding of all objects below one prefix.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Coding {
-    /// `None`: they are plain.
+    /// The root key, or `None` if the objects are not encrypted.
     root: Option<[u8; 32]>,
 }
 
-/// Without the key.
+/// Omits the key from the output.
 impl fmt::Debug for Coding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_encrypted() { "Encrypted" } else { "Plain" })
@@ -58,7 +59,8 @@ fn derive(context: &str, key: &BucketKey, service: BlockServiceId) -> [u8; 32] {
     blake3::derive_key(context, &[&key.0[..], &service.0.to_le_bytes()].concat())
 }
 
-/// The identity of an unused prefix, which is encrypted if there is a key. Every host comes to the same one.
+/// Returns the identity for an unused prefix, which is encrypted if there is a key. Every host computes the
+/// same identity.
 pub(super) fn new_identity(cluster: ClusterId, address: &str, key: Option<&BucketKey>) -> BucketIdentity {
     let plain = mac::bucket_id(cluster, address);
     let service = key.map_or(plain, |_| BlockServiceId((plain.0 & !LOWER_HALF) | ENCRYPTED_ID));
@@ -66,7 +68,7 @@ pub(super) fn new_identity(cluster: ClusterId, address: &str, key: Option<&Bucke
     BucketIdentity { formatted_by: cluster, service, owner: DiskOwner::first(cluster), fingerprint }
 }
 
-/// By this the identity tells the right key from a wrong one.
+/// Returns the key fingerprint that the identity stores in order to detect a wrong key.
 fn fingerprint(key: &BucketKey, service: BlockServiceId) -> u128 {
     let hash = derive(FINGERPRINT_CONTEXT, key, service);
     u128::from_be_bytes(std::array::from_fn(|index| hash[index]))
@@ -77,7 +79,7 @@ fn chunk_count(size: u64) -> u64 {
 }
 
 impl Coding {
-    /// A plain prefix stays plain, also if there is a key.
+    /// Returns the coding for an identity. A plain prefix stays plain even if a key is set.
     pub fn of(identity: &BucketIdentity, key: Option<&BucketKey>) -> Result<Coding, Unusable> {
         let expected = match identity.fingerprint {
             Some(expected) => expected,
@@ -100,7 +102,7 @@ impl Coding {
         if self.is_encrypted() { size + chunk_count(size) * OVERHEAD_BYTES } else { size }
     }
 
-    /// The reverse. `None`: no contents give an object of this size.
+    /// Returns the contents size for an object of `stored` bytes, or `None` if no valid object has that size.
     pub fn contents_size(&self, stored: u64) -> Option<u64> {
         if !self.is_encrypted() {
             return Some(stored);
@@ -110,7 +112,8 @@ impl Coding {
         (stored - size == overhead).then_some(size)
     }
 
-    /// The bytes of an object that a range of its contents needs. They may end after the object.
+    /// Returns the byte range of an object that is needed to read a range of its contents. The range may
+    /// extend past the end of the object.
     pub fn stored_range(&self, range: &Range<u64>) -> Range<u64> {
         if !self.is_encrypted() {
             return range.clone();
@@ -118,26 +121,27 @@ impl Coding {
         range.start / CHUNK_BYTES * STORED_CHUNK_BYTES..chunk_count(range.end) * STORED_CHUNK_BYTES
     }
 
-    /// A block's CRC as the metadata of its object has it. A plain CRC would confirm a guess of the contents.
+    /// Returns a block's CRC as stored in the object's metadata. For encrypted objects this is a keyed hash,
+    /// because a plain CRC could confirm a guess of the contents.
     pub fn noted_crc(&self, path: &str, crc: u32) -> String {
         let Some(root) = &self.root else { return format!("{crc:08x}") };
         let hash = blake3::keyed_hash(root, &[&[FOR_CRC][..], &crc.to_le_bytes(), path.as_bytes()].concat());
         hash.to_hex()[..16].to_owned()
     }
 
-    /// For contents of `size` bytes.
+    /// Returns an encoder for contents of `size` bytes.
     pub fn encoder(&self, path: &str, size: u64) -> Encoder {
         Encoder(self.chunks(path, size, &(0..size)))
     }
 
-    /// For the [`Coding::stored_range`] of an object of `stored` bytes. `None`: its contents cannot have the
-    /// range.
+    /// Returns a decoder for the [`Coding::stored_range`] of an object of `stored` bytes, or `None` if the
+    /// object's contents cannot contain the range.
     pub fn decoder(&self, path: &str, stored: u64, range: Range<u64>) -> Option<Decoder> {
         let size = self.contents_size(stored).filter(|&size| range.end <= size)?;
         Some(Decoder { chunks: self.chunks(path, size, &range), range })
     }
 
-    /// The contents of a whole object. `None`: it is corrupt.
+    /// Decodes a whole object. Returns `None` if it is corrupt.
     pub fn decode(&self, path: &str, pieces: Vec<Bytes>) -> Option<Bytes> {
         let stored = pieces.iter().map(|piece| piece.len() as u64).sum();
         let size = self.contents_size(stored)?;
@@ -160,7 +164,7 @@ impl Coding {
 /// Cuts a stream of bytes into the chunks of one object.
 struct Chunks {
     key: Box<LessSafeKey>,
-    /// Of the object's contents.
+    /// The size of the object's contents.
     size: u64,
     /// The chunks that are still to come.
     numbers: Range<u64>,
@@ -168,8 +172,8 @@ struct Chunks {
 }
 
 impl Chunks {
-    /// Takes from `piece` what the next chunk lacks. Returns the chunk with its number once it has its
-    /// contents and `overhead` more bytes.
+    /// Moves bytes from `piece` into the next chunk. Returns the chunk's number and bytes once it holds all
+    /// its contents plus `overhead` bytes.
     fn fill(&mut self, piece: &mut Bytes, overhead: u64) -> Option<(u64, Vec<u8>)> {
         let number = self.numbers.clone().next()?;
         let contents = CHUNK_BYTES.min(self.size - number * CHUNK_BYTES);
@@ -190,7 +194,7 @@ impl Chunks {
         Aad::from(bytes)
     }
 
-    /// `None`: the system has no random bytes.
+    /// Encrypts a chunk. Returns `None` if the system cannot supply random bytes.
     fn seal(&self, number: u64, contents: &[u8]) -> Option<Bytes> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).ok()?;
@@ -203,7 +207,7 @@ impl Chunks {
         Some(chunk.into())
     }
 
-    /// `None`: it was changed, or is from another place.
+    /// Decrypts a chunk. Returns `None` if the chunk was modified, or comes from another object or position.
     fn open(&self, number: u64, mut chunk: Vec<u8>) -> Option<Bytes> {
         let (nonce, sealed) = chunk.split_first_chunk_mut()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
@@ -212,7 +216,7 @@ impl Chunks {
     }
 }
 
-/// Turns contents into an object, as they arrive.
+/// A streaming encoder from contents to the bytes of an object.
 pub(crate) struct Encoder(Option<Chunks>);
 
 impl Encoder {
@@ -229,14 +233,14 @@ impl Encoder {
     }
 }
 
-/// Turns the bytes of an object into a range of its contents, as they arrive.
+/// A streaming decoder from the bytes of an object to a range of its contents.
 pub(crate) struct Decoder {
     chunks: Option<Chunks>,
     range: Range<u64>,
 }
 
 impl Decoder {
-    /// Returns the next bytes of the range. `None`: the object is corrupt.
+    /// Returns the next bytes of the range, or `None` if the object is corrupt.
     pub fn push(&mut self, mut piece: Bytes) -> Option<Vec<Bytes>> {
         let Some(chunks) = &mut self.chunks else { return Some(vec![piece]) };
         let mut opened = Vec::new();
@@ -287,7 +291,7 @@ mod tests {
         pieces.flat_map(|piece| encoder.push(piece).unwrap()).collect::<Vec<_>>().concat()
     }
 
-    /// As from a server, which cuts the range at the end of the object.
+    /// Reads a range as if from a server, which truncates the range at the end of the object.
     fn read(coding: &Coding, object: &[u8], range: Range<u64>) -> Option<Vec<u8>> {
         let stored = coding.stored_range(&range);
         let mut decoder = coding.decoder(PATH, object.len() as u64, range)?;

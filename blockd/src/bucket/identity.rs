@@ -37,7 +37,7 @@ impl From<eggs_cloud::Error> for Unusable {
     }
 }
 
-/// `None`: there is no such object.
+/// Reads an object as text. Returns `None` if the object does not exist.
 pub(super) async fn read_text(
     objects: &eggs_cloud::Bucket,
     path: &str,
@@ -60,8 +60,8 @@ pub(crate) async fn write(objects: &eggs_cloud::Bucket, identity: &BucketIdentit
     objects.within(LOOK_MAX).put(IDENTITY, vec![identity.encode().into()], &Metadata::new()).await
 }
 
-/// Makes an unused prefix a block service, which is encrypted if there is a key. Returns the identity of the
-/// host that was first.
+/// Initializes an unused prefix as a block service, which is encrypted if there is a key. If several hosts
+/// race, returns the identity that the first one wrote.
 pub(super) async fn create(
     objects: &eggs_cloud::Bucket,
     cluster: ClusterId,

@@ -13,14 +13,15 @@ pub(crate) const KEY: &str = "EGGS_BUCKET_KEY";
 const KEY_FILE: &str = "EGGS_BUCKET_KEY_FILE";
 const MAKE: &str = "`openssl rand -hex 32` makes a good one";
 const FILE_BYTES_MAX: u64 = 4096;
-/// A random key has fewer different digits, or fewer different bytes, less than once in 10^11 times.
+/// Minimum numbers of distinct hex digits and distinct bytes in a key. A random key falls below them with a
+/// probability of less than 1 in 10^11.
 const DIGITS_MIN: usize = 10;
 const BYTES_MIN: usize = 17;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct BucketKey(pub(super) [u8; 32]);
 
-/// Without the key.
+/// Omits the key from the output.
 impl fmt::Debug for BucketKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BucketKey")
@@ -28,19 +29,19 @@ impl fmt::Debug for BucketKey {
 }
 
 impl BucketKey {
-    /// `None`: no key is set. An error is for people.
+    /// Reads the key from the environment. Returns `None` if no key is set. Errors are human-readable.
     pub fn from_environment() -> Result<Option<BucketKey>, String> {
         BucketKey::find(&|name| std::env::var_os(name))
     }
 
     fn find(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Option<BucketKey>, String> {
-        // An empty key is refused, because a script that has failed to fetch it must not begin a plain
-        // bucket.
+        // An empty key is refused, because a script that failed to fetch the key must not create an
+        // unencrypted bucket.
         let (source, text) = match (environment(KEY), environment(KEY_FILE)) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => return Err(format!("set only one of {KEY} and {KEY_FILE}")),
             (Some(text), None) => (KEY.to_owned(), text.into_encoded_bytes()),
-            // The name is not quoted either, since it may be a key in the wrong variable.
+            // Do not quote the file name either, since it may be a key that was put in the wrong variable.
             (None, Some(path)) => {
                 let source = format!("the file that {KEY_FILE} names");
                 let text =
@@ -69,7 +70,8 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// How many different values there are, or different steps between them if those are fewer.
+/// Returns the number of distinct values, or of distinct differences between neighbouring values if that is
+/// smaller.
 fn variety(values: &[u8], mask: u8) -> usize {
     let steps = values.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]) & mask);
     BTreeSet::from_iter(values).len().min(steps.collect::<BTreeSet<_>>().len())

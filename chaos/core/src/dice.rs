@@ -1,12 +1,13 @@
-//! Chance without a sequence: each throw is a hash of seed, client, purpose, file and a count of such throws.
+//! Order-independent randomness. Each random value is a hash of the seed, client, purpose and file, and of a
+//! counter for that combination.
 //!
-//! So what one client does with one file changes no decision about another.
+//! One client's operations on one file therefore do not affect the decisions for any other client or file.
 
 use std::collections::BTreeMap;
 
 use crate::{ClientId, FileId, Op};
 
-/// What a throw decides.
+/// The decision that a random value is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Delay,
@@ -34,7 +35,7 @@ impl Dice {
     }
 }
 
-/// A throw as a number from 0 to just below 1.
+/// Maps a random value to a number in the range `[0, 1)`.
 pub(crate) fn fraction(throw: u64) -> f64 {
     (throw >> 11) as f64 / (1u64 << 53) as f64
 }

@@ -1,4 +1,4 @@
-//! Operations, patterns of paths, and the failures that `--fail` asks for.
+//! Operations, path patterns, and the failures that `--fail` injects.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::parse_chance;
 
 macro_rules! ops {
     ($($op:ident = $name:literal,)*) => {
-        /// What a request does, as traces and `--fail` call it.
+        /// The operation of a request, as named in traces and in `--fail`.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Op {
             $(#[serde(rename = $name)] $op,)*
@@ -38,25 +38,27 @@ ops! {
 }
 
 impl Op {
-    /// Whether it makes, moves or removes a name.
+    /// Returns whether the operation creates, moves or removes a name.
     pub fn changes_names(self) -> bool {
         use Op::{Create, Link, Mkdir, Mknod, Rename, Rmdir, Symlink, Unlink};
         matches!(self, Create | Mkdir | Mknod | Symlink | Link | Unlink | Rmdir | Rename)
     }
 
-    /// Whether it changes the backing.
+    /// Returns whether the operation modifies the backing directory.
     pub fn is_change(self) -> bool {
         self.changes_names()
             || matches!(self, Op::Write | Op::Truncate | Op::Allocate | Op::SetAttr | Op::SetXattr)
     }
 
-    /// A program never hears of a release, and a lock that cannot be given up would stop all others.
+    /// Returns whether a failure may be injected. A program never sees the result of a release, and a failed
+    /// unlock would block all other lockers.
     fn can_fail(self) -> bool {
         !matches!(self, Op::Release | Op::Unlock)
     }
 
-    /// Whether it fails without being named. The kernel repeats a failed look-up, and then no longer knows
-    /// the path of a working directory below it, which no network does.
+    /// Returns whether the operation is subject to failures that do not name it explicitly. Lookups are
+    /// exempt: the kernel retries a failed lookup and then loses the path of any working directory below it,
+    /// which never happens on a real network.
     pub(crate) fn is_dropped(self) -> bool {
         self.can_fail() && self != Op::Lookup
     }
@@ -75,7 +77,7 @@ impl fmt::Display for Op {
 /// A set of operations.
 type Ops = fn(Op) -> bool;
 
-/// The errors that can be injected, each with the operations that can really give it.
+/// The errors that can be injected, each with the operations that can return it in practice.
 const PLAUSIBLE: &[(&str, Ops)] = &[
     ("EIO", |_| true),
     ("ESTALE", |_| true),
@@ -94,14 +96,14 @@ const PLAUSIBLE: &[(&str, Ops)] = &[
     ("ENOLCK", |op| op == Op::Lock),
 ];
 
-/// A pattern for paths below the top of the backing.
+/// A pattern for paths relative to the root of the backing directory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Glob(Pattern);
 
 impl Glob {
-    /// Whether it matches the path or a directory above it, whole or by its last name. `*` also matches
-    /// slashes.
+    /// Returns whether the pattern matches the path or one of its ancestors, either in full or by its last
+    /// component. `*` also matches slashes.
     pub fn covers(&self, path: &Path) -> bool {
         let matches = |text: &OsStr| self.0.matches(text.as_encoded_bytes());
         path.ancestors().any(|path| matches(path.as_os_str()) || path.file_name().is_some_and(matches))
@@ -132,22 +134,23 @@ impl fmt::Display for Glob {
     }
 }
 
-/// Which of the calls that a fault matches fail.
+/// Selects which of the calls that match a fault actually fail.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum When {
     Chance(f64),
-    /// Counted from 1, for each client.
+    /// Only the n-th matching call fails, counted from 1 for each client.
     Nth(u64),
 }
 
-/// `OP:GLOB:ERRNO:WHEN`, and `:after` if the call has its effect first.
+/// A fault to inject, written as `OP:GLOB:ERRNO:WHEN`. With the suffix `:after`, the call takes effect before
+/// it fails.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Fault {
     text: String,
     ops: Vec<Op>,
     glob: Glob,
-    // Otherwise serde would want to borrow it from its input.
+    // Skipped because serde would otherwise try to borrow this field from its input.
     #[serde(skip)]
     pub(crate) errno: &'static str,
     pub(crate) when: When,
@@ -231,7 +234,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// In JSON, a value is the text that was typed.
+/// Serializes a type in JSON as the text that the user typed.
 macro_rules! as_text {
     ($($name:ident),*) => {$(
         impl TryFrom<String> for $name {

@@ -1,4 +1,4 @@
-//! Clients, files, and what a client sees of a file.
+//! Identifiers of clients and files, and a client's view of a file.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,55 +8,55 @@ use serde::{Deserialize, Serialize};
 
 use crate::dice::hash;
 
-/// A machine of the imagined network. Clients count from 0 in the order in which they joined.
+/// A machine on the simulated network. Clients are numbered from 0 in the order in which they joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientId(pub u16);
 
-/// A file, directory or link. Programs see it as the number of the inode.
+/// The id of a file, directory or link. Programs see it as the inode number.
 ///
-/// The number is the same in every run of a program, whatever the backing's inodes and the program's
-/// temporary names are.
+/// The number is the same in every run of a program, regardless of the backing directory's inodes and the
+/// program's temporary names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FileId(pub u64);
 
 impl FileId {
-    /// The top of the backing.
+    /// The root of the backing directory.
     pub const ROOT: FileId = FileId(1);
 
-    /// Of the `count`-th file that a client has made.
+    /// Returns the id of the `count`-th file that a client has created.
     pub fn made(client: ClientId, count: u32) -> FileId {
         FileId((u64::from(client.0) + 1) << 32 | u64::from(count))
     }
 
-    /// Of a file that no client has made. Bit 52 keeps it apart from the others, and JSON readers still get
-    /// it exactly.
+    /// Returns the id of a file that no client has created. Bit 52 distinguishes it from the other ids, while
+    /// JSON readers can still represent it exactly.
     pub fn found(directory: FileId, name: &[u8]) -> FileId {
         FileId(hash(directory.0, name) >> 12 | 1 << 52)
     }
 }
 
-/// What a name leads to.
+/// The file that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
     pub file: FileId,
-    /// The bits of the mode that say what kind of file it is.
+    /// The file type bits of the mode.
     pub kind: u32,
 }
 
 /// The names in a directory.
 pub type Listing = BTreeMap<OsString, Entry>;
 
-/// What `stat` says.
+/// The attributes that `stat` returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attributes {
-    /// With the kind of the file.
+    /// The mode, including the file type bits.
     pub mode: u32,
     pub links: u32,
     pub uid: u32,
     pub gid: u32,
     pub device: u32,
     pub size: u64,
-    /// Of 512 bytes.
+    /// The number of 512-byte blocks.
     pub blocks: u64,
     pub accessed: SystemTime,
     pub modified: SystemTime,
@@ -64,7 +64,7 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// The bits of the mode that say what kind of file it is.
+    /// Returns the file type bits of the mode.
     pub fn kind(&self) -> u32 {
         self.mode & 0o170_000
     }

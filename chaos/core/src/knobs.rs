@@ -1,4 +1,4 @@
-//! The knobs of a client: what was typed ([`Settings`]), and what holds ([`Knobs`]).
+//! Client configuration: the values that the user typed ([`Settings`]), and the values in effect ([`Knobs`]).
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Fault, Glob};
 
-/// No time is longer, so sums of times never overflow.
+/// Upper limit for every duration, so that sums of durations never overflow.
 const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A set of rules, and the times that go with them.
@@ -18,20 +18,20 @@ pub enum Preset {
     /// Delays and caches that nothing refreshes.
     #[default]
     Classic,
-    /// What Linux's NFS client does.
+    /// The behaviour of Linux's NFS client.
     Nfs,
-    /// An open does not refresh.
+    /// NFS without close-to-open consistency: opening a file does not refresh the cache.
     NfsNocto,
-    /// Locks hold only within a client.
+    /// NFS with locks that apply only within one client.
     NfsNolock,
-    /// A change may fail after it was made.
+    /// NFS with a soft mount: a change may report failure after taking effect.
     NfsSoft,
     /// A plain mirror.
     None,
 }
 
 impl Preset {
-    /// Each with its name.
+    /// All presets, each with its name.
     pub const ALL: [(&str, Preset); 6] = [
         ("classic", Preset::Classic),
         ("nfs", Preset::Nfs),
@@ -66,32 +66,33 @@ impl fmt::Display for Preset {
 pub struct Knobs {
     pub preset: Preset,
     pub seed: u64,
-    /// Whether the seed draws each time from 0 to its knob. Otherwise each is exactly its knob.
+    /// Whether each duration is drawn at random, based on the seed, between 0 and its configured value.
+    /// Otherwise the configured value is used exactly.
     pub draws: bool,
     /// How long this client keeps attributes and contents of a file.
     #[serde(rename = "file_ttl_ms", with = "milliseconds")]
     pub file_ttl: Duration,
-    /// How long it keeps attributes and names of a directory, also the missing names.
+    /// How long this client caches the attributes and names of a directory, including negative lookups.
     #[serde(rename = "directory_ttl_ms", with = "milliseconds")]
     pub directory_ttl: Duration,
-    /// How long others do not see what it writes.
+    /// How long this client's writes stay invisible to other clients.
     #[serde(rename = "write_delay_ms", with = "milliseconds")]
     pub write_delay: Duration,
-    /// How long others do not see the names that it makes, moves and removes.
+    /// How long the names that this client creates, moves or removes stay unchanged for other clients.
     #[serde(rename = "rename_delay_ms", with = "milliseconds")]
     pub rename_delay: Duration,
-    /// How long each of its requests waits.
+    /// The delay added to each request of this client.
     #[serde(rename = "latency_ms", with = "milliseconds")]
     pub latency: Duration,
     /// The chance that a request fails with `EIO`.
     pub drop_prob: f64,
-    /// If there are any, other paths are mirrored.
+    /// Paths that the rules apply to. If the list is not empty, all other paths are plainly mirrored.
     pub only: Vec<Glob>,
     pub faults: Vec<Fault>,
 }
 
 impl Knobs {
-    /// The knobs of a preset. Those of NFS are Linux's `acregmin`, `acdirmin` and
+    /// Returns the knobs of a preset. The NFS values are Linux's `acregmin`, `acdirmin` and
     /// `vm.dirty_expire_centisecs`.
     pub fn of(preset: Preset, seed: u64) -> Knobs {
         let times_ms = match preset {
@@ -115,7 +116,8 @@ impl Knobs {
         }
     }
 
-    /// These knobs with what was typed. A preset resets all but the seed, and the other settings win over it.
+    /// Returns these knobs with the user's settings applied. A preset resets everything but the seed, and the
+    /// other settings override the preset.
     #[must_use]
     pub fn with(self, typed: &Settings) -> Knobs {
         let base = typed.preset.map_or(self.clone(), |preset| Knobs::of(preset, self.seed));
@@ -152,12 +154,12 @@ impl fmt::Display for Knobs {
     }
 }
 
-/// Knobs as they were typed. What is missing stays as it is.
+/// The knobs that the user specified. Omitted values stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
     pub preset: Option<Preset>,
     pub seed: Option<u64>,
-    /// For files and directories.
+    /// The cache TTL for both files and directories.
     pub meta_ttl: Option<Duration>,
     pub write_delay: Option<Duration>,
     pub rename_delay: Option<Duration>,
@@ -167,10 +169,10 @@ pub struct Settings {
     pub faults: Vec<Fault>,
 }
 
-/// Reads `800`, `800ms`, `1.5s` or `2min`.
+/// Parses `800`, `800ms`, `1.5s` or `2min`.
 ///
 /// # Errors
-/// What is expected, for people.
+/// Returns a human-readable description of the expected format.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
     let number = text.trim_end_matches(char::is_alphabetic);
     let unit_ms = match &text[number.len()..] {
@@ -189,10 +191,10 @@ fn from_ms(ms: f64) -> Option<Duration> {
     range.contains(&ms).then(|| Duration::from_micros((ms * 1e3).round() as u64))
 }
 
-/// Reads `0.05` or `5%`.
+/// Parses `0.05` or `5%`.
 ///
 /// # Errors
-/// What is expected, for people.
+/// Returns a human-readable description of the expected format.
 pub fn parse_chance(text: &str) -> Result<f64, String> {
     let (number, whole) = text.strip_suffix('%').map_or((text, 1.0), |percent| (percent, 100.0));
     let chance = number.parse::<f64>().ok().map(|number| number / whole);
@@ -200,7 +202,7 @@ pub fn parse_chance(text: &str) -> Result<f64, String> {
     chance.ok_or_else(|| "a chance from 0 to 1 is expected, as in 0.05 or 5%".to_owned())
 }
 
-/// Times in JSON.
+/// Serializes durations as milliseconds in JSON.
 pub(crate) mod milliseconds {
     use serde::de::Error as _;
     use serde::{Deserializer, Serializer};

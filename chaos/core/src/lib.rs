@@ -1,25 +1,27 @@
-//! What the clients of a network filesystem see late, and why. The shell, `chaos/`, has the files and talks
-//! with the kernel.
+//! Models which changes the clients of a network filesystem see late, and why. The shell, `chaos/`, accesses
+//! the files and talks to the kernel.
 //!
-//! The *backing* is a plain folder. It has the truth, and every change goes there at once. This core
-//! remembers what each change replaced, and shows that to the other clients for a while. It is pure: each
-//! method of [`World`] takes a request, what the backing has and the time, and returns the answer.
-//! [`World::reasons`] then says why the answer is not that of a disk.
+//! The *backing* is a plain directory. It is the source of truth, and every change is written to it
+//! immediately. This core remembers what each change replaced, and shows the old data to the other clients
+//! for a while. The core is pure: each method of [`World`] takes a request, the backing's data and the time,
+//! and returns the answer. [`World::reasons`] then explains why the answer differs from what a local disk
+//! would return.
 //!
-//! Reading order: `knobs` and `faults` (what can be asked for), `file` (what is seen), `past` (what changes
-//! replaced, and who has seen them), `world` (the rules), `dice` (chance), `locks`, then `trace`, `schedule`
-//! (replay) and `shrink`.
+//! Reading order: `knobs` and `faults` (configuration), `file` (what clients see), `past` (what changes
+//! replaced, and which clients have seen them), `world` (the rules), `dice` (randomness), `locks`, then
+//! `trace`, `schedule` (replay) and `shrink`.
 //!
 //! Invariants, cited in tests:
 //!
-//! - **CH-1** The backing is what the successful changes make it, but for failures injected after the effect.
-//! - **CH-2** A client sees its own changes at once. What it sees of others was true once, and is current
-//!   after the delay and the TTL.
+//! - **CH-1** The backing reflects exactly the successful changes, plus those whose failure was injected
+//!   after the effect.
+//! - **CH-2** A client sees its own changes immediately. Its view of other clients' changes was true at some
+//!   point, and is current after the delay and the TTL.
 //! - **CH-3** Every answer that differs from the backing has a reason in the trace.
-//! - **CH-4** Former bytes take at most 256 MiB. Beyond that, the oldest changes become visible early, and
-//!   the trace says so.
+//! - **CH-4** Overwritten bytes take at most 256 MiB. Beyond that, the oldest changes become visible early,
+//!   and the trace says so.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod dice;
 mod faults;

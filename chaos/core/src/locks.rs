@@ -1,15 +1,14 @@
-//! Locks on ranges of files. As on NFS, `flock` is a lock on the whole range, and conflicts with those of
-//! `fcntl`.
+//! Byte-range locks on files. As on NFS, `flock` locks the whole range, and conflicts with `fcntl` locks.
 
 use std::collections::BTreeMap;
 
 use crate::{ClientId, FileId};
 
-/// A lock, or the wish for one.
+/// A held or requested lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lock {
     pub client: ClientId,
-    /// The mount, and what its kernel calls the process or open file.
+    /// The mount, and its kernel's id for the process or open file that owns the lock.
     pub owner: (u64, u64),
     /// The open file through which it was taken.
     pub handle: u64,
@@ -40,13 +39,13 @@ impl Locks {
         })
     }
 
-    /// Replaces what the owner has in the range.
+    /// Sets a lock, replacing the owner's existing locks in its range.
     pub fn set(&mut self, file: FileId, lock: Lock) {
         self.clear(file, lock);
         self.0.entry(file).or_default().push(lock);
     }
 
-    /// Takes the range out of the locks of its owner.
+    /// Unlocks a range for its owner.
     pub fn clear(&mut self, file: FileId, range: Lock) {
         let mut left = Vec::new();
         for &held in self.on(file) {

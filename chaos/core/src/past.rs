@@ -1,8 +1,8 @@
-//! What changes have replaced, and how far each client has seen them.
+//! Records what each change replaced, and which changes each client has seen.
 //!
-//! The present is never kept: the backing has it. A client that has not seen a change gets what that change
-//! replaced, so every answer was true once (CH-2). A client sees the changes of one subject in their order,
-//! and never goes back.
+//! The current state is never stored here, because the backing has it. A client that has not seen a change
+//! gets what that change replaced, so every answer was true at some point (CH-2). A client sees the changes
+//! of one subject in order, and never goes back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -10,19 +10,20 @@ use std::time::Duration;
 
 use crate::{Attributes, ClientId, Entry, FileId, Op};
 
-/// What a change takes besides its bytes. It counts too, or empty changes would have no bound.
+/// The memory charged per change in addition to its bytes. Without it, the number of empty changes would be
+/// unbounded.
 const CHANGE_BYTES: usize = 512;
-/// With more subjects than this, clients lose what they have cached of those that have not changed.
+/// Limit on the number of subjects. Above it, clients lose their cache entries for unchanged subjects.
 const SUBJECTS_MAX: usize = 500_000;
-/// Subjects are swept when their number has doubled, but not below this.
+/// Subjects are swept when their number has doubled, but only if it exceeds this minimum.
 const SWEEP_FROM: usize = 1024;
 
-/// What is cached as one. The names of a directory sort after its other parts.
+/// The unit of caching. The names of a directory sort after its other parts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     /// Attributes and contents.
     File,
-    /// It has no changes of its own: those are in the names.
+    /// A directory listing. Its changes are recorded under the individual names.
     Listing,
     Name(OsString),
 }
@@ -42,7 +43,7 @@ pub(crate) struct Change {
     /// The file that was changed, made, moved or removed.
     pub file: FileId,
     pub at: Duration,
-    /// From then on, a client that asks the server sees it.
+    /// The time from which a client that asks the server sees the change.
     pub visible: Duration,
     pub former: Former,
 }
@@ -58,17 +59,18 @@ pub struct Overwritten {
 struct View {
     /// The client has seen the changes with lower numbers.
     seen: u64,
-    /// It does not ask the server before this.
+    /// The time until which the client uses its cache instead of asking the server.
     until: Duration,
 }
 
 /// The changes of one subject that some client may not have seen.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// The number of the first in `changes`.
+    /// The sequence number of the first element of `changes`.
     first: u64,
     changes: VecDeque<Change>,
-    /// By the number of the change. They are apart, so that a read does not pass over all appends.
+    /// Overwritten bytes, with the number of their change. They are stored separately so that a read does not
+    /// have to scan all appends.
     overwritten: VecDeque<(u64, Overwritten)>,
     views: BTreeMap<ClientId, View>,
 }
@@ -87,7 +89,7 @@ impl History {
         self.changes.get((self.seen(client) - self.first) as usize).copied()
     }
 
-    /// How much longer the client keeps what it has.
+    /// Returns how much longer the client's cached copy is valid.
     pub fn cached_for(&self, client: ClientId, now: Duration) -> Duration {
         self.views.get(&client).map_or(Duration::ZERO, |view| view.until.saturating_sub(now))
     }
@@ -96,7 +98,8 @@ impl History {
         self.views.entry(client).or_default().until = until;
     }
 
-    /// The client asks the server, and sees what is visible. Returns whether that was new to it.
+    /// Lets the client ask the server, so that it sees all visible changes. Returns whether any of them were
+    /// new to it.
     pub fn fetch(&mut self, client: ClientId, now: Duration) -> bool {
         let visible = self.first + self.changes.partition_point(|change| change.visible <= now) as u64;
         let is_new = visible > self.seen(client);
@@ -117,7 +120,7 @@ impl History {
         hidden.skip_while(|change| change.by != client).for_each(|change| change.visible = now);
     }
 
-    /// Turns present bytes from `offset` on into those that the client sees.
+    /// Reverts the current bytes starting at `offset` to the bytes that the client sees.
     pub fn undo(&self, client: ClientId, offset: u64, bytes: &mut [u8]) {
         let seen = self.seen(client);
         for (_, former) in self.overwritten.iter().rev().take_while(|(number, _)| *number >= seen) {
@@ -130,7 +133,8 @@ impl History {
         }
     }
 
-    /// Whether every client, also one that joins now, sees the first change when it looks.
+    /// Returns whether every client, including one that joins now, would see the first change on its next
+    /// access.
     fn is_first_over(&self, now: Duration) -> bool {
         let has_it = |view: &View| view.seen > self.first || view.until <= now;
         self.changes.front().is_none_or(|first| first.visible <= now && self.views.values().all(has_it))
@@ -165,8 +169,8 @@ impl Past {
         self.histories.values_mut()
     }
 
-    /// Whether a change that is visible at once must be kept: another client has the subject cached, or is
-    /// behind already.
+    /// Returns whether a change must be recorded even though it is visible immediately. This is the case if
+    /// another client has the subject cached, or is already behind.
     pub fn is_watched(&self, subject: &Subject, by: ClientId, now: Duration) -> bool {
         self.histories.get(subject).is_some_and(|history| {
             !history.changes.is_empty()
@@ -174,7 +178,7 @@ impl Past {
         })
     }
 
-    /// Keeps a change, which its author sees at once (CH-2).
+    /// Records a change, which its author sees immediately (CH-2).
     pub fn record(&mut self, subject: Subject, mut change: Change, overwritten: Overwritten) {
         self.bytes += CHANGE_BYTES + overwritten.bytes.len();
         self.order.push_back(subject.clone());
@@ -217,7 +221,7 @@ impl Past {
         history.first += 1;
     }
 
-    /// Forgets what no answer depends on any more.
+    /// Drops the history that no answer depends on any more.
     pub fn expire(&mut self, now: Duration) {
         while self.order.front().is_some_and(|oldest| self.is_over(oldest, now)) {
             self.drop_oldest();

@@ -1,4 +1,5 @@
-//! The order of a recorded run: whose turn it is in a replay, and when a program has left that order.
+//! The request order of a recorded run. Decides which request is next in a replay, and detects when a program
+//! deviates from that order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,15 +7,16 @@ use std::time::Duration;
 
 use crate::{Asked, FileId, Op};
 
-/// A program may take this much longer for its next request than twice the recorded time. A busy machine
-/// needs that.
+/// The time that a program may take for its next request in addition to twice the recorded time. A busy
+/// machine needs this slack.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The requests of a trace, and whose turn it is. Clones share the requests, of which there may be millions.
+/// The requests of a trace, and the position of the replay. Clones share the requests, of which there may be
+/// millions.
 #[derive(Debug, Clone, Default)]
 pub struct Schedule {
     turns: Arc<Vec<(Asked, Duration)>>,
-    /// How many of each kind are left.
+    /// The number of remaining requests of each kind.
     left: BTreeMap<(String, Op, FileId), usize>,
     paths: Arc<BTreeSet<String>>,
     taken: usize,
@@ -29,13 +31,13 @@ impl Schedule {
         Arc::make_mut(&mut self.turns).push((asked, time));
     }
 
-    /// Whether such a request still has a turn.
+    /// Returns whether a request of this kind is still to come.
     pub fn expects(&self, asked: &Asked) -> bool {
         self.left.get(&kind(asked)).is_some_and(|left| *left > 0)
     }
 
-    /// Whether it is the turn of this request. A path that is nowhere in the trace counts as a random name,
-    /// and stands for any other.
+    /// Returns whether this request is the next one. A path that appears nowhere in the trace is taken to be
+    /// a random name, and matches any path.
     pub fn is_next(&self, asked: &Asked) -> bool {
         self.next().is_some_and(|next| {
             (&next.client, next.op, next.file) == (&asked.client, asked.op, asked.file)
@@ -59,7 +61,8 @@ impl Schedule {
         (self.taken, self.last) = (self.taken + 1, *time);
     }
 
-    /// Whether the program has asked all that was recorded. A run may end before its last releases come.
+    /// Returns whether the program has made all recorded requests. A run may end before its last releases
+    /// arrive.
     pub fn is_over(&self) -> bool {
         self.turns[self.taken..].iter().all(|(asked, _)| asked.op == Op::Release)
     }
@@ -69,7 +72,7 @@ impl Schedule {
         self.taken
     }
 
-    /// How long other requests are held for the next one.
+    /// Returns how long other requests are held back while waiting for the next one.
     pub fn patience(&self) -> Duration {
         TIMEOUT + 2 * self.time().saturating_sub(self.last)
     }

@@ -1,17 +1,18 @@
-//! Finds the few causes that a failure needs, by turning them off by halves (after Zeller and Hildebrandt's
-//! delta debugging, 2002).
+//! Finds a minimal set of causes for a failure by bisection (after Zeller and Hildebrandt's delta debugging,
+//! 2002).
 
 use std::collections::BTreeSet;
 
 use crate::Cause;
 
-/// Returns a subset of `causes` with which the failure stays, and from which no single one can be left out.
+/// Returns a subset of `causes` that still reproduces the failure, and from which no single cause can be
+/// removed.
 ///
-/// `fails` runs the program with only some causes. If it fails, it returns those of them that came about. An
-/// error of `fails` ends the search, and is returned.
+/// `fails` runs the program with only some causes enabled. If the program fails, `fails` returns the causes
+/// that actually occurred.
 ///
 /// # Errors
-/// Those of `fails`.
+/// An error from `fails` ends the search and is returned.
 pub fn shrink<E>(
     mut causes: BTreeSet<Cause>,
     mut fails: impl FnMut(&BTreeSet<Cause>) -> Result<Option<BTreeSet<Cause>>, E>,
@@ -21,7 +22,7 @@ pub fn shrink<E>(
         let all: Vec<Cause> = causes.iter().copied().collect();
         for off in all.chunks(size) {
             let rest: BTreeSet<Cause> = causes.iter().copied().filter(|cause| !off.contains(cause)).collect();
-            // Without any it is tried once, at the beginning.
+            // The empty set is tried only once, at the beginning.
             let is_new = rest.len() < causes.len() && (!rest.is_empty() || size == all.len());
             if is_new && let Some(needed) = fails(&rest)? {
                 causes = needed;

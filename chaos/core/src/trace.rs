@@ -25,27 +25,27 @@ pub enum Line {
     Request(Record),
 }
 
-/// How a command was run, besides the knobs of its clients.
+/// The settings that a command was run with, apart from the knobs of its clients.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Whether it ran once in every mount.
+    /// Whether the command ran once in every mount.
     pub each: bool,
-    /// What the backing was a copy of.
+    /// The directory that the backing was copied from.
     pub from: Option<PathBuf>,
-    /// After how long it counted as hung.
+    /// The time after which the command counted as hung.
     pub timeout_ms: Option<u64>,
-    /// If there is such a set, all other causes were turned off.
+    /// If set, only these causes were enabled.
     pub causes: Option<BTreeSet<Cause>>,
 }
 
-/// What a replay recognises a request by.
+/// The fields that identify a request during a replay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked {
     pub client: String,
     pub op: Op,
-    /// For an operation on a name, the directory.
+    /// The target file, or the directory for an operation on a name.
     pub file: FileId,
-    /// Below the top of the backing.
+    /// The path, relative to the root of the backing.
     pub path: String,
 }
 
@@ -55,19 +55,19 @@ impl fmt::Display for Asked {
     }
 }
 
-/// A request, and what became of it.
+/// A request and its outcome.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// Since the first mount.
+    /// Microseconds since the first mount.
     pub time_us: u64,
     #[serde(flatten)]
     pub asked: Asked,
     /// The new path of a rename.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// `ok`, the name of an error, or `waits` for a lock that is taken.
+    /// `ok`, the name of an error, or `waits` if the request is blocked on a lock.
     pub answer: String,
-    /// This is the end of a request that has waited.
+    /// Whether this record completes a request that had to wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub woken: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -80,16 +80,16 @@ impl Record {
     }
 }
 
-/// Why an answer is not that of a disk (CH-3).
+/// The reason why an answer differs from what a local disk would return (CH-3).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     pub text: String,
-    /// A remark has none, and cannot be turned off.
+    /// The cause, or `None` for a remark, which cannot be turned off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
 }
 
-/// What shrinking turns off as one: an injected failure, or all stale answers of one kind that a client gets
-/// about one file. It is the same in every run.
+/// The unit that shrinking turns off: an injected failure, or all stale answers of one kind that a client
+/// gets about one file. The value is the same in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cause(pub u64);

@@ -1,4 +1,4 @@
-//! The clients of one backing, and what their rules have in common. The rules are in `names`, `contents` and
+//! The clients of one backing, and the code that their rules share. The rules are in `names`, `contents` and
 //! `failures`.
 
 mod contents;
@@ -17,19 +17,19 @@ use crate::locks::Locks;
 use crate::past::{Change, Former, Overwritten, Past, Subject};
 use crate::{Cause, ClientId, FileId, Knobs, Op, Preset, Reason};
 
-/// The memory for what changes have replaced (CH-4).
+/// The memory limit for data that changes have replaced (CH-4).
 pub const FORMER_BYTES_MAX: usize = 256 << 20;
 
-/// A request, as far as all rules need it.
+/// The parts of a request that all rules need.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
     pub client: ClientId,
     pub op: Op,
-    /// For an operation on a name, the directory.
+    /// The target file, or the directory for an operation on a name.
     pub file: FileId,
-    /// Below the top of the backing. A rename has two.
+    /// The paths, relative to the root of the backing. A rename has two.
     pub paths: &'a [&'a Path],
-    /// It never goes back.
+    /// The current time, which is monotonic.
     pub now: Duration,
 }
 
@@ -44,7 +44,7 @@ impl Call<'_> {
 struct Client {
     name: String,
     knobs: Knobs,
-    /// For each of its faults, how many calls it has matched.
+    /// The number of calls that each of the client's faults has matched.
     matched: Vec<u64>,
 }
 
@@ -55,27 +55,30 @@ pub struct World {
     past: Past,
     locks: Locks,
     dice: Dice,
-    /// Who took the last name of a file, and when.
+    /// For each removed file, the client that removed its last name, and when.
     removed: BTreeMap<FileId, (ClientId, Duration)>,
     former_bytes_max: usize,
-    /// If there is such a set, all other causes are turned off.
+    /// If set, only these causes are enabled.
     causes: Option<BTreeSet<Cause>>,
     reasons: Vec<Reason>,
 }
 
 impl World {
-    /// A world without clients. With `causes`, no others make an answer stale or fail.
+    /// Creates a world without clients. If `causes` is given, only those causes can make an answer stale or
+    /// fail.
     pub fn new(former_bytes_max: usize, causes: Option<BTreeSet<Cause>>) -> World {
         World { former_bytes_max, causes, ..World::default() }
     }
 
-    /// The number that the client of this name has, or gets if it joins next. `None`: there are too many.
+    /// Returns the id that the client with this name has, or would get if it joined next. Returns `None` if
+    /// there are too many clients.
     pub fn id_for(&self, name: &str) -> Option<ClientId> {
         let known = self.clients().find(|&client| self.name(client) == name);
         known.or_else(|| Some(ClientId(u16::try_from(self.clients.len() + 1).ok()? - 1)))
     }
 
-    /// Adds a client, or gives new knobs to the one of that name. `None`: there are too many.
+    /// Adds a client, or updates the knobs of an existing client with that name. Returns `None` if there are
+    /// too many clients.
     pub fn join(&mut self, name: &str, knobs: Knobs) -> Option<ClientId> {
         let client = self.id_for(name)?;
         if usize::from(client.0) == self.clients.len() {
@@ -85,8 +88,8 @@ impl World {
         Some(client)
     }
 
-    /// Changes the knobs of a client. Its faults count their calls from 1 again. What is cached or delayed
-    /// keeps its time.
+    /// Changes the knobs of a client, and resets the call counters of its faults. Data that is already cached
+    /// or delayed keeps its expiry time.
     pub fn set(&mut self, client: ClientId, knobs: Knobs) {
         let client = &mut self.clients[usize::from(client.0)];
         (client.matched, client.knobs) = (vec![0; knobs.faults.len()], knobs);
@@ -114,12 +117,12 @@ impl World {
         std::mem::take(&mut self.reasons)
     }
 
-    /// Puts reasons that were taken back, before those that have come since.
+    /// Returns reasons that were taken earlier to the list, ahead of any that were added since.
     pub fn restore_reasons(&mut self, reasons: Vec<Reason>) {
         self.reasons.splice(..0, reasons);
     }
 
-    /// Forgets the changes that all clients see. Returns when the oldest of the others was made.
+    /// Forgets the changes that all clients see. Returns the time of the oldest remaining change.
     pub fn expire(&mut self, now: Duration) -> Option<Duration> {
         self.past.expire(now);
         self.past.oldest()
@@ -136,7 +139,7 @@ impl World {
         self.past.bytes()
     }
 
-    /// How long a request waits before it is looked at.
+    /// Returns how long a request is delayed before it is handled.
     pub fn latency(&mut self, call: &Call<'_>) -> Duration {
         self.time(call, call.file, Purpose::Latency, self.knobs(call.client).latency)
     }
@@ -151,7 +154,7 @@ impl World {
         if self.is_covered(call) { self.knobs(call.client).preset } else { Preset::None }
     }
 
-    /// How long something takes whose knob is `knob`.
+    /// Returns the actual duration for a delay or TTL that is configured as `knob`.
     fn time(&mut self, call: &Call<'_>, file: FileId, purpose: Purpose, knob: Duration) -> Duration {
         let &Knobs { seed, draws, .. } = self.knobs(call.client);
         match (knob.is_zero() || !self.is_covered(call), draws) {
@@ -163,8 +166,8 @@ impl World {
         }
     }
 
-    /// The client asks the server about a subject, unless it has it cached. Returns whether it has seen
-    /// something new.
+    /// Lets the client ask the server about a subject, unless the client has it cached. Returns whether the
+    /// client saw a new change.
     fn look(&mut self, call: &Call<'_>, subject: &Subject, ttl: Duration) -> bool {
         if self.is_covered(call) && !self.past.of(subject.clone()).cached_for(call.client, call.now).is_zero()
         {
@@ -176,7 +179,7 @@ impl World {
         history.fetch(call.client, call.now)
     }
 
-    /// Keeps a change, and makes room for it (CH-4).
+    /// Records a change, and evicts the oldest changes if the memory limit is exceeded (CH-4).
     fn record(&mut self, subject: Subject, change: Change, overwritten: Overwritten) {
         self.past.record(subject, change, overwritten);
         let mut early = 0;
@@ -191,10 +194,10 @@ impl World {
         }
     }
 
-    /// Notes the reason for an answer. Returns false if its cause is turned off: then the answer must be that
-    /// of a disk.
+    /// Records the reason for an answer. Returns false if its cause is turned off, in which case the answer
+    /// must be what a local disk would return.
     fn explain(&mut self, call: &Call<'_>, kind: &str, about: u64, text: String) -> bool {
-        // Twelve bits fewer, so that JSON readers get it exactly.
+        // Drop twelve bits, so that JSON readers can represent the value exactly.
         let cause = Cause(mix(hash(call.client.0.into(), kind.as_bytes()), about) >> 12);
         let is_on = self.causes.as_ref().is_none_or(|causes| causes.contains(&cause));
         if is_on {
@@ -208,7 +211,8 @@ impl World {
         self.reasons.push(Reason { text, cause: None });
     }
 
-    /// `a made it 212 ms ago (missing name cached for 1288 ms more)`.
+    /// Describes why a client has not seen a change, for example `a made it 212 ms ago (missing name cached
+    /// for 1288 ms more)`.
     fn story(
         &mut self,
         call: &Call<'_>,

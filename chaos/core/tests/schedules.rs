@@ -18,10 +18,10 @@ const STEPS: usize = 600;
 const NAMES: u64 = 4;
 const FILES: u64 = 3;
 const SIZE_MAX: u64 = 64;
-/// Room for some twenty changes.
+/// A memory limit that fits about twenty changes.
 const SMALL_MEMORY: usize = 10_000;
 
-/// What a shell could do wrong, to show that the checker notices.
+/// A bug that the test plants in the shell, to show that the checker detects it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bug {
     LosesFormerBytes,
@@ -48,12 +48,12 @@ struct Run {
     bug: Option<Bug>,
     chance: u64,
     now: Duration,
-    /// All names begin with it.
+    /// The prefix of all generated names.
     prefix: &'static str,
-    /// After this time every client sees a change.
+    /// The maximum time until every client sees a change.
     bound: Duration,
     memory: usize,
-    /// Each value with the time from which it was true.
+    /// All values of each subject, with the time from which each was current.
     versions: BTreeMap<Subject, Vec<(Duration, Value)>>,
     /// The oldest version that a client may still see.
     floors: BTreeMap<(ClientId, Subject), usize>,
@@ -81,7 +81,7 @@ fn regular(size: usize) -> Attributes {
     attributes(0o100_644, size)
 }
 
-/// Returns for each answer whether it was stale, or the invariant that is broken.
+/// Runs a random schedule. Returns whether each answer was stale, or the invariant that was violated.
 fn play(seed: u64, bug: Option<Bug>, prefix: &'static str) -> Result<Vec<bool>, String> {
     let memory = if seed.is_multiple_of(3) { SMALL_MEMORY } else { usize::MAX / 2 };
     let world = World::new(if bug == Some(Bug::TakesMoreMemory) { 2 * memory } else { memory }, None);
@@ -251,7 +251,7 @@ impl Run {
             bytes: former.iter().copied().skip(offset).take(kept).collect(),
         };
         let author = if self.bug == Some(Bug::NamesAnotherAuthor) { ClientId(0) } else { call.client };
-        // At times the former bytes cannot be read.
+        // Occasionally simulate that the overwritten bytes cannot be read.
         let overwritten = Some(overwritten).filter(|_| self.below(50) > 0);
         self.world.file_changed(&Call { client: author, ..*call }, regular(former.len()), overwritten);
         self.made(call.client, Subject::File(call.file), Value::Bytes(present));

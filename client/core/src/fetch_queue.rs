@@ -1,19 +1,19 @@
-//! The fetches of one client from one host, and the choice between hosts (ADR 0087).
+//! Queues one client's fetches from one host, and chooses between hosts (ADR 0087).
 //!
-//! A host sends all its answers in turns. If a reader asked for all of its read-ahead at once, the first
-//! bytes would arrive with the last. So long fetches wait here in order, and only as many run as the host
-//! delivers in about a third of a second.
+//! A host interleaves all its replies. If a reader requested its whole read-ahead concurrently, the first
+//! bytes would arrive together with the last. Long fetches therefore wait here in order, and only as many run
+//! as the host can deliver in about a third of a second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::BlockServiceId;
 
-/// Shorter fetches never wait, since a program probably waits for them.
+/// Fetches shorter than this are never queued, since a program is probably waiting for them.
 pub const LONG_FETCH_BYTES: u64 = 1 << 20;
-/// Two usual fetches may always run, so that the link does not idle between them.
+/// Two fetches of the usual size may always run, so that the link does not idle between them.
 const RUNNING_BYTES_MIN: u64 = 4 << 20;
-/// What was delivered counts half after this time.
+/// The half-life of the decaying count of delivered bytes.
 const HALF_LIFE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ struct Entry {
     bytes: u64,
 }
 
-/// `W` wakes a fetch that has waited.
+/// The running and waiting fetches for one host. `W` wakes a fetch that has waited.
 #[derive(Debug)]
 pub struct FetchQueue<W> {
     next: u64,
@@ -50,7 +50,7 @@ impl<W> Default for FetchQueue<W> {
 }
 
 impl<W> FetchQueue<W> {
-    /// Adds a fetch. It may start once its `waker` is dropped, which may be at once.
+    /// Adds a fetch. The fetch may start once its `waker` is dropped, which may happen immediately.
     pub fn add(&mut self, disk: BlockServiceId, bytes: u64, waker: W) -> Ticket {
         self.next += 1;
         let ticket = Ticket(self.next);
@@ -58,7 +58,7 @@ impl<W> FetchQueue<W> {
         ticket
     }
 
-    /// Removes a fetch that has ended or was given up, and starts others.
+    /// Removes a fetch that has finished or was cancelled, and starts waiting fetches.
     pub fn remove(&mut self, ticket: Ticket, delivered_bytes: u64, now: Duration) {
         self.waiting.remove(&ticket);
         let Some(entry) = self.running.remove(&ticket) else { return };
@@ -72,7 +72,8 @@ impl<W> FetchQueue<W> {
         }
     }
 
-    /// Every disk may have one fetch, so a hung one holds up no other.
+    /// Starts a fetch, or keeps it waiting. Every disk may have one running fetch, so that a hung disk does
+    /// not hold up the others.
     fn start_or_keep(&mut self, ticket: Ticket, entry: Entry, waker: W) {
         let has_room = self.running_bytes < RUNNING_BYTES_MIN.max(self.delivered_bytes as u64);
         if has_room
@@ -90,25 +91,26 @@ impl<W> FetchQueue<W> {
         self.running_bytes
     }
 
-    /// Of running and waiting fetches.
+    /// Returns the total bytes of running and waiting fetches.
     pub fn bytes(&self) -> u64 {
         self.running_bytes + self.waiting.values().map(|(entry, _)| entry.bytes).sum::<u64>()
     }
 }
 
-/// A block of a span that could be asked for.
+/// A candidate block for reading a span.
 #[derive(Debug, Clone, Copy)]
 pub struct Source<H> {
     pub disk: BlockServiceId,
     pub host: H,
-    /// Of the queue of its host.
+    /// The bytes in the fetch queue of the block's host.
     pub queued_bytes: u64,
-    /// With this block, another one must be computed.
+    /// Whether this is a parity block, whose use means that a data block must be reconstructed.
     pub is_parity: bool,
 }
 
-/// Any `needed` blocks give whole stripes. Returns the others: those behind the longest queues. Parity costs
-/// computing time, so it is read only where that saves more than one fetch of `bytes` of waiting.
+/// Chooses `needed` blocks, any of which suffice to read whole stripes, and returns the disks of the rest:
+/// the blocks with the longest queues. Parity costs CPU time, so it is chosen only if that saves waiting for
+/// more than one fetch of `bytes`.
 pub fn passed_over<H: PartialEq>(
     mut sources: Vec<Source<H>>,
     needed: usize,

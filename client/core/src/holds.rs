@@ -1,18 +1,18 @@
-//! The holder's side of holds: which requests are answered from memory, and which changes wait in a queue
-//! (ADR 0047).
+//! The client side of holds, which are write delegations for directories. Decides which requests are answered
+//! from memory, and which changes wait in a queue (ADR 0047).
 //!
-//! [`Holds`] stands between a client and the shards, and speaks their messages. So the code above it only
-//! sees a faster cluster. For each request it says one of three things:
+//! [`Holds`] sits between a client and the shards and uses the shards' messages, so the code above it just
+//! sees a faster cluster. Each request has one of three outcomes:
 //!
-//! - *Answered*: the names of a held directory are known (`name_cache`, `answer`), or the result of a change
+//! - *Answered*: the names of a held directory are cached (`name_cache`, `answer`), or the result of a change
 //!   can be predicted (`predict`) and the change is queued.
-//! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown (`scope`)
-//!   until its result says more (`bypass`), or it is looked up again.
+//! - *Send it*, after the queued changes that it could observe (HO-3). Anything that it may change (`scope`)
+//!   is unknown until its result reveals it (`bypass`) or it is looked up again.
 //! - *Ask again*, because its directory is about to be held (`choice`).
 //!
-//! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets
-//! as [`Job`]s. If the lease ends or a change is refused, the rest of the queue is applied one by one
-//! (`replay`), up to the first that fails.
+//! Each shard has one lease and one queue (`holder`). These need requests of their own, which the shell
+//! receives as [`Job`]s. If the lease ends or a change is refused, the rest of the queue is applied one
+//! change at a time (`replay`), up to the first failure.
 
 mod answer;
 mod burial;
@@ -45,30 +45,30 @@ use self::name_cache::CachedName;
 use self::scope::WriteScope;
 pub use self::scope::changed_by;
 
-// The names of 0.3.0.
+// Aliases for the names that were released in 0.3.0.
 #[doc(hidden)]
 pub use self::{Barrier as Mark, Bypass as Pass, Sequence as Ticket};
 
-/// How long others wait for a holder that has died.
+/// The lifetime of a lease, which is how long other clients wait for a holder that has died.
 pub const LIFETIME: Duration = Duration::from_secs(5);
-/// Directories that are remembered as busy or as contended. When there are more, most are old, and all are
-/// forgotten.
+/// Maximum number of directories that are remembered as busy or contended. Beyond it, most entries are stale,
+/// so all are dropped.
 const REMEMBERED_MAX: usize = 4096;
-/// Failures that are kept until the shell takes them. Later ones are left out.
+/// Maximum number of failures that are kept until the shell takes them. Later ones are dropped.
 const FAILURES_MAX: usize = 1024;
 
-/// A place in the order of all that a client has queued, asked and learned.
+/// A position in the total order of everything that a client has queued, requested and learned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Sequence(u64);
 
-/// What was queued up to a sequence, for one shard or for all.
+/// A barrier that covers everything queued up to a sequence, for one shard or for all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
     shard: Option<ShardId>,
     sequence: Sequence,
 }
 
-/// The client's steady clock, which goes on while the host sleeps, and the cluster's time.
+/// The client's monotonic clock, which keeps running while the host is suspended, and the cluster's time.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
     pub steady: Duration,
@@ -77,54 +77,55 @@ pub struct Now {
 
 type Place = (InodeId, Bytes);
 
-/// A change that a program was told of, and that the cluster has refused.
+/// A change that was acknowledged to a program, but that the cluster later refused.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Failure {
     pub directory: InodeId,
-    /// Empty for a change of attributes. Then `directory` is the inode.
+    /// The affected name. Empty for a change of attributes, in which case `directory` is the inode itself.
     pub name: Bytes,
     pub error: pb::Error,
-    /// The contents can be undeleted under this name.
+    /// The name under which the contents can be undeleted.
     pub buried_as: Option<Bytes>,
     /// The directory of `buried_as`.
     pub buried_in: InodeId,
 }
 
-/// A queue has failed, and programs do not know yet. They may be about to remove the source of what was lost,
-/// so removals and renames are refused for a while (HO-7).
+/// A temporary block on removals and renames after a queue has failed (HO-7). Programs do not know of the
+/// failure yet, and may be about to remove the source of the lost data.
 #[derive(Debug)]
 struct Halt {
     error: pb::Error,
-    /// What was asked for earlier is refused however long it has waited.
+    /// The sequence at which the halt began. Removals requested earlier are refused however long they have
+    /// waited.
     began: Sequence,
     until: Duration,
-    /// When a program was told. What is asked for later is not refused.
+    /// The sequence at which a program was notified of the failure. Removals requested later are not refused.
     acknowledged: Option<Sequence>,
 }
 
-/// What becomes of a read.
+/// The decision on how to handle a read.
 #[derive(Debug)]
 pub enum Read {
     Answered(Box<shard_reply::Result>),
-    /// Send the request, which may have been changed, when the barrier has passed. Then call
+    /// Send the request, which may have been modified, once the barrier has passed. Then call
     /// [`Holds::on_read_reply`].
     Send(Barrier, Sequence),
 }
 
-/// What becomes of a change that may be queued.
+/// The decision on how to handle a change that may be queued.
 #[derive(Debug)]
 pub enum Change {
     Answered(Box<pb::WriteResult>),
-    /// It is queued. Wait for [`Holds::outcome`], or call [`Holds::abandon`].
+    /// The change is queued. Wait for [`Holds::outcome`], or call [`Holds::abandon`].
     Awaited(Sequence),
-    /// Ask again when a job has ended.
+    /// Try again after a job has finished.
     Later,
-    /// Send it, with [`Holds::pass`].
+    /// The change cannot be queued. Send it directly, using [`Holds::pass`].
     Unforeseen,
 }
 
-/// A write that goes past the queue. Send it when the barrier has passed, unless it has a
-/// [`Holds::refusal`]. Then call [`Holds::have_written`], or [`Holds::have_passed`] if it has no results.
+/// A write that bypasses the queue. Send it once the barrier has passed, unless it has a [`Holds::refusal`].
+/// Then call [`Holds::have_written`], or [`Holds::have_passed`] if it has no results.
 #[derive(Debug)]
 pub struct Bypass {
     pub after: Barrier,
@@ -135,53 +136,55 @@ pub struct Bypass {
     expectation: Option<Box<Expectation>>,
 }
 
-/// When a change may be answered.
+/// The point at which a change may be acknowledged.
 #[expect(
     clippy::large_enum_variant,
     reason = "it is passed once for each change, and a box would cost an allocation"
 )]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Urgency {
-    /// As the client's mode says.
+    /// The client's mode decides when the change is acknowledged.
     Usual,
-    /// Before it is durable, in every mode. Only then is a `HardLink` queued, since its result has no ids.
+    /// The change is acknowledged before it is durable, in every mode. A `HardLink` is queued only with this
+    /// urgency, since its result has no ids.
     Deferred,
-    /// It is a `PutSmall` with contents that need blocks, which are stored by these policies.
+    /// The change is a `PutSmall` whose contents need blocks, which are stored according to these policies.
     WithBlocks(pb::Policies),
 }
 
-/// The holds of one client.
+/// The holds (write delegations) of one client.
 #[derive(Debug)]
 pub struct Holds {
-    /// The name of the client, for people.
+    /// The human-readable name of the client.
     name: String,
     holders: BTreeMap<ShardId, Holder>,
     shared: SharedState,
 }
 
-/// What all holders of a client share.
+/// State that all holders of a client share.
 #[derive(Debug, Default)]
 struct SharedState {
-    /// Changes are answered before they are durable.
+    /// Whether changes are acknowledged before they are durable.
     defers: bool,
-    /// [`Holds::set_covers_files`]
+    /// See [`Holds::set_covers_files`].
     covers_files: bool,
     activity: Activity,
     token: u64,
     last: Sequence,
-    /// Names that writes on their way may change. The empty name stands for the attributes of its inode.
+    /// Names that writes in flight may change. The empty name stands for the attributes of its inode.
     passing: BTreeMap<Place, u32>,
-    /// Directories that others use, and until when they are left alone.
+    /// Directories that other clients use, each with the time until which this client does not try to hold
+    /// it.
     contended: BTreeMap<InodeId, Duration>,
-    /// No directory is taken before this, so programs hear refusals at once.
+    /// No directory is held before this time, so that programs see errors immediately.
     paused_until: Duration,
     outcomes: BTreeMap<Sequence, pb::WriteResult>,
     failures: Vec<Failure>,
     failure_count: u64,
     halt: Option<Halt>,
-    /// [`Holds::set_top`]
+    /// See [`Holds::set_top`].
     top: Option<InodeId>,
-    /// The ids of inodes that were made late, by the ids that programs have seen.
+    /// Maps the ids that programs have seen to the real ids of inodes that were created without the lease.
     renumbered: BTreeMap<u64, u64>,
 }
 
@@ -204,7 +207,7 @@ impl SharedState {
         self.activity.disown(directory);
     }
 
-    /// The refusal of a removal that was `asked` for then.
+    /// Returns the error for a removal that was requested at sequence `asked`, if a halt applies to it.
     fn halted(&self, asked: Sequence, now: Duration) -> Option<pb::Error> {
         let halt = self.halt.as_ref().filter(|halt| asked < halt.began || now < halt.until)?;
         halt.acknowledged.is_none_or(|at| asked < at).then(|| halt.error.clone())
@@ -219,19 +222,21 @@ impl SharedState {
 }
 
 impl Holds {
-    /// `token`: a random number. `defers`: changes are answered before they are durable.
+    /// Creates the state for a client. `token` is a random number. If `defers` is true, changes are
+    /// acknowledged before they are durable.
     pub fn new(name: String, token: u64, defers: bool) -> Holds {
         let shared = SharedState { defers, token: token.max(1), ..SharedState::default() };
         Holds { name, holders: BTreeMap::new(), shared }
     }
 
-    /// The client works below this directory, so it takes contents whose own directories are gone.
+    /// Sets the directory below which the client works. That directory receives the contents of files whose
+    /// own directories are gone.
     pub fn set_top(&mut self, top: InodeId) {
         self.shared.top = Some(top);
     }
 
-    /// Whether shards recall a hold before another client changes the attributes of a file in it, as they do
-    /// from level 4 on. Otherwise those are known only for a second.
+    /// Sets whether shards recall a hold before another client changes the attributes of a file in the held
+    /// directory, as they do from level 4 on. Otherwise file attributes are cached for only a second.
     pub fn set_covers_files(&mut self, covers_files: bool) {
         self.shared.covers_files = covers_files;
     }
@@ -240,19 +245,20 @@ impl Holds {
         self.shared.defers
     }
 
-    /// What walks, listings and writes show, to pass the holds of this client.
+    /// Returns the token that walks, listings and writes present in order to bypass this client's own holds.
     pub fn token(&self) -> u64 {
         self.shared.token
     }
 
-    /// Decides about a request that is not a write.
+    /// Decides how to handle a request that is not a write.
     pub fn read(&mut self, shard: ShardId, op: &mut shard_request::Op, now: Duration) -> Read {
         let asked = self.shared.next_sequence();
         let is_behind = self.holders.values().any(Holder::has_changes);
         match op {
             shard_request::Op::Walk(walk) if walk.at == 0 => {
                 walk.token = self.shared.token;
-                // Further names may be in any directory, so they are asked for one by one.
+                // Further names may be in any directory, so while changes are queued they are looked up one
+                // by one.
                 walk.second = walk.second.take().filter(|_| !is_behind);
                 walk.second.iter_mut().for_each(|second| second.token = self.shared.token);
             }
@@ -279,7 +285,7 @@ impl Holds {
         Read::Send(self.hurry(Some(shard), after), asked)
     }
 
-    /// Takes in the reply to a read that was sent, and brings the attributes in it up to date with the queue.
+    /// Processes the reply to a read that was sent, and updates the attributes in it with the queued changes.
     pub fn on_read_reply(
         &mut self,
         op: &shard_request::Op,
@@ -304,7 +310,7 @@ impl Holds {
         self.on_read_reply(op, asked, reply, now);
     }
 
-    /// Queues a change if its result can be predicted. A directory that changes often is taken.
+    /// Queues a change if its result can be predicted. Takes a hold on a directory that changes often.
     pub fn change(&mut self, shard: ShardId, op: &Op, urgency: Urgency, now: Now) -> Change {
         let is_halted = scope::removes(op) && self.shared.halted(self.shared.last, now.steady).is_some();
         if is_halted {
@@ -318,7 +324,8 @@ impl Holds {
         }
         let mut is_taking = false;
         for directory in self.worth_holding(op).into_iter().filter(|directory| directory.shard() == shard) {
-            // A change that is not predicted with its own urgency comes again with the usual one.
+            // Count only the usual urgency, because a change that cannot be predicted with another urgency is
+            // retried with the usual one.
             if urgency == Urgency::Usual {
                 self.take_if_busy(directory, now.steady);
             }
@@ -334,8 +341,9 @@ impl Holds {
         }
     }
 
-    /// Queues have no order among each other. So a change that deletes a file waits for contents in the
-    /// others, which may be a copy of it (HO-7).
+    /// Returns whether a change must wait for the queues of other shards. Queues are not ordered relative to
+    /// each other, so a change that deletes a file waits for contents in the other queues, which may be a
+    /// copy of that file (HO-7).
     fn follows_other_queues(&mut self, shard: ShardId, op: &Op) -> bool {
         if !self.shared.defers || !self.holders.iter().any(|(&of, holder)| of != shard && holder.bytes > 0) {
             return false;
@@ -356,7 +364,8 @@ impl Holds {
         self.shared.outcomes.remove(&sequence)
     }
 
-    /// The caller of an awaited change has stopped waiting. If it was not sent yet, it will not be.
+    /// Records that the caller of an awaited change has stopped waiting. If the change was not sent yet, it
+    /// never will be.
     pub fn abandon(&mut self, shard: ShardId, sequence: Sequence) {
         if self.outcome(sequence).is_none()
             && let Some(holder) = self.holders.get_mut(&shard)
@@ -365,16 +374,17 @@ impl Holds {
         }
     }
 
-    /// Gives a write the ids of inodes that were made late, so files that were open then can still be saved.
-    /// Call this before [`Holds::change`], and again before the write is sent.
+    /// Rewrites a write to use the real ids of inodes that were created without the lease, so that files that
+    /// were open at the time can still be saved. Call this before [`Holds::change`], and again before the
+    /// write is sent.
     pub fn renumber(&self, ops: &mut [Op]) {
         if !self.shared.renumbered.is_empty() {
             ops.iter_mut().for_each(|op| self.shared.renumber(op));
         }
     }
 
-    /// The same for the contents of a file that was opened from memory. Call this when the barrier has
-    /// passed.
+    /// Rewrites the inode ids in a read of the contents of a file that was opened from memory. Call this once
+    /// the barrier has passed.
     pub fn renumber_read(&self, op: &mut shard_request::Op) {
         match op {
             shard_request::Op::GetSpans(op) => op.file = self.shared.real(op.file),
@@ -385,7 +395,7 @@ impl Holds {
         }
     }
 
-    /// Whether an inode was made late, and so has another id than was shown.
+    /// Returns whether an inode was created without the lease, and so has a different id than programs saw.
     pub fn is_renumbered(&self, inode: InodeId) -> bool {
         self.shared.real(inode.0) != inode.0
     }
@@ -413,17 +423,19 @@ impl Holds {
         }
         self.forget(&names);
         let after = if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) };
-        // A writer keeps unfinished contents with a link and an unlink, which is no removal.
+        // A writer preserves unfinished contents with a link followed by an unlink, which does not count as a
+        // removal.
         let removes = ops.iter().all(scope::removes);
         Bypass { after, shard, names, asked: self.shared.last, removes, expectation }
     }
 
-    /// Why a write whose barrier has passed must not be sent.
+    /// Returns the reason why a write whose barrier has passed must not be sent, if there is one.
     pub fn refusal(&self, bypass: &Bypass, now: Duration) -> Option<pb::Error> {
         self.shared.halted(bypass.asked, now).filter(|_| bypass.removes)
     }
 
-    /// The same for a transaction, with the barrier of [`Holds::transact`].
+    /// Returns the reason why a transaction must not be sent, if there is one. `barrier` comes from
+    /// [`Holds::transact`].
     pub fn refusal_of_transaction(
         &self,
         op: &crossdir_request::Op,
@@ -434,7 +446,7 @@ impl Holds {
         self.shared.halted(barrier.sequence, now).filter(|_| matches!(op, Rmdir(_) | Move(_) | Exchange(_)))
     }
 
-    /// A program was told of the failures so far, so it may remove and rename again.
+    /// Records that a program was notified of all failures so far, so that it may remove and rename again.
     pub fn acknowledge_failures(&mut self) {
         let sequence = self.shared.next_sequence();
         if let Some(halt) = &mut self.shared.halt {
@@ -442,8 +454,9 @@ impl Holds {
         }
     }
 
-    /// `is_answered`: if not, the write may still happen. Then all holds are given up, and later ones do not
-    /// let it pass.
+    /// Finishes a write that bypassed the queue. If `is_answered` is false, the write may still take effect.
+    /// In that case all holds are released, and the token changes so that the write cannot bypass later
+    /// holds.
     pub fn have_passed(&mut self, Bypass { names, .. }: Bypass, is_answered: bool) {
         self.forget(&names);
         if !is_answered && !names.is_empty() {
@@ -467,8 +480,8 @@ impl Holds {
         }
     }
 
-    /// Releases the directories that a transaction needs. Send it to the coordinator when the barrier has
-    /// passed.
+    /// Releases the directories that a transaction needs. Send the transaction to the coordinator once the
+    /// barrier has passed.
     pub fn transact(&mut self, op: &crossdir_request::Op, now: Duration) -> Barrier {
         for directory in scope::of_transaction(op) {
             if let Some(holder) = self.holders.get_mut(&directory.shard()).filter(|it| it.has(directory)) {
@@ -478,12 +491,12 @@ impl Holds {
         self.sync()
     }
 
-    /// All that was queued so far (HO-5).
+    /// Returns a barrier for everything that was queued so far (HO-5).
     pub fn sync(&mut self) -> Barrier {
         self.hurry(None, self.shared.last)
     }
 
-    /// The same for one shard.
+    /// Returns a barrier for everything that was queued so far for one shard.
     pub fn sync_shard(&mut self, shard: ShardId) -> Barrier {
         self.hurry(Some(shard), self.shared.last)
     }
@@ -494,7 +507,7 @@ impl Holds {
         Barrier { shard, sequence }
     }
 
-    /// Whether all up to the barrier has left the queues.
+    /// Returns whether everything up to the barrier has left the queues.
     pub fn has_passed(&self, Barrier { shard, sequence }: Barrier) -> bool {
         let mut meant = self.holders.iter().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
         meant.all(|(_, holder)| holder.has_passed(sequence))
@@ -514,17 +527,17 @@ impl Holds {
         std::mem::take(&mut self.shared.failures)
     }
 
-    /// The number of all failures so far, also of those that were taken.
+    /// Returns the total number of failures so far, including the ones that were already taken.
     pub fn failure_count(&self) -> u64 {
         self.shared.failure_count
     }
 
-    /// The names whose changes were answered, and are still queued.
+    /// Returns the names whose changes were acknowledged but are still queued.
     pub fn unsent(&self) -> Vec<(InodeId, Bytes)> {
         self.holders.values().flat_map(Holder::unsent).collect()
     }
 
-    /// The jobs to begin now. Call this after every other call that may have made some, and at
+    /// Returns the jobs to start now. Call this after every other call that may have created jobs, and at
     /// [`Holds::due_at`].
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         self.holders.values_mut().for_each(|holder| holder.skip_late(now, &mut self.shared));

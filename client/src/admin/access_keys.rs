@@ -1,4 +1,4 @@
-//! Access keys of S3: what admins do with them, and what a gateway does.
+//! S3 access keys: the calls for admins, and the calls for gateways.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::{Options, UserRole};
 
-/// With it, programs act as a user through S3.
+/// An access key, with which programs act as a user through S3.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccessKey {
@@ -25,7 +25,7 @@ pub struct AccessKey {
     pub user: String,
     /// The directory whose children are the key's buckets.
     pub root: InodeId,
-    /// Its path when the key was made. Empty if it has more than 1,024 bytes.
+    /// The path of `root` when the key was created. Empty if it is longer than 1,024 bytes.
     pub root_path: Vec<u8>,
     /// The owner and the group of new files.
     pub uid: u32,
@@ -52,7 +52,7 @@ impl NewAccessKey {
         NewAccessKey { root: Some(path.as_ref().to_vec()), ..self }
     }
 
-    /// The owner and the group of new files. Default: 0 and 0, which stands for those of the user if it has
+    /// The owner and the group of new files. Default: 0 and 0, which means the user's own ids if the user has
     /// any.
     pub fn owner(self, uid: u32, gid: u32) -> Self {
         NewAccessKey { owner: (uid, gid), ..self }
@@ -64,24 +64,24 @@ impl NewAccessKey {
         NewAccessKey { umask: Some(umask & 0o777).filter(|umask| *umask != USUAL_UMASK), ..self }
     }
 
-    /// Whether the key only reads, whatever its user may do. Default: false.
+    /// Whether the key is read-only, regardless of its user's permissions. Default: false.
     pub fn read_only(self, read_only: bool) -> Self {
         NewAccessKey { read_only, ..self }
     }
 }
 
-/// What a gateway knows of a key.
+/// An access key as a gateway sees it, with its secret and grants.
 #[doc(hidden)]
 #[derive(Clone)]
 pub struct OpenAccessKey {
     pub key: AccessKey,
     pub secret: String,
-    /// A role in the cluster is a grant on `/` here.
+    /// The user's grants. A cluster-wide role appears here as a grant on `/`.
     pub grants: Vec<Grant>,
     pass: pb::Pass,
 }
 
-/// An open cluster looks at no pass, so the gateway must ask these.
+/// An open cluster does not check passes, so the gateway must check permissions with these methods.
 impl OpenAccessKey {
     pub fn may_read(&self) -> bool {
         !self.grants.is_empty()
@@ -92,7 +92,7 @@ impl OpenAccessKey {
     }
 }
 
-/// Without the secret and the pass.
+/// Omits the secret and the pass from the output.
 impl fmt::Debug for OpenAccessKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OpenAccessKey")
@@ -104,9 +104,9 @@ impl fmt::Debug for OpenAccessKey {
 
 /// # Administration: access keys
 impl Client {
-    /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Admins of the
-    /// cluster may use the calls here for every key, and other users for their own. A key that its user has
-    /// made ends with that user's login.
+    /// Creates a key for a user, and returns it with its secret, which cannot be retrieved later. Cluster
+    /// admins may use the calls in this group for every key, and other users for their own keys. A key that a
+    /// user has created for themselves expires with that user's login.
     pub async fn add_access_key(&self, user: &str, new: &NewAccessKey) -> Result<(AccessKey, String)> {
         let path = new.root.as_deref().unwrap_or(b"/");
         let mut id = format!("{ACCESS_KEY_PREFIX}{}", data_encoding::BASE32.encode(&random()?));
@@ -142,7 +142,7 @@ impl Client {
         self.shared.ask_registry(pb::RemoveAccessKey { id: id.to_owned() }).await.map(drop)
     }
 
-    /// The keys of one user, or all that the caller may see, by user and age.
+    /// Returns the keys of one user, or all keys that the caller may see, sorted by user and age.
     pub async fn access_keys(&self, user: Option<&str>) -> Result<Vec<AccessKey>> {
         let list = pb::ListAccessKeys { user: user.unwrap_or_default().to_owned() };
         let mut keys = self.shared.ask_registry(list).await?.keys;
@@ -150,8 +150,8 @@ impl Client {
         Ok(keys.into_iter().map(from_wire).collect())
     }
 
-    /// For a client with the login of a gateway, or with the cluster secret. The empty id stands for unsigned
-    /// requests. `None`: there is no such key.
+    /// Fetches a key with its secret. The client must have a gateway login or the cluster secret. The empty
+    /// id stands for unsigned requests. Returns `None` if the key does not exist.
     #[doc(hidden)]
     pub async fn open_access_key(&self, id: &str) -> Result<Option<OpenAccessKey>> {
         if !id.is_empty() && id != ANONYMOUS_HISTORY && !access_key_id(id) {
@@ -166,7 +166,8 @@ impl Client {
         }))
     }
 
-    /// A new client that acts as the user of a key. It gets further passes through this one.
+    /// Returns a new client that acts as the user of a key. The new client renews its passes through this
+    /// client.
     #[doc(hidden)]
     pub fn connect_with_key<'a>(&'a self, key: &'a OpenAccessKey) -> BoxFuture<'a, Result<Client>> {
         Box::pin(async move {
@@ -182,8 +183,7 @@ impl Client {
         })
     }
 
-    /// Has a client of [`connect_with_key`](Self::connect_with_key) show the pass of its key, which was
-    /// opened again.
+    /// Makes a client from [`connect_with_key`](Self::connect_with_key) use the new pass of its reopened key.
     #[doc(hidden)]
     pub fn renew_pass(&self, key: &OpenAccessKey) {
         self.shared.take_pass(&key.pass);

@@ -1,7 +1,7 @@
-//! What clients ask of the cluster right now, for `eggsctl top`.
+//! The current load that clients put on the cluster, for `eggsctl top`.
 //!
-//! Each client counts its own requests, and the registry lists the last report of each. So the services need
-//! no table of callers, but a client that does not report is not seen.
+//! Each client counts its own requests, and the registry lists the last report of each. The services
+//! therefore need no table of callers, but a client that does not report is invisible.
 
 use std::iter::Sum;
 use std::sync::{Arc, Weak};
@@ -15,28 +15,28 @@ use crate::Client;
 use crate::connection::shared::{ClientShared, Reporter};
 use crate::error::Result;
 
-/// A program that ends waits no longer than this for the registry.
+/// The longest time that an exiting program waits for the registry to take its last report.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What a client calls itself in [`Client::report_activity`].
+/// The name under which a client reports itself in [`Client::report_activity`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Program {
-    /// A mount, by its mountpoint.
+    /// A mount, identified by its mountpoint.
     Mount(String),
-    /// Any other program, by a name of its choice.
+    /// Any other program, identified by a name of its choice.
     Named(String),
 }
 
-/// What one client has done in the last two seconds or so.
+/// One client's activity in roughly the last two seconds.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Activity {
     pub host: String,
     pub program: Program,
     pub process: u32,
-    /// As in [`Identity::name`](crate::Identity::name): the registry sets it, not the client. `None` in an
-    /// open cluster.
+    /// The user name, in the form of [`Identity::name`](crate::Identity::name). The registry sets it, not the
+    /// client. `None` in an open cluster.
     pub user: Option<String>,
     pub load: Load,
 }
@@ -45,14 +45,14 @@ pub struct Activity {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Load {
-    /// Requests to shards and coordinator. One may have many operations.
+    /// Requests to shards and the coordinator. One request may contain many operations.
     pub metadata_requests: f64,
     /// Requests to disks and buckets.
     pub block_requests: f64,
-    /// Of blocks, with parity. Tiny files are stored with their metadata, and do not count.
+    /// Bytes of blocks, including parity. Tiny files are stored with their metadata, and do not count.
     pub bytes_read: f64,
     pub bytes_written: f64,
-    /// Requests of both kinds that failed.
+    /// Failed metadata and block requests.
     pub errors: f64,
     /// The sums of the latencies, in microseconds.
     metadata_us: f64,
@@ -60,12 +60,12 @@ pub struct Load {
 }
 
 impl Load {
-    /// The mean, with retries. `None` without requests.
+    /// Returns the mean latency of metadata requests, including retries, or `None` if there were no requests.
     pub fn metadata_latency(&self) -> Option<Duration> {
         Duration::try_from_secs_f64(self.metadata_us / self.metadata_requests / 1e6).ok()
     }
 
-    /// The same for requests to disks.
+    /// Returns the mean latency of block requests, including retries, or `None` if there were no requests.
     pub fn block_latency(&self) -> Option<Duration> {
         Duration::try_from_secs_f64(self.block_us / self.block_requests / 1e6).ok()
     }
@@ -105,16 +105,16 @@ impl Activity {
 
 /// # Administration: activity
 impl Client {
-    /// The clients that are busy now and [report](Self::report_activity) it. A closed cluster answers only
-    /// admins.
+    /// Returns the clients that are currently busy and [report](Self::report_activity) their activity. A
+    /// closed cluster answers only admins.
     pub async fn activity(&self) -> Result<Vec<Activity>> {
         let list = self.shared.ask_registry(pb::ListActivity::default()).await?;
         Ok(list.activities.into_iter().map(Activity::from_wire).collect())
     }
 
-    /// Shows this client in `eggsctl top` until its last clone is dropped: a task reports to the registry
-    /// every two seconds, unless the client was idle, and [`close`](Self::close) reports the rest. Call this
-    /// once, within a runtime.
+    /// Shows this client in `eggsctl top` until its last clone is dropped. A task reports to the registry
+    /// every two seconds unless the client was idle, and [`close`](Self::close) sends a final report. Call
+    /// this once, within a runtime.
     pub fn report_activity(&self, host: &str, program: Program) {
         let is_mount = matches!(program, Program::Mount(_));
         let (Program::Mount(name) | Program::Named(name)) = program;
@@ -128,7 +128,7 @@ impl Client {
         }
     }
 
-    /// Reports what was done since the last report, so that short programs count, too.
+    /// Reports the activity since the last report, so that short-lived programs are counted too.
     pub(crate) async fn report_last_activity(&self) {
         send(&self.shared, LAST_REPORT_TIMEOUT).await;
     }
@@ -160,7 +160,7 @@ fn end_period(shared: &ClientShared) -> Option<pb::ReportActivity> {
     let reporter = reporter.as_mut()?;
     let now = shared.counters.activity();
     let before = std::mem::replace(&mut reporter.before, now.clone());
-    // A report is listed for a whole period, however short the program was.
+    // A report is listed for a whole period, even if the program ran for less.
     let period = std::mem::replace(&mut reporter.began, Instant::now()).elapsed().max(ACTIVITY_PERIOD);
     if now == before {
         return None;

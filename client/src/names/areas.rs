@@ -1,4 +1,4 @@
-//! In which areas a directory is (ADR 0055).
+//! Looks up the areas that a directory belongs to (ADR 0055).
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,15 @@ use eggs_proto::{InodeId, pb};
 use crate::Client;
 use crate::error::Result;
 
-/// For this long after a grant, a running program may still borrow into the area from outside.
+/// How long areas are cached. For this long after a grant, a running program may still borrow bytes from
+/// outside into the area.
 const AREAS_KEPT: Duration = Duration::from_secs(5);
-/// When the areas of this many directories are kept, all are forgotten.
+/// The cache is cleared when it holds the areas of this many directories.
 const DIRECTORIES_MAX: usize = 1024;
 
 impl Client {
-    /// The areas of a directory. A file that is saved again and again does not ask each time.
+    /// Returns the areas of a directory from a short-lived cache, so that saving a file repeatedly does not
+    /// cost a request each time.
     pub(crate) async fn recent_areas_of(&self, directory: InodeId) -> Result<Vec<u64>> {
         let known = self.shared.areas.lock().get(&directory).cloned();
         if let Some((_, areas)) = known.filter(|(at, _)| at.elapsed() < AREAS_KEPT) {
@@ -29,7 +31,7 @@ impl Client {
         Ok(areas)
     }
 
-    /// The areas of a directory. An open cluster has none, and is not asked.
+    /// Returns the areas of a directory. An open cluster has no areas, so no request is sent to it.
     #[doc(hidden)]
     pub async fn areas_of(&self, directory: InodeId) -> Result<Vec<u64>> {
         if !self.shared.map().is_closed {

@@ -5,11 +5,11 @@ use futures_util::{StreamExt, stream};
 
 use crate::error::Result;
 
-/// Directories that are worked on at the same time.
+/// The number of directories that are processed concurrently.
 pub(crate) const DIRECTORIES_AT_ONCE: usize = 16;
 
-/// Enters the first `most` directories, or those before an error. `enter` returns what it has found in one,
-/// and the directories in it. `found` gets the former, with the depth.
+/// Visits up to `most` directories, stopping at the first error. `enter` returns a result for one directory,
+/// and its subdirectories. `found` receives each result with its depth.
 pub async fn walk_levels<D, T, F: Future<Output = Result<(T, Vec<D>)>>>(
     mut level: Vec<D>,
     mut most: usize,

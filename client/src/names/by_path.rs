@@ -1,4 +1,4 @@
-//! Names by path: look-ups, directories, links, attributes, policies.
+//! Operations by path: lookups, directories, links, attributes and policies.
 
 use bytes::Bytes;
 use eggs_client_core::span::{Body, check_page};
@@ -25,11 +25,11 @@ use crate::{Client, Directory};
 pub(crate) const FILE_MODE: u32 = 0o644;
 pub(crate) const DIRECTORY_MODE: u32 = 0o755;
 
-/// The permissions of missing directories.
+/// The permissions with which missing directories are created.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Missing {
     Given(Option<NewAttributes>),
-    /// `mode` is that of the last one.
+    /// Permissions are inherited from the parent. `mode` applies to the last directory only.
     Inherited {
         uid: u32,
         gid: u32,
@@ -38,7 +38,7 @@ pub(crate) enum Missing {
 }
 
 impl Missing {
-    /// What a directory below `above` is made with.
+    /// Returns the attributes for a new directory whose parent has the permissions `above`.
     fn attributes(self, above: &Permissions, is_last: bool) -> (NewAttributes, MoreAttributes) {
         match self {
             Missing::Given(given) => {
@@ -58,7 +58,7 @@ impl Missing {
     }
 }
 
-/// What the caller says of a new inode, or what is usual.
+/// Returns the caller's attributes for a new inode, or the defaults.
 pub(crate) fn attributes_or(given: Option<&NewAttributes>, mode: u32) -> NewAttributes {
     given.copied().unwrap_or(NewAttributes { mode, uid: 0, gid: 0, mtime: None })
 }
@@ -78,7 +78,7 @@ pub(crate) fn check_directory(inode: InodeId, what: &dyn std::fmt::Display) -> R
     if inode.is_directory() { Ok(()) } else { Err(ClientError::of(ShardError::NotDirectory, what)) }
 }
 
-/// A write operation on one name or inode, and its answer.
+/// Extracts the link reply and the time from the result of a write.
 pub(crate) fn link_reply(
     result: pb::WriteResult,
     what: &dyn std::fmt::Display,
@@ -98,7 +98,7 @@ pub(crate) fn done(result: pb::WriteResult, what: &dyn std::fmt::Display) -> Res
     }
 }
 
-/// As [`done`], with the instant of the change.
+/// Like [`done`], but also returns the instant of the change.
 pub(crate) fn done_at(result: pb::WriteResult, what: &dyn std::fmt::Display) -> Result<Time> {
     let at = Time(result.time);
     done(result, what).map(|()| at)
@@ -114,7 +114,7 @@ pub(crate) fn optional(inode: u64) -> Option<InodeId> {
 
 /// # Paths, attributes and policies
 impl Client {
-    /// Runs an operation on an inode, which a refusal names.
+    /// Runs an operation on an inode. A refusal names that inode as its subject.
     pub(crate) async fn change(&self, inode: InodeId, op: write_op::Op) -> Result<()> {
         done(self.shared.write_one(inode, op).await?, &format_args!("inode {inode}"))
     }
@@ -129,7 +129,7 @@ impl Client {
         self.at(Time::ZERO).real_path(path).await
     }
 
-    /// The attributes of what a path leads to. For a link they are its own, as with lstat.
+    /// Returns the attributes of the inode at a path. Like lstat, it returns a link's own attributes.
     pub async fn stat(&self, path: impl AsRef<[u8]>) -> Result<Metadata> {
         self.at(Time::ZERO).stat(path).await
     }
@@ -152,7 +152,7 @@ impl Client {
         self.directory_with(walked.inode, walked.policies, text)
     }
 
-    /// The directory a path's last name is in, and that name.
+    /// Returns the parent directory of a path, and the path's last name.
     pub(crate) fn parent_of<'a>(&'a self, path: &'a [u8]) -> BoxFuture<'a, Result<(Directory, Bytes)>> {
         Box::pin(async move {
             let path = ParsedPath::parse(path)?;
@@ -165,7 +165,7 @@ impl Client {
         })
     }
 
-    /// Lists a directory. With `options.at` it is the one that was at the path then.
+    /// Lists a directory. If `options.at` is set, lists the directory that was at the path at that time.
     pub async fn list(&self, path: impl AsRef<[u8]>, options: ListOptions) -> Result<Listing> {
         self.at(options.at).list(path, options).await
     }
@@ -184,8 +184,9 @@ impl Client {
         self.mkdir_missing(path.as_ref(), Missing::Given(None)).await
     }
 
-    /// As [`Client::mkdir_all`], for directories of this owner that [inherit](crate::NewEntry::inherit).
-    /// `mode` is that of the last one. Below a default ACL, they appear one after another.
+    /// Like [`Client::mkdir_all`], but the directories get this owner and [inherit](crate::NewEntry::inherit)
+    /// permissions. `mode` applies to the last directory. Below a default ACL, the directories appear one
+    /// after another.
     pub async fn mkdir_all_inheriting(
         &self,
         path: impl AsRef<[u8]>,
@@ -238,7 +239,7 @@ impl Client {
         })
     }
 
-    /// Makes the directories that a walk has missed. Returns the last.
+    /// Creates the directories that a walk found missing. Returns the last one.
     async fn mkdir_rest(&self, walked: WalkOutcome, new: Missing, what: &str) -> Result<InodeId> {
         let WalkOutcome { inode, rest: names, policies, attributes, .. } = walked;
         let above = match (new, attributes) {
@@ -253,7 +254,7 @@ impl Client {
             let op = pb::MkdirPath { parent: inode.0, names, on_the_way, attributes: Some(last) };
             return self.mkdir_path(op, what).await;
         }
-        // That request cannot give ACLs.
+        // `MkdirPath` cannot set ACLs, so create the directories one by one.
         let mut parent = self.directory_with(inode, policies, what)?;
         for (index, name) in names.iter().enumerate() {
             let (attributes, more) = new.attributes(&above, index + 1 == names.len());
@@ -263,7 +264,7 @@ impl Client {
         Ok(parent.inode)
     }
 
-    /// Makes directories, each in the one before. Returns the last.
+    /// Creates a chain of nested directories. Returns the last one.
     async fn mkdir_path(&self, op: pb::MkdirPath, what: &str) -> Result<InodeId> {
         let placing = self.placing(InodeId(op.parent)).await?;
         if placing == pb::Placing::Stays {
@@ -280,7 +281,7 @@ impl Client {
         last.copied().map(InodeId).ok_or_else(|| ClientError::other_reply("mkdir"))
     }
 
-    /// Removes an empty directory. Returns when it died.
+    /// Removes an empty directory. Returns the instant of its removal.
     pub async fn rmdir(&self, path: impl AsRef<[u8]>) -> Result<Time> {
         let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
@@ -323,8 +324,8 @@ impl Client {
         })
     }
 
-    /// Returns once all stores of shards know what is asked for. `would`: what a leader of an earlier version
-    /// would do.
+    /// Waits until all shard stores support the requested feature. `would` describes, for the error message,
+    /// what a leader of an earlier version would do.
     pub(crate) fn wait_for_upgrade<'a>(&'a self, would: &'a str, what: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             fn are_known(map: &pb::ClusterMapReply) -> Option<()> {
@@ -358,7 +359,7 @@ impl Client {
         self.at(Time::ZERO).read_link(path).await
     }
 
-    /// What the link says to which a walk with spans has led.
+    /// Returns the target of the link at which a walk ended. The walk must have requested spans.
     pub(crate) async fn read_walked_link(&self, walked: WalkOutcome, what: &str) -> Result<Bytes> {
         if !walked.inode.is_symlink() {
             return Err(ClientError::refused(Refusal::Invalid, "not a symbolic link", what));
@@ -366,7 +367,7 @@ impl Client {
         self.link_target(walked.inode, walked.spans, walked.all_spans).await.map_err(|error| error.on(what))
     }
 
-    /// As [`Client::read_link`], by inode.
+    /// Like [`Client::read_link`], but by inode.
     pub async fn read_link_inode(&self, link: InodeId) -> Result<Bytes> {
         if !link.is_symlink() {
             let what = format_args!("inode {link}");
@@ -375,7 +376,7 @@ impl Client {
         self.link_target(link, Vec::new(), false).await
     }
 
-    /// What a link says; from its spans when they came along.
+    /// Returns the target of a link. Uses `spans` if they are complete, and otherwise fetches them.
     pub(crate) fn link_target(
         &self,
         link: InodeId,
@@ -400,7 +401,7 @@ impl Client {
         })
     }
 
-    /// A page of a file's spans from the one that holds `offset`.
+    /// Fetches a page of a file's spans, starting with the span that contains `offset`.
     pub(crate) async fn span_page(&self, file: InodeId, offset: u64) -> Result<pb::GetSpansReply> {
         let request =
             pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false, knows_pieces: true };
@@ -411,7 +412,8 @@ impl Client {
     pub async fn set_attributes(&self, path: impl AsRef<[u8]>, changes: AttributeChanges) -> Result<()> {
         let path = path.as_ref();
         let set = match self.set_attributes_inode(self.resolve(path).await?, changes.clone()).await {
-            // It was a placeholder, and its writer has replaced it since.
+            // The inode may have been a placeholder that its writer has since replaced, so resolve the path
+            // again.
             Err(error) if error.is_not_found() => {
                 self.set_attributes_inode(self.resolve(path).await?, changes).await
             }
@@ -420,13 +422,13 @@ impl Client {
         set.map_err(|error| error.on(String::from_utf8_lossy(path).into_owned()))
     }
 
-    /// As [`Client::set_attributes`], by inode.
+    /// Like [`Client::set_attributes`], but by inode.
     pub async fn set_attributes_inode(&self, inode: InodeId, changes: AttributeChanges) -> Result<()> {
         self.set_attributes_if(inode, changes, Vec::new(), Vec::new()).await
     }
 
-    /// As [`Client::set_attributes_inode`], but only if the inode has all the extended attributes `with`, and
-    /// none of those `without`.
+    /// Like [`Client::set_attributes_inode`], but only if the inode has all the extended attributes in
+    /// `with`, and no attribute in `without`.
     ///
     /// # Errors
     /// `NoAttribute`: one of `with` is missing. `Exists`: the inode has one of `without`.
@@ -458,7 +460,7 @@ impl Client {
         self.change(inode, write_op::Op::SetAttributes(op)).await
     }
 
-    /// The policies of a directory: its own, and those that apply there.
+    /// Returns a directory's own policies and its effective policies.
     pub async fn policies(&self, path: impl AsRef<[u8]>) -> Result<DirectoryPolicies> {
         let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
@@ -492,8 +494,8 @@ impl Client {
         self.set_sharing_inode(directory.inode, share).await.map_err(|error| error.on(&directory.text))
     }
 
-    /// Changes the policies `cloud`, `local` and `spill`: when spans move to a bucket. Those that have a
-    /// value in `unset` are inherited again.
+    /// Changes the policies `cloud`, `local` and `spill`, which control when spans move to a bucket. Policies
+    /// that have a value in `unset` are inherited again.
     pub async fn set_tiers(&self, path: impl AsRef<[u8]>, set: pb::Tiers, unset: pb::Tiers) -> Result<()> {
         let Directory { inode, text, .. } = self.directory(path).await?;
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_TIERS {
@@ -507,7 +509,7 @@ impl Client {
     }
 
     pub(crate) async fn set_sharing_inode(&self, directory: InodeId, share: Option<bool>) -> Result<()> {
-        // A leader of 0.2.0 would only call the request invalid.
+        // Check first, because a leader of 0.2.0 would only report an invalid request.
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_LOANS {
             let why = "the policy share must wait until all hosts have the new version";
             return Err(ClientError::Invalid(why.to_owned()));

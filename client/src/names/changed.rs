@@ -1,5 +1,5 @@
-//! The names of a large directory that have changed, by the index that its shard keeps. Listings can be
-//! limited to them.
+//! Finds the changed names of a large directory, using the index that its shard keeps. A listing can be
+//! restricted to those names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,9 +11,10 @@ use eggs_proto::{InodeId, Time, pb};
 use crate::Client;
 use crate::error::{ClientError, Result};
 
-/// The memory for the names of one directory: about half a million. If more have changed, it is listed whole.
+/// The memory limit for the changed names of one directory, enough for about half a million. If more have
+/// changed, the whole directory is listed.
 const NAMES_BYTES_MAX: usize = 32 << 20;
-/// What a name costs beside its bytes.
+/// The memory overhead of a name in addition to its bytes.
 const BYTES_PER_NAME: usize = 48;
 
 /// Some names of one directory, in order. Clones share them.
@@ -26,8 +27,8 @@ impl SomeNames {
         SomeNames(names.into_iter().collect())
     }
 
-    /// The names for a request that continues at `from`. That name is among them, since it may have further
-    /// deaths.
+    /// Returns the names for a request that continues at `from`. `from` itself is included, since it may have
+    /// further dead entries.
     pub(crate) fn wanted(&self, from: &Bytes) -> pb::NamesWanted {
         let rest = &self.0[self.0.partition_point(|name| name < from)..];
         pb::NamesWanted { names: rest.iter().take(LISTED_NAMES_MAX).cloned().collect() }
@@ -42,17 +43,18 @@ impl SomeNames {
     }
 }
 
-/// Gathers the answers to several questions about one directory.
+/// Collects the changed names from several queries about one directory.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
     pub names: BTreeSet<Bytes>,
     bytes: usize,
-    /// Of the last question, as in its reply.
+    /// The `next_death` from the reply to the last query.
     pub next_death: Time,
 }
 
 impl Gathered {
-    /// Returns false if the shard cannot tell, or if too many names have changed.
+    /// Runs one query and adds its names. Returns false if the shard cannot tell which names have changed, or
+    /// if too many have.
     pub async fn ask(
         &mut self,
         client: &Client,
@@ -70,12 +72,12 @@ impl Gathered {
             };
             let changed = match client.shared.ask_about(directory, op).await {
                 Ok(reply) => reply.changed,
-                // The whole listing is refused too, or the caller may see only the past.
+                // Either the full listing would be refused too, or the caller may see only the history.
                 Err(error) if error.refusal().is_some() => None,
                 Err(error) => return Err(error),
             };
             let Some(changed) = changed else { return Ok(false) };
-            // Names that come again count again, so that a writer cannot keep this from ending.
+            // Count repeated names again, so that a concurrent writer cannot keep this loop from ending.
             self.bytes += changed.names.iter().map(|name| BYTES_PER_NAME + name.len()).sum::<usize>();
             self.bytes += BYTES_PER_NAME;
             if self.bytes > NAMES_BYTES_MAX {

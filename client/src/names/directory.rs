@@ -1,4 +1,4 @@
-//! Names in a directory that was found before, so that no look-up is needed.
+//! Operations on names in an already resolved directory, which need no path lookup.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::{Client, Directory};
 
 pub(crate) const LINK_MODE: u32 = 0o777;
 
-/// What the shard has made.
+/// Extracts the new inode and its creation time from the shard's reply.
 fn made(result: pb::WriteResult, what: &str) -> Result<Made> {
     let (reply, at) = link_reply(result, &what)?;
     Ok(Made { inode: InodeId(reply.inode), at: Some(at) })
@@ -35,17 +35,18 @@ fn made(result: pb::WriteResult, what: &str) -> Result<Made> {
 
 /// # Directories by inode
 impl Client {
-    /// The directory with this inode, for calls about names and for reading. This sends no request, so the
-    /// directory has no policies, neither its own nor inherited ones. To write files with contents, use
-    /// [`Client::directory_inode`]. `path` appears in messages.
+    /// Returns a handle to the directory with this inode, for name operations and reading. This sends no
+    /// request, so the handle has no policies, neither its own nor inherited ones. To write files with
+    /// contents, use [`Client::directory_inode`]. `path` appears in messages.
     ///
     /// # Errors
-    /// `NotDirectory`: the inode is of another kind.
+    /// `NotDirectory`: the inode is not a directory.
     pub fn names_in(&self, directory: InodeId, path: impl Into<String>) -> Result<Directory> {
         self.directory_with(directory, Policies::default(), path)
     }
 
-    /// As [`Client::names_in`], with the policies that hold there. So files can be written in it.
+    /// Like [`Client::names_in`], but takes the directory's effective policies, so that files can be written
+    /// in it.
     pub fn directory_with(
         &self,
         directory: InodeId,
@@ -61,8 +62,8 @@ impl Client {
         Ok(Directory { client: self.clone(), inode: directory, policies, rules, text: path.into() })
     }
 
-    /// Fills in the policies that are unset, as the cluster's drives are now. They stay defaults: their
-    /// layouts go on following the drives.
+    /// Fills in unset policies with defaults that suit the cluster's current drives. These remain defaults,
+    /// so their layouts keep adapting when the drives change.
     pub fn with_defaults(&self, policies: Policies) -> Policies {
         policy::complete(policies, self.shared.cached_map().layouts.as_ref())
     }
@@ -74,7 +75,8 @@ impl Directory {
         WalkStart { inode: self.inode, policies: (*self.policies).clone() }
     }
 
-    /// The path of a name in it, for messages. If the path is too long, this is its end after an ellipsis.
+    /// Returns the path of `name` in this directory, for messages. An overlong path is shortened to an
+    /// ellipsis and its last components.
     pub(crate) fn what(&self, name: &[u8]) -> String {
         let between = if self.text.ends_with('/') { "" } else { "/" };
         let what = format!("{}{between}{}", self.text, String::from_utf8_lossy(name));
@@ -85,13 +87,13 @@ impl Directory {
         }
     }
 
-    /// A valid name, and its path for messages.
+    /// Validates `name` and returns it together with its path for messages.
     pub(crate) fn checked(&self, name: &[u8]) -> Result<(Bytes, String)> {
         let what = self.what(name);
         Ok((Bytes::copy_from_slice(check_name(name, &what)?), what))
     }
 
-    /// The operation that makes a file with inline contents and gives it a name here.
+    /// Builds the operation that creates a file with inline contents and links it into this directory.
     pub(crate) fn put_small(&self, name: Bytes, bytes: Bytes, options: &CreateOptions) -> pb::PutSmall {
         let attributes = Some(file_attributes(options));
         let replace = options.replace.to_wire();
@@ -102,12 +104,12 @@ impl Directory {
         self.inode
     }
 
-    /// The policies that were in force here when the directory was found.
+    /// Returns the policies that were in effect when the directory was looked up.
     pub fn policies(&self) -> &Policies {
         &self.policies
     }
 
-    /// What its policies say about versions. `None`: it has no versioning.
+    /// Returns the versioning settings from the directory's policies, or `None` if it has no versioning.
     #[doc(hidden)]
     pub fn versioned(&self) -> Option<Versioned> {
         Versioned::of(&self.policies)
@@ -123,16 +125,16 @@ impl Directory {
         self.at(Time::ZERO).lookup(name).await
     }
 
-    /// The directory with that name in this one.
+    /// Looks up the subdirectory with this name.
     pub async fn directory(&self, name: impl AsRef<[u8]>) -> Result<Directory> {
         Ok(self.at(Time::ZERO).directory(name).await?.directory)
     }
 
-    /// A directory that was listed in this one. It is the same directory even if another one has its name
-    /// now.
+    /// Opens a subdirectory by the inode that a listing returned. The result is the listed directory even if
+    /// another directory has since taken its name.
     ///
     /// # Errors
-    /// `NotFound`: the directory is no longer in this one.
+    /// `NotFound`: the subdirectory is no longer in this directory.
     pub async fn below(&self, directory: InodeId) -> Result<Directory> {
         let what = format!("inode {directory}");
         let metadata = self.client.stat_inode(directory).await?;
@@ -173,7 +175,8 @@ impl Directory {
                 }
                 let op = pb::Mkdir { parent, name, attributes, more };
                 match self.client.shared.crossdir_make(op, placing).await? {
-                    // The answer says when the directory got its name. It was made a moment before that.
+                    // The reply has the time at which the directory was linked, which is slightly later than
+                    // its creation time.
                     Ok(reply) => break Made { inode: InodeId(reply.inode), at: None },
                     // The coordinator does not know yet that all hosts are upgraded.
                     Err(error)
@@ -193,14 +196,14 @@ impl Directory {
         })
     }
 
-    /// Removes an empty directory. Returns when it was deleted.
+    /// Removes an empty directory and returns the time of its deletion.
     pub async fn rmdir(&self, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = self.what(name.as_ref());
         let path = ParsedPath::default().join(check_name(name.as_ref(), &what)?);
         self.client.rmdir_from(&self.start(), path, &what).await
     }
 
-    /// What [`NewEntry::symlink`](crate::NewEntry::symlink) does.
+    /// Implements [`NewEntry::symlink`](crate::NewEntry::symlink).
     #[doc(hidden)]
     pub async fn make_link(
         &self,
@@ -217,7 +220,7 @@ impl Directory {
         made(result, &what)
     }
 
-    /// What [`NewEntry::special_file`](crate::NewEntry::special_file) does.
+    /// Implements [`NewEntry::special_file`](crate::NewEntry::special_file).
     #[doc(hidden)]
     pub async fn mknod(
         &self,
@@ -248,7 +251,8 @@ impl Directory {
         made(result, &what)
     }
 
-    /// Moves what has a name here to a name in this directory or another one. Returns what was replaced.
+    /// Renames an entry, within this directory or into another one. Returns the inode that was replaced, if
+    /// any.
     pub async fn rename_to(
         &self,
         from: impl AsRef<[u8]>,
@@ -259,8 +263,8 @@ impl Directory {
         Ok(self.move_to(from, None, directory, to, replace).await?.replaced)
     }
 
-    /// Moves what has a name here to a name in this directory or another one. `known`: the inode that you
-    /// expect at the name. If it is there and is a file, a move to another directory takes one request less.
+    /// Renames an entry, within this directory or into another one. `known` is the inode that the caller
+    /// expects at `from`. If it is correct and is a file, a move to another directory takes one request less.
     #[doc(hidden)]
     pub async fn move_to(
         &self,
@@ -273,7 +277,7 @@ impl Directory {
         let (old, from_text) = self.checked(from.as_ref())?;
         let (new, to_text) = directory.checked(to.as_ref())?;
         let words = RenamePaths { from: &from_text, to: &to_text };
-        // Under `object-lock`, the look-up must tell whether it is a directory.
+        // Under `object-lock`, a lookup is needed to find out whether the entry is a directory.
         if self.inode == directory.inode && !has_object_lock(&self.policies) {
             if let Some(inode) = known {
                 let leaving =
@@ -282,14 +286,16 @@ impl Directory {
             }
             return self.client.rename_within(self.inode, old, new, replace, words).await;
         }
-        // The coordinator may refuse a directory because of where it has moved since.
+        // Ignore the hint for directories. If the directory has moved since, the coordinator may reject the
+        // rename because of its new location.
         let known = known.filter(|known| !known.is_directory());
         let path = ParsedPath::default().join(&old);
         let new = (NewParent::Is(directory.clone()), new);
         self.client.rename_from(&self.start(), (path, old, known), new, replace, words).await
     }
 
-    /// Exchanges what a name here and a name in `directory` lead to, as [`Client::exchange`] does with paths.
+    /// Exchanges an entry of this directory with an entry of `directory`, as [`Client::exchange`] does with
+    /// paths.
     pub async fn exchange(
         &self,
         name: impl AsRef<[u8]>,
@@ -311,14 +317,15 @@ impl Directory {
         self.remove_file(name).await.map(drop)
     }
 
-    /// As [`Directory::unlink`]. Returns the instant at which the name died and the directory changed.
+    /// Like [`Directory::unlink`], but returns the instant at which the name was removed and the directory
+    /// changed.
     #[doc(hidden)]
     pub async fn remove_file(&self, name: impl AsRef<[u8]>) -> Result<Time> {
         let (name, what) = self.checked(name.as_ref())?;
         done_at(self.client.shared.write_one(self.inode, self.unlinking(name, InodeId::NULL)).await?, &what)
     }
 
-    /// Removes many files and links, many in one request. The results are in the order of the names.
+    /// Removes several files and links in batched requests. The results are in the order of the names.
     pub fn unlink_many(&self, names: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<()>>> {
         Box::pin(async move {
             let op = |name: &Bytes| self.unlinking(name.clone(), InodeId::NULL);
@@ -327,7 +334,8 @@ impl Directory {
         })
     }
 
-    /// The operation that removes a name if it leads to `expected`, or whatever it leads to if that is null.
+    /// Builds the operation that removes `name` if it points to `expected`. A null `expected` matches any
+    /// inode.
     pub(crate) fn unlinking(&self, name: Bytes, expected: InodeId) -> write_op::Op {
         write_op::Op::Unlink(pb::Unlink {
             directory: self.inode.0,

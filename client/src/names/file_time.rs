@@ -1,25 +1,25 @@
-//! Times that people set of files, which may be before 1970.
+//! User-settable file timestamps, which may be before 1970.
 //!
-//! They are [`Time`]s whose number is signed. The cluster's own instants, such as when a name was made or
-//! died, are never before 1970: they can be compared as they are.
+//! These are [`Time`]s whose value is interpreted as signed. The cluster's own instants, such as when a name
+//! was created or removed, are never before 1970 and can be compared directly.
 
 use std::time::{Duration, SystemTime};
 
 use eggs_proto::Time;
 
-/// A time of a file as the cluster keeps it: to the nanosecond, in the years 1678 to 2261. Others become the
-/// nearest of these.
+/// Converts to a file timestamp as the cluster stores it, with nanosecond precision. Times outside the years
+/// 1678 to 2261 are clamped to that range.
 pub fn file_time(time: SystemTime) -> Time {
     let nanoseconds = match time.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |before| -before),
     };
-    // 0 would say "unset".
+    // Avoid 0, which means "unset".
     Time(if nanoseconds == 0 { 1 } else { nanoseconds.cast_unsigned() })
 }
 
-/// A time of a file, as [`Metadata::mtime`](crate::Metadata::mtime), for this host; `None` if it is not
-/// known.
+/// Converts a file timestamp, such as [`Metadata::mtime`](crate::Metadata::mtime), to a system time. Returns
+/// `None` if the time is unknown.
 pub fn system_time(time: Time) -> Option<SystemTime> {
     let nanoseconds = time.0.cast_signed();
     let distance = Duration::from_nanos(nanoseconds.unsigned_abs());

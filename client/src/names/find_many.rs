@@ -1,5 +1,5 @@
-//! Looks up many paths at once. Each directory on the way is looked up once, and if many names in it are
-//! wanted, they are taken from its listing.
+//! Batched path lookup. Each parent directory is looked up once. If many names in a directory are needed,
+//! they are taken from its listing.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +14,27 @@ use crate::names::walk::PathWalkOptions;
 use crate::types::ListOptions;
 use crate::{Client, View};
 
-/// Fewer names of a directory are looked up one by one.
+/// Minimum number of needed names for which a directory is listed. Fewer names are looked up individually.
 const LIST_FROM: usize = 8;
 /// If fewer than one in this many entries of a page were needed, the other names are looked up one by one.
 const WANTED_PER_PAGE_MIN: usize = 16;
 const PAGE: u32 = 1024;
-/// Look-ups at the same time.
+/// Maximum number of concurrent lookups.
 const IN_FLIGHT: usize = 16;
 
-/// Names of one directory, with their places among the paths asked for.
+/// Names in one directory, each with its index in the requested paths.
 type Names = Vec<(Bytes, usize)>;
 
-/// # Many paths at once
+/// # Batched path lookup
 impl Client {
-    /// The inodes that paths lead to, with links followed, in the order of the paths.
+    /// Resolves `paths` to inodes, following links. The results are in the order of the paths.
     pub async fn find_many(&self, paths: &[impl AsRef<[u8]> + Sync]) -> Vec<Result<InodeId>> {
         self.at(Time::ZERO).find_many(paths).await
     }
 }
 
 impl View {
-    /// The inodes that paths lead to, with links followed, in the order of the paths.
+    /// Resolves `paths` to inodes, following links. The results are in the order of the paths.
     pub async fn find_many(&self, paths: &[impl AsRef<[u8]> + Sync]) -> Vec<Result<InodeId>> {
         let mut answers: Vec<Option<Result<InodeId>>> = paths.iter().map(|_| None).collect();
         let mut directories = BTreeMap::<Vec<Bytes>, Names>::new();
@@ -52,7 +52,7 @@ impl View {
         while let Some(found) = listings.next().await {
             found.into_iter().for_each(|(n, inode)| answers[n] = Some(Ok(inode)));
         }
-        // Those that were not listed, those that are not there, and links.
+        // Resolve the remaining paths individually: unlisted names, missing names and symlinks.
         let rest: Vec<usize> = (0..paths.len()).filter(|&n| answers[n].is_none()).collect();
         let walks = rest.into_iter().map(|n| async move { (n, self.follow(paths[n].as_ref()).await) });
         let mut walks = stream::iter(walks.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT);
@@ -68,7 +68,8 @@ impl View {
         Ok(self.find(ParsedPath::parse(path)?, want).await?.0.inode)
     }
 
-    /// What of the names is in a directory's listing, as far as it is worth reading.
+    /// Looks for `names` in the directory's listing. Stops early when a page has too few matches to be worth
+    /// reading.
     async fn find_in(&self, directory: ParsedPath, mut names: Names) -> Vec<(usize, InodeId)> {
         names.sort_unstable();
         let mut found = Vec::new();
@@ -95,7 +96,7 @@ impl View {
     }
 }
 
-/// A name before `name` with as little as possible between them.
+/// Returns a name that sorts before `name`, as close to it as possible.
 fn just_before(name: &[u8]) -> Bytes {
     let Some((&last, head)) = name.split_last() else { return Bytes::new() };
     let mut before = head.to_vec();

@@ -17,8 +17,8 @@ impl Metadata {
 }
 
 impl Directory {
-    /// The regular file that a new file would replace, or else this directory. That takes one request, as a
-    /// rule.
+    /// Returns the metadata of the regular file that a new file would replace, or of this directory if there
+    /// is none. This usually takes one request.
     #[doc(hidden)]
     pub fn inherited_from<'a>(&'a self, name: &'a [u8], replace: Replace) -> BoxFuture<'a, Result<Metadata>> {
         Box::pin(async move {

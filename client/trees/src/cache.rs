@@ -1,4 +1,4 @@
-//! Looks for trees in the host's cache, reads them into it, and drops them from it.
+//! Inspects, warms and evicts directory trees in the host's cache.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use crate::run::Run;
 use crate::transfer::Budget;
 use crate::{About as _, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
-/// The most memory for one file.
+/// Maximum memory reserved for one file.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
-/// What [`Trees::cache`] does with each file.
+/// The action that [`Trees::cache`] applies to each file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CacheAction {
@@ -31,17 +31,18 @@ pub enum CacheAction {
 pub struct CacheTotals {
     pub files: u64,
     pub bytes: u64,
-    /// As in [`Cached`]. Both are 0 after [`CacheAction::Drop`].
+    /// This field and `cached_bytes` have the same meaning as in [`Cached`]. Both are 0 after
+    /// [`CacheAction::Drop`].
     pub cacheable_bytes: u64,
     pub cached_bytes: u64,
     pub freed_bytes: u64,
 }
 
 impl Trees {
-    /// Does `action` with a file, or with all files below a directory, in the [cache of the
-    /// client](eggs_client::Client::use_cache). Reports [`Event::Cached`] for each file that it has looked at
-    /// or warmed. Links at the end of `paths` are followed, and below them links to files, each of which
-    /// counts as a file. Other links are reported as [`Event::Skipped`].
+    /// Applies `action` to a file, or to all files below a directory, in the
+    /// [cache of the client](eggs_client::Client::use_cache). Reports [`Event::Cached`] for each file that is
+    /// inspected or warmed. A link at the end of one of `paths` is followed. Within a directory, links to
+    /// files are followed and each counts as a file. Other links are reported as [`Event::Skipped`].
     pub fn cache<'a>(
         &'a self,
         view: &'a View,
@@ -82,7 +83,7 @@ impl CacheTree {
         pages::visit(self.clone(), &self.view, trees, &self.run).await
     }
 
-    /// A link to a directory is not followed, since it may lead in a circle.
+    /// Processes a directory entry. Links to directories are not followed, because they may form a cycle.
     async fn entry(&self, path: TreePath, inode: InodeId) -> Result {
         if !inode.is_symlink() {
             return self.file(path, inode).await;
@@ -99,7 +100,7 @@ impl CacheTree {
 
     async fn file(&self, path: TreePath, inode: InodeId) -> Result {
         let file = match self.view.open_inode(inode).await {
-            // It was removed after it was listed.
+            // The file was removed after it was listed.
             Err(error) if error.is_not_found() => return Ok(()),
             opened => opened.about(&path)?,
         };

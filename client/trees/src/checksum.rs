@@ -10,7 +10,7 @@ use crate::{About, ClusterPath, Error, Result, Trees};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Algorithm {
-    /// CRC-32 (ISO-HDLC) as in gzip and zip. The metadata has it, so the file is not read.
+    /// CRC-32 (ISO-HDLC) as in gzip and zip. The checksum is stored in the metadata, so the file is not read.
     #[default]
     Crc32,
     Sha256,
@@ -22,7 +22,7 @@ options! {
     pub struct ChecksumOptions {
         /// CRC-32 by default.
         algorithm: Algorithm,
-        /// Reads the file even for its CRC-32.
+        /// Reads the file even for CRC-32, instead of using the stored checksum.
         always_read: bool,
     }
 }
@@ -31,14 +31,14 @@ options! {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Checksum {
-    /// In lower case, as `sha256sum` and `b3sum` print it.
+    /// The checksum in lower-case hex, as `sha256sum` and `b3sum` print it.
     pub hex: String,
     /// The attributes of the version that has this checksum.
     pub metadata: Metadata,
 }
 
 impl Trees {
-    /// The checksum of a file. Links are followed, and what is read is verified.
+    /// Returns the checksum of a file. Links are followed, and all data that is read is verified.
     pub fn checksum<'a>(
         &'a self,
         view: &'a View,
@@ -56,7 +56,8 @@ impl Trees {
             let mut sum = Sum::new(options.algorithm);
             let mut stream = file.stream(0);
             while let Some(bytes) = stream.next().await.about(path)? {
-                // Computing takes longer than reading, so it runs on a thread where no other task waits.
+                // Hashing takes longer than reading, so run it on a blocking thread where it does not delay
+                // other tasks.
                 let summed = tokio::task::spawn_blocking(move || {
                     sum.update(&bytes);
                     sum

@@ -1,4 +1,4 @@
-//! Lists what a copy of a directory has, for a caller that makes the copy itself.
+//! Lists the entries that belong in a copy of a directory, for callers that do the copying themselves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use crate::run::Run;
 use crate::{About, ClusterPath, Event, Result, TreePath, Trees};
 
 impl Trees {
-    /// Reports everything below a directory as [`Event::Matched`], in no particular order. With `names`, it
-    /// keeps to those entries of the directory. Paths begin at the directory, as if it were the root, also in
-    /// errors. No link is followed.
+    /// Reports everything below a directory as [`Event::Matched`], in no particular order. A non-empty
+    /// `names` limits the walk to those entries of the directory. Paths are relative to the directory, as if
+    /// it were the root, including paths in errors. Links are not followed.
     #[doc(hidden)]
     pub async fn contents(&self, view: &View, directory: InodeId, names: BTreeSet<Bytes>) -> Result {
         let contents = Arc::new(Contents { run: Run::new(self), view: view.clone(), names });
@@ -52,7 +52,8 @@ impl PageVisitor for Contents {
                 continue;
             }
             let path = node.path.join(&entry.name);
-            // What the caller may not read is an error, so that no copy lacks it silently.
+            // An entry that the caller may not read is an error, so that it is never silently missing from a
+            // copy.
             let metadata = match entry.metadata {
                 None => unless_missing(self.view.stat_inode(entry.target).await).about(&path)?,
                 listed => listed,

@@ -26,8 +26,8 @@ use crate::{
 };
 
 impl Trees {
-    /// Copies a file, link or directory within the cluster, with its permissions, the extended attributes of
-    /// users, and what S3 knows of it.
+    /// Copies a file, link or directory within the cluster, including its permissions, user extended
+    /// attributes and S3 metadata.
     ///
     /// The copy gets exactly the path `to`. If both are directories, the contents of `from` are added to
     /// `to`. With [`CopyOptions::at`], an old version can be copied to its own path.
@@ -61,16 +61,18 @@ impl Trees {
 /// Copies files, links and directories.
 pub(crate) struct CopyTree {
     transfer: Transfer,
-    /// Where the originals are. Copies are made in the present. For [`CopyTree::copy_files`] it may be of
-    /// another cluster.
+    /// The view from which originals are read. Copies are always written to the current state. For
+    /// [`CopyTree::copy_files`] the view may belong to another cluster.
     view: View,
     replace: Replace,
-    /// Copies keep owners, modification times and hard links. Otherwise they belong to the user who copies.
+    /// Whether copies keep owners, modification times and hard links. Otherwise they belong to the copying
+    /// user.
     exactly: bool,
     keeps_access_times: bool,
-    /// Copies may borrow the bytes of their originals.
+    /// Whether copies may share the bytes of their originals.
     shares: bool,
-    /// Files are stored by the policies of the original directories, which the copies get afterwards.
+    /// Whether files are stored according to the policies of the original directories. The copied directories
+    /// receive those policies afterwards.
     keeps_layouts: bool,
     filling: Filling,
 }
@@ -87,7 +89,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
     let view = &copier.view;
     let client = copier.view.client();
     let source = if source.means_directory() { &behind_links(view, source).await? } else { source };
-    // Writing now does not change the past.
+    // Copying onto the source is only a problem for the current view, because writes do not change history.
     let is_now = view.time().is_unset();
     let found = view.stat(source).await.about(source)?;
     copier.report_if_later(&found, || source.into());
@@ -110,7 +112,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
     }
     let above = to.parent();
     let parent = client.directory(&above).await.about(&above)?;
-    // Its path may lead there through links.
+    // The destination path may lead into the source through symlinks.
     let existing = client.directory(to).await.ok();
     let nearest = existing.as_ref().unwrap_or(&parent).inode();
     if is_now && is_below(client, nearest, found.inode).await.about(&above)? {
@@ -121,19 +123,19 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
     pages::visit(copier.clone(), &copier.view, vec![root], &copier.transfer.run).await
 }
 
-/// Whether it is a link, pipe, socket or device.
+/// Returns whether the inode is a link, pipe, socket or device.
 fn is_link_or_special(inode: InodeId) -> bool {
     inode.is_symlink() || inode.special_file().is_some()
 }
 
-/// Whether both lead to one file.
+/// Returns whether both paths resolve to the same file.
 async fn is_same_file(client: &Client, one: &ClusterPath, other: &ClusterPath) -> Result<bool> {
     let Some(other) = unless_refused(client.open(other).await).about(other)? else { return Ok(false) };
     Ok(client.open(one).await.about(one)?.inode() == other.inode())
 }
 
 impl CopyTree {
-    /// Makes copies that keep owners and modification times.
+    /// Creates a copier that keeps owners and modification times.
     pub(crate) fn exact(transfer: Transfer, view: &View, replace: Replace) -> CopyTree {
         CopyTree {
             transfer,
@@ -147,8 +149,8 @@ impl CopyTree {
         }
     }
 
-    /// Copies an entry of the past, with everything in it, into a directory under its own name. `path` is the
-    /// path of the entry.
+    /// Recursively copies a historical entry into a directory, under its own name. `path` is the path of the
+    /// entry.
     pub(crate) async fn copy_into(self: &Arc<Self>, into: Directory, entry: Entry, path: TreePath) -> Result {
         if !entry.target.is_directory() {
             return self.copy_entry(InodeId::NULL, path.clone(), path, &into, entry).await;
@@ -167,7 +169,7 @@ impl CopyTree {
         }
     }
 
-    /// Makes or finds the copy of a directory.
+    /// Creates the destination directory, or opens it if it exists.
     async fn arrive(&self, to: &Destination) -> eggs_client::Result<Directory> {
         let client = self.view.client();
         let more = to.more.clone();
@@ -194,14 +196,14 @@ impl CopyTree {
         }
     }
 
-    /// Reports an original in history that has the attributes of a later instant.
+    /// Reports a historical original whose attributes come from a later instant than the one being copied.
     fn report_if_later(&self, found: &Metadata, path: impl FnOnce() -> TreePath) {
         if self.exactly && found.is_later {
             self.transfer.lacks(path(), NotKept { former_attributes: 1, ..NotKept::default() });
         }
     }
 
-    /// The attributes of a copy.
+    /// Returns the attributes for a copy of `of`.
     fn attributes(&self, of: Option<&Metadata>, usual_mode: u32) -> NewAttributes {
         match of {
             Some(of) if self.exactly => {
@@ -213,7 +215,8 @@ impl CopyTree {
         }
     }
 
-    /// Access lists and attributes of the system go only with exact copies.
+    /// Returns the additional attributes for a copy of `of`. Only exact copies keep ACLs and system
+    /// attributes.
     fn more(&self, of: Option<&Metadata>) -> MoreAttributes {
         let mut xattrs = of.map(xattrs::of).unwrap_or_default();
         xattrs.retain(|(name, _)| self.exactly || xattrs::is_of_plain_copy(name));
@@ -224,7 +227,7 @@ impl CopyTree {
         of.map(|of| of.atime).filter(|atime| self.keeps_access_times && !atime.is_unset())
     }
 
-    /// Adds what the copy of `original` inherits at `to`, which is in the directory `into`.
+    /// Adds the attributes that the copy of `original` inherits at `to`, which is in the directory `into`.
     async fn placed(
         &self,
         own: Carried,
@@ -276,7 +279,7 @@ impl CopyTree {
         Ok(())
     }
 
-    /// Copies a file that was named. Links are followed at both ends.
+    /// Copies a file that the caller named explicitly. Links are followed for both source and destination.
     async fn copy_file(&self, from: &ClusterPath, to: &ClusterPath) -> Result {
         let client = self.view.client();
         let to = &named_file(client, to, self.replace).await?;
@@ -317,8 +320,8 @@ impl CopyTree {
         Ok(())
     }
 
-    /// A file, link, pipe, socket or device of a directory that is copied. `listed_in` is that directory; the
-    /// past does not need it.
+    /// Copies a file, link, pipe, socket or device found in a directory listing. `listed_in` is that
+    /// directory, and is not needed when reading history.
     async fn copy_entry(
         &self,
         listed_in: InodeId,
@@ -412,8 +415,8 @@ impl PageVisitor for CopyTree {
     }
 }
 
-/// Attributes of a copy that belongs to this user. A program that runs as its owner must not run as another
-/// user.
+/// Returns the attributes for a copy that belongs to this user. Clears setuid or setgid if the owner or group
+/// changes, so that the program does not run as a different user.
 fn own_copy(client: &Client, of: &Metadata) -> NewAttributes {
     let mut copy = client.own_attributes(xattrs::mode_without_acl(&of.xattrs, of.mode));
     if copy.uid != of.uid {

@@ -9,7 +9,7 @@ use crate::options::options;
 
 options! {
     /// Options of [`Trees::put`](crate::Trees::put), [`Trees::get`](crate::Trees::get) and
-    /// [`Trees::copy`](crate::Trees::copy). All are off at first.
+    /// [`Trees::copy`](crate::Trees::copy). All are off by default.
     pub struct CopyOptions {
         /// Copies directories with everything in them. Links, pipes, sockets and devices in them are copied
         /// as such.
@@ -18,7 +18,8 @@ options! {
         no_clobber: bool,
         /// Within the cluster, also keeps owners, groups, access lists, and modification and access times.
         preserve: bool,
-        /// Within the cluster, stores all bytes again, also where the policy `share` lets copies borrow them.
+        /// Within the cluster, writes a full copy of the data even where the `share` policy lets copies share
+        /// it.
         no_share: bool,
         /// Reads sources in the cluster as they were at this time. An unset time is the present.
         at: Time,
@@ -37,13 +38,13 @@ impl CopyOptions {
     }
 }
 
-/// What was copied.
+/// Summary of a copy operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Copied {
-    /// Everything but directories.
+    /// Number of copied entries other than directories.
     pub files: u64,
-    /// The sizes of those files, including holes and what an interrupted run had copied.
+    /// Total size of the copied files, including holes and data that an interrupted run had already copied.
     pub bytes: u64,
     /// Local files that a recursive `get` has overwritten, although they had the size and time of their
     /// originals.
@@ -51,20 +52,20 @@ pub struct Copied {
     pub not_kept: NotKept,
 }
 
-/// How many copies lack an attribute of their originals. That is no failure.
+/// Counts of copies that lack an attribute of their originals. These are not treated as failures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NotKept {
     /// Files with several names, each of which becomes a file of its own.
     pub hard_links: u64,
-    /// Files and directories with extended attributes that this user may not read or set, or that the
-    /// destination has no room for.
+    /// Files and directories with extended attributes that this user may not read or set, or that do not fit
+    /// at the destination.
     pub xattrs: u64,
     /// Files and directories whose owners or permissions the destination refuses.
     pub access: u64,
     /// Files with times before 1678 or after 2261, which the cluster cannot store.
     pub times: u64,
-    /// Files and directories that a copy of a past instant has read with later attributes
+    /// Files and directories that were copied from history with the attributes of a later instant
     /// ([`eggs_client::Metadata::is_later`]).
     pub former_attributes: u64,
 }

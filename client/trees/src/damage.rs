@@ -9,7 +9,8 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::run::Run;
 use crate::{Error, Event, Result};
 
-/// Each file that is read holds a batch of 8 MiB, with its parity at worst.
+/// Maximum number of files checked concurrently. Each holds a batch of 8 MiB in memory, plus its parity in
+/// the worst case.
 const FILES_AT_ONCE: usize = 8;
 
 /// Checks the files of one cluster during one sync.
@@ -22,8 +23,8 @@ pub(crate) struct DamageCheck {
 }
 
 impl DamageCheck {
-    /// The check reads whole files if `checksum` is set. Otherwise it looks only at the damage that the
-    /// cluster knows.
+    /// Creates a check that reads whole files if `checksum` is set. Otherwise it considers only damage that
+    /// the cluster already knows about.
     pub(crate) fn new(client: &Client, checksum: bool) -> DamageCheck {
         let search = if checksum { DamageSearch::Thorough } else { DamageSearch::Known };
         DamageCheck {
@@ -35,7 +36,7 @@ impl DamageCheck {
     }
 
     async fn known(&self) -> &KnownDamage {
-        // A sync also works while the registry is offline.
+        // Ignore errors, so that a sync also works while the registry is offline.
         let ask = || async { Internal(&self.client).known_damage().await.unwrap_or_default() };
         self.known.get_or_init(ask).await
     }

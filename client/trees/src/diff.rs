@@ -1,8 +1,8 @@
-//! What differs in a tree between two instants. Only directories in which something has changed since the
-//! first one are listed. Of a large one, only the names that have changed are.
+//! Compares a tree at two instants. Only directories that have changed since the first instant are listed. In
+//! a large directory, only the changed names are listed.
 //!
-//! A name that has come with an old inode, and one that has gone, may be a move. So those are held back until
-//! the rest is compared.
+//! A removed name, or a new name for an old inode, may be one end of a move. Such names are therefore held
+//! back until the rest has been compared.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,33 +18,34 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
 
-/// The most inodes whose names are held back, at some 300 bytes each. Moves of further ones count as a
-/// removal and an addition.
+/// Maximum number of inodes whose names are held back, at about 300 bytes each. Moves beyond this limit are
+/// reported as a removal and an addition.
 const HELD_MAX: usize = 1 << 18;
 
-/// What counts as the same entry at both instants.
+/// How entries are matched between the two instants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Matching {
-    /// What has one name is compared, even if another inode has taken the name.
+    /// Entries with the same name are compared, even if the name now points to another inode.
     Names,
-    /// An inode that was replaced has gone, and the other one has come. So either may have been moved.
+    /// Entries with the same inode are compared. A replacement counts as a removal and an addition, so either
+    /// inode can be detected as moved.
     Inodes,
 }
 
-/// How many paths differ in each way.
+/// Number of differing paths, by kind of change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Differences {
     pub added: u64,
     pub removed: u64,
-    /// Also those with other attributes.
+    /// Includes paths of which only the attributes have changed.
     pub modified: u64,
     pub moved: u64,
 }
 
 impl Trees {
     /// Reports an [`Event::Differs`] for each path at or below `path` that differs between two instants. An
-    /// unset `to` is now.
+    /// unset `to` means now.
     pub fn diff<'a>(&'a self, path: &'a ClusterPath, from: Time, to: Time) -> Operation<'a, Differences> {
         self.diff_by(path, [from, to], Matching::Names)
     }
@@ -59,7 +60,7 @@ impl Trees {
             let run = Run::new(self);
             let counts = Arc::<Mutex<Differences>>::default();
             let result = async {
-                // The answer of a shard brings the cluster's time up to date.
+                // Any reply from a shard updates the client's view of the cluster's time.
                 self.client.resolve("/").await.about(path)?;
                 let [from, to] = instants.map(|at| if at.is_unset() { self.client.now() } else { at });
                 let differ = Arc::new(Differ {
@@ -80,19 +81,20 @@ impl Trees {
 struct Differ {
     run: Run,
     census: Census,
-    /// Of `from` and `to`.
+    /// The views at `from` and `to`.
     views: [View; 2],
     matching: Matching,
     counts: Arc<Mutex<Differences>>,
     held: Mutex<Held>,
 }
 
-/// Names that may be one end of a move, by their inodes. A file with hard links may have several.
+/// Names that may be one end of a move, keyed by inode. A file with hard links may have several.
 #[derive(Default)]
 struct Held {
     gone: BTreeMap<InodeId, Vec<Found>>,
     come: BTreeMap<InodeId, Vec<Found>>,
-    /// Nothing of this kind is held back any more.
+    /// Whether removed names are now reported immediately instead of being held back. `reports_come` does the
+    /// same for added names.
     reports_gone: bool,
     reports_come: bool,
 }
@@ -103,7 +105,7 @@ impl Held {
     }
 }
 
-/// What a path led to at one of the instants.
+/// The inode that a path pointed to at one of the two instants.
 #[derive(Clone)]
 struct Found {
     path: TreePath,
@@ -112,10 +114,11 @@ struct Found {
     attributes: Attributes,
 }
 
-/// Mode, owner, group, modification time and extended attributes. Those of directories are not compared.
+/// Mode, owner, group, modification time and extended attributes. `None` for directories, whose attributes
+/// are not compared.
 type Attributes = Option<(u32, u32, u32, Time, Vec<(Bytes, Bytes)>)>;
 
-/// A directory before and after. One of them may be missing.
+/// A directory at the earlier and the later instant. Either side may be missing.
 type Node = [Option<Found>; 2];
 
 fn take(held: &mut BTreeMap<InodeId, Vec<Found>>, inode: InodeId) -> Option<Found> {
@@ -160,7 +163,8 @@ impl Differ {
         }
     }
 
-    /// Compares what one name led to. Adds the directories that must be compared to `below`.
+    /// Compares the targets of one name at both instants. Adds directories that still need comparing to
+    /// `below`.
     fn compare(&self, sides: [Option<(TreePath, Metadata)>; 2], below: &mut Vec<Node>) -> Result {
         let sides = sides.map(|side| {
             side.filter(|(path, of)| !is_uploads(path.name().unwrap_or_default(), of.is_directory()))
@@ -225,7 +229,8 @@ impl Differ {
         self.report([before, Some(found)], None, below)
     }
 
-    /// Without a `change`, the sides say whether it was added, removed or moved.
+    /// Reports a difference. If `change` is `None`, the sides determine whether the entry was added, removed
+    /// or moved.
     fn report(&self, sides: Node, change: Option<Change>, below: &mut Vec<Node>) -> Result {
         let (change, shown) = match &sides {
             [Some(_), Some(after)] => (change.unwrap_or(Change::Moved), after),
@@ -313,7 +318,7 @@ impl Visitor for Differ {
 /// The entries of a directory at one of the instants.
 struct Side {
     listing: Option<(Listing, TreePath)>,
-    /// The next one is last.
+    /// The current page in reverse order, so that the next entry is last.
     page: Vec<Entry>,
     is_broken: bool,
 }

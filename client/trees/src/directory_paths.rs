@@ -1,4 +1,4 @@
-//! Paths of directories that are known by their inodes alone.
+//! Resolves directory inodes to paths.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::unless_refused;
 
-/// The most paths that are remembered.
+/// Maximum number of cached paths.
 const FOUND_MAX: usize = 1000;
-/// Grants and keys must be listed while a shard is down. So the paths of one list are checked for at most
-/// this long.
+/// Time limit for checking the paths of one list, so that grants and keys can still be listed while a shard
+/// is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECKS_AT_ONCE: usize = 64;
 
-/// Finds the present paths of directories by their inodes, and remembers them.
+/// Resolves directory inodes to their current paths, and caches the results.
 #[derive(Debug)]
 pub struct DirectoryPaths {
     client: Client,
@@ -31,34 +31,35 @@ impl DirectoryPaths {
         DirectoryPaths { client: client.clone(), found: BTreeMap::new() }
     }
 
-    /// The path of a directory, where it is now. If the directory is gone or not found, its inode stands for
-    /// its path.
+    /// Returns the current path of a directory. If the directory is deleted or cannot be found, its inode is
+    /// used in place of the path.
     pub async fn directory(&mut self, directory: InodeId) -> Result<Vec<u8>> {
         let path = self.above(directory).await?;
         Ok(if path.is_empty() { b"/".to_vec() } else { path.to_vec() })
     }
 
-    /// The path of a name, with its directory where that is now. If the directory is gone or not found, its
-    /// inode stands for its path.
+    /// Returns the path of a name, using the current path of its directory. If the directory is deleted or
+    /// cannot be found, its inode is used in place of its path.
     pub async fn path(&mut self, other: Option<&OtherName>) -> Result<Option<Vec<u8>>> {
         let Some(OtherName { directory, name }) = other else { return Ok(None) };
         Ok(Some([self.above(*directory).await?, &b"/"[..], &name[..]].concat()))
     }
 
-    /// The grants with their present paths, each with whether its directory was found. Otherwise it keeps its
-    /// stored path. `Some(false)`: the directory is gone, or this client may not search for it. `None`: a
-    /// shard did not answer within seconds.
+    /// Returns the grants with their current paths, each with a flag that says whether its directory was
+    /// found. A grant whose directory was not found keeps its stored path. `Some(false)` means that the
+    /// directory is deleted or that this client may not search for it. `None` means that a shard did not
+    /// reply within a few seconds.
     pub async fn of_grants(&self, grants: Vec<Grant>) -> Result<Vec<(Grant, Option<bool>)>> {
         self.update(grants, |grant| (grant.directory, &mut grant.path)).await
     }
 
-    /// As [`of_grants`](Self::of_grants), for the roots of access keys.
+    /// Like [`of_grants`](Self::of_grants), but for the roots of access keys.
     pub async fn of_keys(&self, keys: Vec<AccessKey>) -> Result<Vec<(AccessKey, Option<bool>)>> {
         self.update(keys, |key| (key.root, &mut key.root_path)).await
     }
 
-    /// As [`of_grants`](Self::of_grants), for the directories of share links. The path of a link to a file
-    /// ends with its name.
+    /// Like [`of_grants`](Self::of_grants), but for the directories of share links. The path of a link to a
+    /// file ends with the file's name.
     pub async fn of_share_links(&self, mut links: Vec<ShareLink>) -> Result<Vec<(ShareLink, Option<bool>)>> {
         for link in links.iter_mut().filter(|link| !link.file.is_empty()) {
             let slash = link.path.iter().rposition(|&byte| byte == b'/');
@@ -76,7 +77,8 @@ impl DirectoryPaths {
         Ok(links)
     }
 
-    /// `place` returns the directory of a row, and its stored path. Each directory is looked up once.
+    /// Updates the stored path of each row, looking up each directory once. `place` returns a row's directory
+    /// and stored path.
     async fn update<T>(
         &self,
         mut rows: Vec<T>,
@@ -99,7 +101,7 @@ impl DirectoryPaths {
         Ok(rows.into_iter().map(updated).collect())
     }
 
-    /// The present paths. A directory is left out if a shard did not answer in time.
+    /// Returns the current path of each directory. A directory is omitted if a shard did not reply in time.
     async fn check_all(
         &self,
         stored: BTreeMap<InodeId, Vec<u8>>,
@@ -120,7 +122,7 @@ impl DirectoryPaths {
         }
     }
 
-    /// The present path of a directory, which is mostly the stored one. `None`: it was not found.
+    /// Returns the current path of a directory, which is usually `stored`, or `None` if it was not found.
     #[doc(hidden)]
     pub async fn check(&self, directory: InodeId, stored: Vec<u8>) -> Result<Option<Vec<u8>>> {
         let now = self.client.directory(&stored).await.map(|found| found.inode());
@@ -134,7 +136,7 @@ impl DirectoryPaths {
         }
     }
 
-    /// The path before the slash of a name. That of the root is empty.
+    /// Returns the directory's path without a trailing slash. The root's path is empty.
     async fn above(&mut self, directory: InodeId) -> Result<&[u8]> {
         if !self.found.contains_key(&directory) {
             let path = Internal(&self.client).path_of(directory).await?;

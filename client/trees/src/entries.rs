@@ -1,4 +1,4 @@
-//! Entries of a tree as events carry them: one by one, added up, and compared.
+//! The entries, totals and differences that events report for a tree.
 
 use bytes::Bytes;
 use eggs_client::{Entry, Metadata, Usage};
@@ -12,28 +12,28 @@ use crate::TreePath;
 pub struct ListedEntry {
     pub path: TreePath,
     pub entry: Entry,
-    /// The target of a symbolic link, if [details](crate::ListingOptions::details) were asked for.
+    /// The target of a symbolic link, if [details](crate::ListingOptions::details) were requested.
     pub link: Option<Bytes>,
     /// Whether this is the path that was given, and not an entry in it.
     pub is_itself: bool,
-    /// Of a dead entry, as [`Version::ended_by`](eggs_client::Version::ended_by).
+    /// For a dead entry, the same value as [`Version::ended_by`](eggs_client::Version::ended_by).
     pub ended_by: Option<String>,
 }
 
-/// How much there is in a tree, or how much of it an operation has reported.
+/// Size and entry counts of a tree, or of the part that an operation has reported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Totals {
-    /// The sizes of files as they are read, without redundancy.
+    /// Total logical size of the files, without redundancy.
     pub bytes: u64,
-    /// Everything but directories and symbolic links.
+    /// Number of entries other than directories and symbolic links.
     pub files: u64,
     pub links: u64,
     pub directories: u64,
-    /// All that the cluster knows of a directory. Only [`Trees::totals`](crate::Trees::totals) of the present
-    /// sets it.
+    /// The directory's full usage statistics. Set only by [`Trees::totals`](crate::Trees::totals), and only
+    /// for the current view.
     pub usage: Option<Usage>,
-    /// These are of a deleted directory.
+    /// Whether these totals belong to a deleted directory.
     pub is_deleted: bool,
 }
 
@@ -66,12 +66,13 @@ impl Totals {
 #[non_exhaustive]
 pub struct Difference {
     pub change: Change,
-    /// At the later instant, unless it was removed.
+    /// The path at the later instant, or at the earlier one if the entry was removed.
     pub path: TreePath,
-    /// At the earlier instant, if it was moved.
+    /// The path at the earlier instant, if the entry was moved.
     pub moved_from: Option<TreePath>,
     pub inode: InodeId,
-    /// Its size at the earlier and at the later instant; 0 for a directory, and where it was missing.
+    /// The size at the earlier instant, while `size` is the size at the later one. Each is 0 for a directory
+    /// or a missing entry.
     pub size_before: u64,
     pub size: u64,
 }
@@ -81,10 +82,11 @@ pub struct Difference {
 pub enum Change {
     Added,
     Removed,
-    /// Another version or file has the name.
+    /// The name now points to another version or another file.
     Modified,
-    /// The same version has another mode, owner or modification time, or other extended attributes.
+    /// The version is the same, but its mode, owner, modification time or extended attributes have changed.
     Attributes,
-    /// A moved directory is one difference. Changes in it follow under its new path.
+    /// The entry was moved. A moved directory counts as one difference, and changes inside it are reported
+    /// under its new path.
     Moved,
 }

@@ -1,4 +1,4 @@
-//! Why an operation failed: a subject, and a reason in the words of POSIX.
+//! Errors of tree operations. Each has a subject and a reason in POSIX wording.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -8,7 +8,7 @@ use eggs_proto::InodeId;
 
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
-/// Why an operation failed, or one path in it.
+/// An error for a whole operation, or for one path in it.
 #[derive(Debug, Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -25,18 +25,18 @@ pub enum ErrorKind {
     Refused,
     /// The arguments contradict each other.
     Invalid,
-    /// The cluster did not answer in time.
+    /// The cluster did not reply in time.
     Unreachable,
-    /// A bucket cannot be used, or did not answer in time.
+    /// A bucket cannot be used, or did not reply in time.
     Bucket,
-    /// All was done except for some paths, of which the observer got
+    /// The operation finished except for some paths, which were reported to the observer as
     /// [`Event::Refused`](crate::Event::Refused).
     Incomplete,
     /// The observer has stopped the operation.
     Stopped,
 }
 
-/// What the caller can do about an error. A program says it in terms of its own options.
+/// A suggestion for resolving an error. Programs should phrase it in terms of their own options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Hint {
@@ -48,7 +48,7 @@ pub enum Hint {
     VerifyRecursively,
     /// Use [`PurgeOptions::only`](crate::PurgeOptions::only).
     PurgeOnly,
-    /// If the directory was deleted, an instant before that finds it.
+    /// If the directory was deleted, look for it at an instant before the deletion.
     LookEarlier,
     /// Use [`UndeleteOptions::copy_moved`](crate::UndeleteOptions::copy_moved).
     CopyMoved,
@@ -57,7 +57,7 @@ pub enum Hint {
     /// The directory exists. [`UndeleteOptions::at`](crate::UndeleteOptions::at) restores what was deleted in
     /// it.
     UndeleteAt,
-    /// Undelete the directory first. Or give an instant at which it was there, and a new path.
+    /// Undelete the parent directory first, or give an instant at which it existed and a new path.
     UndeleteParent,
     /// The source is a directory. Use [`CopyOptions::recursive`](crate::CopyOptions::recursive).
     CopyRecursively,
@@ -76,12 +76,13 @@ pub enum Hint {
     SkipMounts,
     /// A sync never empties its destination. Use [`Trees::remove`](crate::Trees::remove).
     RemoveInstead,
-    /// The watch cannot continue. Read the whole tree at some instant, and watch from there with a new cursor
-    /// file.
+    /// The watch cannot continue. Read the whole tree at some instant, and watch from that instant with a new
+    /// cursor file.
     WatchAfresh,
-    /// [`Follower::confirm`](crate::Follower::confirm) lets the follower replace what the destination has.
+    /// Call [`Follower::confirm`](crate::Follower::confirm) to let the follower replace the destination's
+    /// contents.
     ConfirmFollow,
-    /// A new follower makes a new copy.
+    /// Start a new follower, which makes a new copy.
     FollowAfresh,
     /// The file has lost data. [`CopyOptions::salvage`](crate::CopyOptions::salvage) copies the rest of it.
     Salvage,
@@ -102,7 +103,7 @@ impl Error {
         Error::new(ErrorKind::Invalid, "", reason)
     }
 
-    /// A local file or directory that could not be read or written.
+    /// Creates an error for a local file or directory that could not be read or written.
     pub(crate) fn io(subject: impl fmt::Display, error: &io::Error) -> Error {
         Error::refused(subject, posix_words(error))
     }
@@ -111,12 +112,12 @@ impl Error {
         Error::new(ErrorKind::Bucket, bucket, error)
     }
 
-    /// A task has panicked, or its runtime is shutting down.
+    /// Creates an error for a task that panicked or whose runtime is shutting down.
     pub(crate) fn of_task(error: tokio::task::JoinError) -> Error {
         Error::refused("", format!("a task ended early: {error}"))
     }
 
-    /// Stands for refusals that were reported already.
+    /// Creates a summary error for refusals that have already been reported.
     pub(crate) fn incomplete() -> Error {
         Error::new(ErrorKind::Incomplete, "", "some paths were refused")
     }
@@ -133,7 +134,7 @@ impl Error {
         Error::new(ErrorKind::Stopped, "", "stopped by the observer")
     }
 
-    /// Changes the words of a refusal. Other errors are not about the path, and stay as they are.
+    /// Rewrites the reason of a refusal. Other errors do not concern the path and are returned unchanged.
     pub(crate) fn reworded(self, words: impl FnOnce(&str) -> String) -> Error {
         match self.kind {
             ErrorKind::Refused => Error { reason: words(&self.reason).into(), ..self },
@@ -145,8 +146,8 @@ impl Error {
         Error { hint: Some(hint), ..self }
     }
 
-    /// A client's error about `subject`. If the error has a path of its own, that one is named: it may be a
-    /// directory on the way.
+    /// Converts a client error about `subject`. If the error carries its own path, that path becomes the
+    /// subject, because it may be an ancestor directory.
     pub fn of(subject: impl fmt::Display, error: ClientError) -> Error {
         let failed =
             |what: &dyn fmt::Display| Error::refused(&subject, format!("input/output error: {what}"));
@@ -168,8 +169,8 @@ impl Error {
         Error { cause: Some(Arc::new(error)), ..described }
     }
 
-    /// A client's error about a copy between the cluster and this host. What failed on this host is said of
-    /// `local`.
+    /// Converts a client error from a copy between the cluster and this host. Local failures get `local` as
+    /// their subject.
     pub(crate) fn of_copy(local: impl fmt::Display, subject: impl fmt::Display, error: ClientError) -> Error {
         match error {
             ClientError::Local { error, .. } => Error::io(local, &error),
@@ -177,8 +178,8 @@ impl Error {
         }
     }
 
-    /// A client's error about the contents of a file. It is not final if only the blocks of this file are
-    /// unreachable.
+    /// Converts a client error from reading a file's contents. The error is not final if only this file's
+    /// blocks are unreachable.
     pub(crate) async fn of_contents(
         client: &Client,
         file: InodeId,
@@ -197,7 +198,7 @@ impl Error {
         self.kind
     }
 
-    /// The path that it is about, as text for people. Empty if it is about no single path.
+    /// Returns the human-readable path that the error concerns. Empty if it does not concern a single path.
     pub fn subject(&self) -> &str {
         &self.subject
     }
@@ -210,22 +211,22 @@ impl Error {
         self.hint.as_ref()
     }
 
-    /// The client's error, if it was one.
+    /// Returns the underlying client error, if any.
     pub fn client_error(&self) -> Option<&ClientError> {
         self.cause.as_deref()
     }
 
-    /// Why the cluster has refused, if it has.
+    /// Returns the cluster's reason for refusing the request, if it did.
     pub fn refusal(&self) -> Option<Refusal> {
         self.client_error()?.refusal()
     }
 
-    /// Whether the cluster was away or busy, so that the same call may succeed later.
+    /// Returns whether the cluster was unreachable or busy, so that the same call may succeed later.
     pub(crate) fn is_passing(&self) -> bool {
         self.kind == ErrorKind::Unreachable || self.refusal() == Some(Refusal::Busy)
     }
 
-    /// Whether other paths would fail, too.
+    /// Returns whether other paths would fail too.
     pub fn is_final(&self) -> bool {
         !matches!(self.kind, ErrorKind::Refused | ErrorKind::Incomplete)
     }
@@ -242,7 +243,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Names the subject of an error of the client or of this host.
+/// Attaches a subject to a client error or a local I/O error.
 pub trait About<T> {
     fn about(self, subject: impl fmt::Display) -> Result<T>;
 }
@@ -259,17 +260,17 @@ impl<T> About<T> for io::Result<T> {
     }
 }
 
-/// Takes a refusal for the answer "none".
+/// Converts a refusal to `Ok(None)`.
 pub(crate) fn unless_refused<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     result.map(Some).or_else(|error| if error.refusal().is_some() { Ok(None) } else { Err(error) })
 }
 
-/// The same, only for "no such file or directory".
+/// Converts a "no such file or directory" error to `Ok(None)`.
 pub(crate) fn unless_missing<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     result.map(Some).or_else(|error| if error.is_not_found() { Ok(None) } else { Err(error) })
 }
 
-/// The error of an operation, with the summary of what it did all the same.
+/// The error of an operation, with a summary of the work that it completed nevertheless.
 #[derive(Debug, Clone)]
 pub struct Failed<S>(Box<(Error, S)>);
 
@@ -305,13 +306,14 @@ impl<S> fmt::Display for Failed<S> {
 
 impl<S: fmt::Debug> std::error::Error for Failed<S> {}
 
-/// `No such file or directory (os error 2)` as `no such file or directory`.
+/// Formats an I/O error in POSIX wording: `No such file or directory (os error 2)` becomes `no such file or
+/// directory`.
 pub fn posix_words(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text);
     let mut letters = text.chars();
     match letters.next() {
-        // Acronyms stay as they are.
+        // Lower-case the first letter unless it starts an acronym.
         Some(first) if letters.clone().next().is_some_and(char::is_lowercase) => {
             first.to_lowercase().chain(letters).collect()
         }

@@ -15,17 +15,17 @@ use crate::run::Run;
 use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
-    /// The conditions of [`Trees::find`]. Without any, everything matches.
+    /// Filter conditions for [`Trees::find`]. With no conditions, everything matches.
     pub struct FindOptions {
         /// Only files of at least this many bytes.
         min_size: Option<u64>,
         /// Only files of at most this many bytes.
         max_size: Option<u64>,
-        /// Only what was modified at this time or later.
+        /// Only entries modified at this time or later.
         modified_since: Option<SystemTime>,
-        /// Only what was modified before this time.
+        /// Only entries modified before this time.
         modified_before: Option<SystemTime>,
-        /// Only what is at most this far below the path.
+        /// Only entries at most this many levels below the path.
         max_depth: Option<u32>,
     }
     without setters {
@@ -35,18 +35,18 @@ options! {
 }
 
 impl FindOptions {
-    /// Only names that match this pattern, and those of earlier calls.
+    /// Matches only names that match this pattern, as well as the patterns of earlier calls.
     pub fn name(mut self, pattern: Pattern) -> FindOptions {
         self.names.push(pattern);
         self
     }
 
-    /// Only regular files, directories or symbolic links.
+    /// Matches only entries of this kind: regular files, directories or symbolic links.
     pub fn kind(self, kind: InodeType) -> FindOptions {
         FindOptions { kind: Some((kind, None)), ..self }
     }
 
-    /// Only special files of this kind. It replaces [`FindOptions::kind`].
+    /// Matches only special files of this kind. Overrides [`FindOptions::kind`].
     pub fn special_file(self, kind: SpecialFile) -> FindOptions {
         FindOptions { kind: Some((InodeType::File, Some(kind))), ..self }
     }
@@ -63,11 +63,11 @@ impl FindOptions {
 }
 
 impl Trees {
-    /// Reports `path` and everything below it that meets all conditions as [`Event::Matched`], and returns
-    /// the totals of that.
+    /// Reports each entry at or below `path` that meets all conditions as [`Event::Matched`], and returns the
+    /// totals of the matches.
     ///
-    /// It lists many directories at once, so it is the fastest way to visit a tree, in no particular order.
-    /// [`Trees::walk`] keeps the order of names. A link at the end of `path` is followed.
+    /// This lists many directories concurrently, so it is the fastest way to visit a tree, but the order is
+    /// unspecified. [`Trees::walk`] keeps the order of names. A link at the end of `path` is followed.
     pub fn find<'a>(
         &'a self,
         view: &'a View,

@@ -1,18 +1,19 @@
-//! Keeps a directory like one of another cluster, in rounds. It only reads that cluster, and stores all it
-//! knows at the destination.
+//! Continuously mirrors a directory of another cluster, in rounds. The follower only reads the source
+//! cluster, and stores all its state at the destination.
 //!
 //! A round
 //!
-//! 1. waits for an instant at which the source is not being removed ([`source`]), and refuses one without
+//! 1. waits for an instant at which the source is not being removed ([`source`]), and refuses a source
+//!    without
 //!    files;
-//! 2. stops to ask if the destination may have something that the source lacks ([`replica`]);
-//! 3. repeats the moves of the source, which only saves copying ([`moves`]);
-//! 4. syncs that instant, skipping what has changed at neither end since the last complete round
+//! 2. stops for confirmation if the destination may have data that the source lacks ([`replica`]);
+//! 3. replays the source's moves, which only serves to save copying ([`moves`]);
+//! 4. syncs that instant, skipping whatever is unchanged at both ends since the last complete round
 //!    ([`crate::sync::earlier`]);
-//! 5. makes a snapshot of the destination, records the round ([`record`]), and removes the older snapshot.
+//! 5. takes a snapshot of the destination, records the round ([`record`]), and removes the older snapshot.
 //!
-//! An interrupted round needs no undo, and need not be repeated with its instant: what it has done counts as
-//! changed in the next one.
+//! An interrupted round does not need to be undone or repeated for the same instant, because the next round
+//! treats its writes as changes.
 
 mod moves;
 mod record;
@@ -46,9 +47,9 @@ use source::Settled;
 options! {
     /// Options of [`Trees::follow`].
     pub struct FollowOptions {
-        /// The time between looks at the source. Default: [`FollowOptions::EVERY`].
+        /// Interval between checks of the source. Default: [`FollowOptions::EVERY`].
         every: Option<Duration>,
-        /// As [`SyncOptions::bytes_per_second`].
+        /// Bandwidth limit, as in [`SyncOptions::bytes_per_second`].
         bytes_per_second: Option<u64>,
     }
 }
@@ -61,19 +62,19 @@ impl FollowOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Round {
-    /// The destination is as the source was at this instant.
+    /// The instant of the source that the destination now matches.
     pub at: Time,
     /// The snapshot of the destination that keeps this state.
     pub snapshot: String,
-    /// False if the round has changed nothing, so that the snapshot is that of an earlier one.
+    /// False if the round changed nothing, in which case `snapshot` comes from an earlier round.
     pub is_changed: bool,
     /// Files and directories that were moved as in the source, and not copied again.
     pub moved: u64,
-    /// Counts only the files that were compared.
+    /// Sync statistics, which count only the files that were compared.
     pub synced: Synced,
 }
 
-/// Keeps a directory like one of another cluster ([`Trees::follow`]).
+/// Continuously mirrors a directory of another cluster ([`Trees::follow`]).
 #[derive(Debug)]
 pub struct Follower {
     trees: Trees,
@@ -82,32 +83,33 @@ pub struct Follower {
     to: ClusterPath,
     options: FollowOptions,
     lookout: Lookout,
-    /// It is connected again after a failure, since the cluster may have been restored with a new id.
+    /// The connection to the source. It is reopened after a failure, because the cluster may have been
+    /// restored with a new id.
     source: Option<Client>,
-    /// The directory of the destination, once it was found or made.
+    /// The destination directory, once it has been found or created.
     copy: Option<InodeId>,
     replica: Option<Replica>,
     is_confirmed: bool,
     last: Option<LastRound>,
-    /// The failure that was reported since the last round.
+    /// The last failure reported since the last round, to avoid reporting it repeatedly.
     reported: String,
 }
 
-/// What the next round can use to save work.
+/// State from the last round that saves work in the next one.
 #[derive(Debug)]
 struct LastRound {
     at: Time,
     entries: Entries,
-    /// As [`Moves::directories`].
+    /// See [`Moves::directories`].
     directories: HashMap<InodeId, InodeId>,
 }
 
 impl Trees {
-    /// Begins to keep the directory `to` like the directory `from` of the cluster to which `source` connects.
-    /// Nothing happens before [`Follower::next_round`].
+    /// Creates a follower that mirrors the directory `from`, in the cluster to which `source` connects, to
+    /// the directory `to`. No work is done until [`Follower::next_round`] is called.
     ///
-    /// It needs the role reader at the source. At the destination it needs the role admin, to remove its
-    /// older snapshots.
+    /// The follower needs the reader role at the source. At the destination it needs the admin role, to
+    /// remove its older snapshots.
     pub fn follow(
         &self,
         source: ClientBuilder,
@@ -133,14 +135,15 @@ impl Trees {
 }
 
 impl Follower {
-    /// Waits until the source has changed, or for a minute, and completes a round.
+    /// Waits until the source has changed or a minute has passed, and then completes a round.
     ///
-    /// It reports [`Event::Retrying`] and goes on while a cluster does not answer, some files cannot be
-    /// copied, the source is gone or has no files, or another follower is at work.
+    /// Reports [`Event::Retrying`] and keeps trying while a cluster is unreachable, some files cannot be
+    /// copied, the source is missing or has no files, or another follower is running.
     ///
     /// # Errors
-    /// With [`Hint::ConfirmFollow`]: the destination may have files that the source lacks. Also if a login is
-    /// refused, if the destination was moved or removed, and if the source is missing at the beginning.
+    /// Fails with [`Hint::ConfirmFollow`] if the destination may have files that the source lacks. Also fails
+    /// if a login is refused, if the destination was moved or removed, or if the source is missing at the
+    /// start.
     pub fn next_round(&mut self) -> BoxFuture<'_, Result<Round>> {
         Box::pin(async move {
             let run = Run::new(&self.trees);
@@ -162,8 +165,8 @@ impl Follower {
         })
     }
 
-    /// Lets the next round replace what the destination has. A snapshot keeps that for 30 days. Later rounds
-    /// ask again.
+    /// Lets the next round replace the destination's contents. A snapshot keeps the old contents for 30 days.
+    /// Later rounds need a new confirmation.
     pub fn confirm(&mut self) {
         self.is_confirmed = true;
         self.lookout.hurry();
@@ -180,11 +183,11 @@ impl Follower {
         }
     }
 
-    /// Sets `began` when the waiting is over.
+    /// Waits for the source and attempts one round. Sets `began` when the wait is over.
     async fn attempt(&mut self, run: &Run, began: &mut Instant) -> Result<Round> {
         let source = self.wait(run).await?;
         *began = Instant::now();
-        // Nothing is made for a source that does not exist.
+        // Check that the source exists before creating the destination.
         source.directory(&self.from).await.about(&self.from)?;
         let (path, directory) = replica::find(run.client(), &self.from, &self.to, self.copy).await?;
         self.copy = Some(directory.inode());
@@ -247,7 +250,8 @@ impl Follower {
         })
     }
 
-    /// People who fail over go back to the newest snapshot, so that must have the files that did arrive.
+    /// Snapshots the result of an incomplete round. A failover goes back to the newest snapshot, so it must
+    /// contain the files that were copied.
     async fn keep_incomplete(&self, replica: &Replica, record: &mut Record, at: Time) -> Result {
         let (snapshot, is_new) = replica.keep_state(at).await?;
         replica.remove_older_snapshots().await?;
@@ -279,7 +283,8 @@ impl Follower {
         Err(Error::refused(&self.from, "the source has no files, so the copy stays as it is"))
     }
 
-    /// Makes sure that the destination may be replaced, and records that the changes which follow are ours.
+    /// Checks that the destination may be replaced, and records that the following changes are made by this
+    /// follower.
     async fn claim(&mut self, source: &Client, replica: &Replica, now: Time) -> Result<Record> {
         let mut record = Record::read(&self.trees.client, replica.directory(), source, &self.from).await?;
         if let Some(doubt) = replica.doubt(&record, now).await? {
@@ -295,7 +300,7 @@ impl Follower {
         Ok(record)
     }
 
-    /// Without a `complete` round to continue from, everything is compared.
+    /// Copies the source's changes. If there is no `complete` round to continue from, everything is compared.
     fn copy_changes<'a>(
         &'a self,
         source: &'a Client,
@@ -329,7 +334,7 @@ impl Follower {
         let client = &self.trees.client;
         let from = source.census_after(settled.at).await.about(&self.from)?;
         let to = client.census_after(client.now()).await.about(&self.to)?;
-        // The destination counts the moves of the last round as changes, too.
+        // Include the last round's moves, because the destination also counts those as changes.
         let last = self.last.as_ref().filter(|last| last.at == complete.at());
         let mut copies = last.map(|last| last.directories.clone()).unwrap_or_default();
         copies.extend(&moves.directories);

@@ -1,9 +1,9 @@
 //! Copies files and directories out of the cluster.
 //!
-//! Each file is written under a temporary name beside its own and renamed when it is complete, so that no
-//! program ever sees half a file (GE-1). Temporary files are removed when they are dropped, except large
-//! ones, which the next run continues. Until then only their owner can read them. The same holds for
-//! directories until they are filled.
+//! Each file is written under a temporary name in its destination directory and renamed when complete, so
+//! that no program ever sees a partial file (GE-1). Temporary files are removed on drop, except large ones,
+//! which the next run resumes. Only the owner can read a temporary file, or a directory that is still being
+//! filled.
 
 pub(crate) mod files;
 mod large;
@@ -92,7 +92,8 @@ async fn get(
         }
     };
     run.each(plan.files, fetch).await?;
-    // With `into` it is below one that was there, and gets its attributes whenever it is filled.
+    // If `into` is set, the tree is copied below an existing directory and always gets its attributes once
+    // filled, so it needs no note.
     let half_filled = match &plan.trees[..] {
         [root] if root.state.attributes.is_some() && !into => begin_to_fill(&root.state.local),
         _ => None,
@@ -111,10 +112,10 @@ struct GetPlan<'a> {
     downloader: &'a Downloader,
     destination: &'a Path,
     is_directory: bool,
-    /// Directories are copied into the destination under their own names.
+    /// Whether directories are copied into the destination under their own names.
     into: bool,
     recursive: bool,
-    /// Each with the path of its copy.
+    /// The source files, each with the path of its copy.
     files: Vec<(ClusterPath, PathBuf)>,
     trees: Vec<Node<Download>>,
 }
@@ -122,14 +123,14 @@ struct GetPlan<'a> {
 pub(crate) struct Download {
     source: ClusterPath,
     local: PathBuf,
-    /// Attributes for the directory. None for an existing one that the caller named.
+    /// Attributes to set on the directory. `None` for an existing directory that the caller named.
     attributes: Option<Attributes>,
-    /// The local directory was there when it was entered, and its files may be replaced.
+    /// Whether the local directory already existed when it was entered, and its files may be replaced.
     may_overwrite: bool,
 }
 
 impl GetPlan<'_> {
-    /// Decides what to do with a source. A pipe, socket or device is made at once.
+    /// Adds a source to the plan. A pipe, socket or device is created immediately.
     async fn add(&mut self, source: &ClusterPath) -> Result {
         let Downloader { transfer, view, no_clobber, .. } = self.downloader;
         let mut found = view.stat(source).await.about(source)?;
@@ -170,8 +171,9 @@ impl GetPlan<'_> {
     }
 }
 
-/// Called before a file is copied to `local`. `shown` is the same path, for people. A file with the size and
-/// time of its original is only counted, since a second run finds all that the first has copied.
+/// Reports that copying to `local` is about to overwrite a file. `shown` is the human-readable form of that
+/// path. A file with the size and time of its original is only counted, because a second run finds everything
+/// that the first one copied.
 fn report_overwriting(
     transfer: &Transfer,
     local: &Path,
@@ -209,7 +211,7 @@ impl PageVisitor for Downloader {
     }
 
     fn below(&self, node: &Node<Download>, entry: &Entry) -> Option<Download> {
-        // `page` reports an invalid name.
+        // Skip an invalid name here, because `page` reports it.
         names::validate(&entry.name).ok()?;
         Some(Download {
             source: node.state.source.join(&entry.name),
@@ -225,7 +227,7 @@ impl PageVisitor for Downloader {
         let mut files = Vec::with_capacity(entries.len());
         let mut refused = false;
         for entry in entries {
-            // Names become local paths, and an invalid one could lead elsewhere.
+            // Names become local paths, so an invalid one could escape the destination.
             if let Err(error) = names::validate(&entry.name) {
                 self.transfer.run.tolerate(Error::refused(source.join(&entry.name), error))?;
                 refused = true;
@@ -243,8 +245,8 @@ impl PageVisitor for Downloader {
         Ok(refused)
     }
 
-    /// Sets the attributes after the directory was filled. It may have no write permission, and filling it
-    /// changes its modification time.
+    /// Sets the directory's attributes after it has been filled, because its mode may forbid writing, and
+    /// filling it changes its modification time.
     async fn leave(&self, node: &Node<Download>) -> Result {
         let Some(attributes) = &node.state.attributes else { return Ok(()) };
         let given = attributes.give_to_path(&node.state.local);

@@ -7,36 +7,36 @@ use crate::error::unless_refused;
 use crate::path::ClusterPath;
 use crate::{About, Error, Result};
 
-/// The most paths that one pattern may match: they are held in memory.
+/// Maximum number of paths that one pattern may match, because all matches are held in memory.
 const MATCHES_MAX: usize = 1_000_000;
 
-/// Expands operands that are read. One that does not exist and has `*`, `?` or `[` in it becomes all matching
-/// paths, in the order of their names. Without a match it stays, and is refused like any other path that does
-/// not exist.
+/// Expands patterns in operands that will be read. An operand that does not exist and contains `*`, `?` or
+/// `[` is replaced by all matching paths, in name order. A pattern without matches is kept unchanged, and
+/// later fails like any other missing path.
 pub async fn expand(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, Names::Living).await
 }
 
-/// The same, but the last name of a pattern also matches names that have died.
+/// Like `expand`, but the last component of a pattern also matches dead names.
 pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, Names::Dead).await
 }
 
-/// As [`expand_dead`], without the names whose files were only moved elsewhere.
+/// Like [`expand_dead`], but excludes names whose files were only moved elsewhere.
 pub async fn expand_deleted(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, Names::Deleted).await
 }
 
-/// A part of a directory's names.
+/// The set of a directory's names that a pattern is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Names {
     Living,
     Dead,
-    /// The dead names that still own what they led to.
+    /// Dead names that still own their target, because it was deleted and not moved.
     Deleted,
 }
 
-/// The last name of a pattern matches living names, and those of `last`.
+/// Expands patterns. The last component of a pattern matches living names and the names selected by `last`.
 async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
@@ -46,7 +46,7 @@ async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Ve
             Vec::new()
         };
         if last != Names::Living {
-            // A name that is there may have died before.
+            // Remove duplicates, because a living name may also have dead versions.
             found.sort_by(|a, b| a.as_bytes().cmp(b.as_bytes()));
             found.dedup();
         }
@@ -66,7 +66,7 @@ async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
     Ok(unless_refused(view.resolve(path).await).about(path)?.is_some())
 }
 
-/// Whether the path exists, or is one of `names`.
+/// Returns whether the path exists, or is among the dead names selected by `names`.
 async fn is_among(view: &View, path: &ClusterPath, names: Names) -> Result<bool> {
     Ok(exists(view, path).await? || names != Names::Living && has_died(view, path, names).await?)
 }
@@ -127,8 +127,8 @@ async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<Cl
     Ok(found)
 }
 
-/// Finds the matching names of a directory, living or dead ones. Returns false if there are too many. As in
-/// shells, a dot at the beginning matches only itself.
+/// Appends a directory's matching names, living or dead, to `found`. Returns false if there are too many. As
+/// in shells, a leading dot must be matched explicitly.
 async fn names_in(
     view: &View,
     directory: &ClusterPath,
@@ -152,7 +152,7 @@ async fn names_in(
         let names = entries.map(|entry| entry.name);
         let names = names.filter(|name| pattern.matches(name) && (name[0] != b'.' || text[0] == b'.'));
         let mut paths: Vec<ClusterPath> = names.map(|name| directory.join(&name)).collect();
-        // One name may have died many times.
+        // A name may have many dead versions.
         paths.dedup();
         found.append(&mut paths);
         if found.len() > MATCHES_MAX {

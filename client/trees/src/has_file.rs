@@ -1,10 +1,11 @@
-//! Whether a tree has any file. Exports and followers never copy the loss of all files.
+//! Checks whether a tree contains any file. Exports and followers use this so that they never propagate the
+//! loss of all files.
 
 use eggs_client::{ListOptions, Result, View};
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 
-/// Whether there is a regular file below `top`. It lists directories until it finds one.
+/// Returns whether there is a regular file below `top`. Lists directories until one is found.
 pub fn has_file(view: &View, top: InodeId) -> BoxFuture<'_, Result<bool>> {
     Box::pin(async move {
         let mut waiting = vec![top];

@@ -1,4 +1,4 @@
-//! The versions of a name, with what can still be done about each.
+//! The versions of a name, and which of them can still be restored.
 
 use eggs_client::internal::Internal;
 use eggs_client::key_versions::{KeyVersion, VersionId};
@@ -9,22 +9,21 @@ use futures_util::future::BoxFuture;
 use crate::error::unless_missing;
 use crate::{About, ClusterPath, Error, Hint, ObjectVersion, Result, Trees};
 
-/// The versions of one name, newest first. They are read as they are asked for, since a name may have had
-/// millions.
+/// The versions of one name, newest first. They are read on demand, because a name may have had millions.
 #[derive(Debug)]
 pub struct History {
     client: Client,
     path: ClusterPath,
     versions: Versions,
     next: Option<Version>,
-    /// No version has been returned, and the directory has not been deleted. Names in a deleted one cannot be
-    /// undeleted alone.
+    /// True if no version has been returned yet and the directory has not been deleted. Names in a deleted
+    /// directory cannot be undeleted individually.
     is_at_newest: bool,
-    /// Nothing has the name now, and its directory exists.
+    /// Whether the name is currently unused and its directory exists.
     is_free: bool,
-    /// What S3 shows of the path, under versioning.
+    /// The path's S3 object versions, if the directory has versioning.
     of_key: Option<KeyVersions>,
-    /// The last of those that was read.
+    /// The most recent item read from `of_key`.
     last_of_key: Option<KeyVersion>,
 }
 
@@ -34,26 +33,26 @@ pub struct History {
 pub struct Revision {
     pub version: Version,
     pub earlier: Earlier,
-    /// Undeleting needs no other name for it: it is still deleted, and its name is free. A directory must be
-    /// the newest version.
+    /// Whether the version can be undeleted under its own name: it is still deleted, and the name is free. A
+    /// directory must also be the newest version.
     pub can_undelete: bool,
     pub object: ObjectVersion,
 }
 
-/// What is known of a name just before a version.
+/// Whether a name's state just before a version is known.
 #[derive(Debug, Clone)]
 pub enum Earlier {
-    /// Whether it was there, and what it led to.
+    /// The cluster knows whether the name existed and what it pointed to.
     Known,
-    /// Nothing: the version before may have been removed permanently.
+    /// Unknown, because the previous version may have been removed permanently.
     NotKept,
-    /// Nothing: the cluster did not say.
+    /// Unknown, because the request to the cluster failed.
     Unread(Error),
 }
 
 impl Trees {
-    /// All versions of a name. `at` finds the directory of `path` as it was then, in case it was deleted
-    /// since; unset is now. Fails if the name has no version that is kept.
+    /// Returns all versions of a name. The parent directory of `path` is resolved at the instant `at`, in
+    /// case it has since been deleted. An unset `at` means now. Fails if no version of the name is retained.
     pub fn history<'a>(&'a self, path: &'a ClusterPath, at: Time) -> BoxFuture<'a, Result<History>> {
         Box::pin(async move {
             let client = self.client.clone();
@@ -110,7 +109,7 @@ fn unread(path: &ClusterPath, error: eggs_client::ClientError) -> Error {
 }
 
 impl History {
-    /// The next older version; `None` after the oldest.
+    /// Returns the next older version, or `None` after the oldest.
     pub async fn next(&mut self) -> Result<Option<Revision>> {
         let Some(version) = self.next.take() else { return Ok(None) };
         self.next = self.versions.next().await.about(&self.path)?;
@@ -126,7 +125,8 @@ impl History {
         Ok(Some(Revision { version, earlier, can_undelete, object }))
     }
 
-    /// Both lists are in the order of their ends, so this reads on until S3's has reached the version.
+    /// Returns the S3 version id of `version`. Both lists are ordered by end time, so this advances the S3
+    /// list until it reaches the version.
     async fn id_of(&mut self, version: &Version) -> eggs_client::Result<Option<VersionId>> {
         let Some(of_key) = &mut self.of_key else { return Ok(None) };
         let end = version.died_at.unwrap_or(Time::MAX);
@@ -157,8 +157,8 @@ impl History {
         }
     }
 
-    /// Refuses an instant of which something in the directory was removed permanently, so that it is unknown
-    /// whether the name was there.
+    /// Fails if something that was in the directory at `at` has been removed permanently, so that it is
+    /// unknown whether the name existed then.
     async fn check_kept(&self, at: Time) -> eggs_client::Result<()> {
         let directory = self.client.names_in(self.versions.directory(), self.path.parent().to_string())?;
         unless_missing(directory.at(at).lookup(self.path.name().unwrap_or_default()).await).map(drop)

@@ -1,7 +1,7 @@
-//! Visits a tree in the order of its names, one entry after the other.
+//! Visits a tree sequentially, in name order.
 //!
-//! This needs one page for each directory above the entry. To restore the order after a parallel walk would
-//! take the whole tree.
+//! This keeps one page in memory for each ancestor of the current entry. Restoring the order after a parallel
+//! walk would require holding the whole tree.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use crate::{About, ClusterPath, Error, Event, Operation, Result, Totals, TreePat
 options! {
     /// Options of [`Trees::walk`]. All are off by default.
     pub struct WalkOptions {
-        /// Reports and counts nothing but directories.
+        /// Reports and counts only directories.
         only_directories: bool,
         /// Fills in [`Entry::metadata`] and [`Totals::bytes`].
         attributes: bool,
-        /// Enters no directory that is this far below the path.
+        /// Does not enter directories that are this many levels below the path.
         max_depth: Option<u32>,
     }
 }
@@ -64,16 +64,16 @@ struct OrderedTree {
     view: View,
     options: WalkOptions,
     totals: Mutex<Totals>,
-    /// As in the last [`Event::Walked`].
+    /// The `has_more` flags of the last [`Event::Walked`].
     has_more: Mutex<Vec<bool>>,
 }
 
 struct Node {
     listing: Listing,
     path: TreePath,
-    /// The depth of its entries.
+    /// The depth of the directory's entries.
     depth: u32,
-    /// One entry is read ahead, to know which is the last.
+    /// The next entry, which is read ahead to detect the last one.
     next: Option<Entry>,
 }
 
@@ -112,8 +112,8 @@ impl OrderedTree {
         self.run.report(Event::Walked { path, entry, has_more })
     }
 
-    /// A refusal ends this directory, and no other. The past may lack names whose old versions were
-    /// collected.
+    /// Reads the next entry. A refusal ends only this directory. It can occur in a historical view, which may
+    /// lack names whose old versions have been collected.
     async fn read_ahead(&self, node: &mut Node) -> Result {
         while node.next.is_none() {
             match node.listing.next().await {

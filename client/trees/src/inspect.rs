@@ -1,4 +1,4 @@
-//! What the cluster knows about one path: the policies of a directory, and how a file is stored and was read.
+//! Detailed information about one path: a directory's policies, or how a file is stored and was read.
 
 use std::collections::BTreeSet;
 
@@ -19,24 +19,24 @@ use crate::{About, ClusterPath, Disks, Error, ObjectVersion, Result, Trees};
 pub struct Inspection {
     pub metadata: Metadata,
     pub details: Details,
-    /// Of a file that shares contents.
+    /// The pieces of a file that shares contents with other files.
     pub pieces: Vec<Piece>,
-    /// Of a file of the present.
+    /// The S3 object version. Set only for a file in the current view.
     pub object: ObjectVersion,
 }
 
-/// What only one kind of inode has.
+/// Details specific to the kind of inode.
 #[derive(Debug)]
 pub enum Details {
     Directory(Box<DirectoryPolicies>),
-    /// The spans, and the disks that their blocks name.
+    /// The file's spans, and the disks that hold their blocks.
     File(Vec<Span>, Disks),
-    /// The target.
+    /// The link's target.
     Symlink(Bytes),
 }
 
 impl Trees {
-    /// Everything about a path. A link at its end is not followed.
+    /// Returns everything that the cluster knows about a path. A link at the end of the path is not followed.
     pub fn inspect<'a>(&'a self, view: &'a View, path: &'a ClusterPath) -> BoxFuture<'a, Result<Inspection>> {
         Box::pin(async move {
             let client = view.client();
@@ -56,7 +56,8 @@ impl Trees {
                     let stored =
                         tokio::try_join!(client.pieces(resolved.inode), client.spans(resolved.inode));
                     if stored.as_ref().is_err_and(ClientError::is_not_found) {
-                        // It was collected after the look-up, and another one says so.
+                        // The file was collected after the lookup. Repeat the lookup to get the appropriate
+                        // error.
                         view.lookup(path.as_bytes()).await.about(path)?;
                     }
                     let spans;
@@ -100,7 +101,8 @@ async fn object_version(
     }))
 }
 
-/// The data blocks of a span that a read from `offset` needed, and that did not arrive or arrived damaged.
+/// Returns the data blocks of a span that a read from `offset` needed, but that did not arrive or arrived
+/// damaged.
 pub fn rebuilt_blocks(read: &Explanation, offset: u64, span: &Span) -> Vec<usize> {
     let from = offset.saturating_sub(span.offset);
     let to = offset.saturating_add(read.bytes).saturating_sub(span.offset).min(span.size.into());

@@ -1,5 +1,5 @@
-//! Lists a path as `ls` does: living or dead entries, page by page, so that a directory of millions needs no
-//! memory.
+//! Lists the living or dead entries of a path, as `ls` does. Works page by page, so that a directory with
+//! millions of entries is not held in memory.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, ListedEntry, Operation, Result, Totals, TreePath, Trees};
 
-/// Symbolic links read at the same time.
+/// Maximum number of symbolic links read concurrently.
 const LINKS_AT_ONCE: usize = 16;
 
 options! {
@@ -29,27 +29,27 @@ options! {
         recursive: bool,
         /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
         details: bool,
-        /// Lists what was deleted, replaced or moved away. If the path is not a directory now, lists the
-        /// deaths of that name.
+        /// Lists entries that were deleted, replaced or moved away. If the path is not currently a directory,
+        /// lists the dead versions of that name.
         dead: bool,
-        /// Of dead entries, lists only those that can be undeleted.
+        /// Restricts dead entries to those that can be undeleted.
         only_deleted: bool,
-        /// Of dead entries, lists only those that died at this time or later.
+        /// Restricts dead entries to those that died at this time or later.
         died_since: Option<Time>,
-        /// Of dead entries, lists only those that died before this time.
+        /// Restricts dead entries to those that died before this time.
         died_before: Option<Time>,
         /// The order within each directory.
         order: Order,
-        /// Reverses that order, which holds a whole directory in memory.
+        /// Reverses the order, which requires holding a whole directory in memory.
         reverse: bool,
     }
 }
 
-/// The order of a listing. Any but the default holds a whole directory in memory.
+/// The order of a listing. Every order except the default holds a whole directory in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Order {
-    /// By the bytes of names.
+    /// Bytewise order of names.
     #[default]
     Name,
     LargestFirst,
@@ -99,7 +99,7 @@ impl Visitor for Lister {
 
     async fn enter(&self, (path, inode): &mut Node, entered: &mut Entered<Node>) -> Result {
         self.run.report(Event::Listing(path))?;
-        // The directories that were found before a refusal are listed all the same.
+        // Subdirectories found before a refusal are still listed.
         self.directory(path, *inode, &mut entered.children).await.or_else(|error| self.run.tolerate(error))
     }
 }
@@ -150,7 +150,8 @@ impl Lister {
             let page = match listing.next_page_with_logins().await.about(path) {
                 Ok(Some(page)) => page,
                 Ok(None) => break Ok(()),
-                // Some names have lost their versions of then. The others are reported before that error.
+                // Some names have lost their versions for that instant. Report the other names before the
+                // error.
                 Err(error) if listing.has_ended() && !error.is_final() => break Err(error),
                 Err(error) => return Err(error),
             };
@@ -179,10 +180,10 @@ impl Lister {
         self.report(all).await.and(end)
     }
 
-    /// Lists the deaths of one name. Returns false if it has none.
+    /// Lists the dead versions of one name. Returns false if there are none.
     async fn deaths(&self, path: &ClusterPath) -> Result<bool> {
         let Some(name) = path.name() else { return Ok(false) };
-        // The cluster gets no period, so that a name that died at another time is not called missing.
+        // Filter by period locally, so that a name that died outside the period is not reported as missing.
         let prefix = name.to_vec().into();
         let attributes = self.options.details;
         let options = ListOptions { dead: true, prefix, attributes, ..ListOptions::default() };
@@ -222,7 +223,7 @@ fn itself(path: &ClusterPath, (entry, ended_by): (Entry, Option<String>)) -> Lis
 
 async fn read_link(view: &View, listed: &mut ListedEntry) -> Result {
     let target = view.client().read_link_inode(listed.entry.target).await;
-    // It may have been removed after it was listed.
+    // The link may have been removed after it was listed.
     listed.link = unless_missing(target).about(&listed.path)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Paths and files of this host. Paths may have any length.
+//! Local paths and files. Paths may have any length.
 
 pub(crate) mod leftovers;
 pub(crate) mod notes;
@@ -20,16 +20,17 @@ use rustix::io::Errno;
 
 use crate::{About, Error, Result};
 
-/// Why the root cannot be copied into a directory.
+/// The error reason for copying the root into a directory.
 pub(crate) const NO_NAME: &str = "has no name; give the full path of the destination";
-/// The kernel accepts paths of up to 4,096 bytes. A path of this length has room for a name below it.
+/// Longest path that is used directly. The kernel accepts up to 4,096 bytes, so this leaves space to append a
+/// name.
 const PATH_BYTES: usize = 3500;
 
 /// A path that the kernel accepts, although the real one may be too long.
 #[derive(Debug)]
 pub(crate) struct ShortPath<'a> {
     path: Cow<'a, Path>,
-    /// The path leads through this open directory.
+    /// The open directory that `path` goes through, if it was shortened.
     directory: Option<OwnedFd>,
 }
 
@@ -38,13 +39,15 @@ impl ShortPath<'_> {
         &self.path
     }
 
-    /// Copies of the path are valid for as long as this stays open.
+    /// Returns the open directory. Copies of the path stay valid as long as it is open.
     pub(crate) fn into_directory(self) -> Option<OwnedFd> {
         self.directory
     }
 
+    /// Shortens `path` if it is too long for the kernel.
+    ///
     /// # Errors
-    /// A directory on the way cannot be entered.
+    /// Fails if an ancestor directory cannot be opened.
     pub(crate) fn to(path: &Path) -> std::io::Result<ShortPath<'_>> {
         let mut rest = path.as_os_str().as_bytes();
         let mut directory: Option<OwnedFd> = None;
@@ -68,8 +71,8 @@ impl ShortPath<'_> {
     }
 }
 
-/// Makes a directory. An existing one is no error, but a link to a directory is, since it must not be
-/// followed.
+/// Creates a directory. An existing directory is accepted, but a link to a directory is an error, because it
+/// must not be followed.
 pub(crate) fn make_directory(local: &Path) -> std::io::Result<()> {
     match std::fs::DirBuilder::new().mode(0o700).create(local) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
@@ -79,7 +82,7 @@ pub(crate) fn make_directory(local: &Path) -> std::io::Result<()> {
     }
 }
 
-/// The path at the end of links, whether it exists or not.
+/// Follows a chain of links and returns the final path, whether or not it exists.
 pub(crate) fn behind_links(mut local: PathBuf) -> std::io::Result<PathBuf> {
     const LINKS_MAX: usize = 40;
     for _ in 0..LINKS_MAX {
@@ -90,7 +93,7 @@ pub(crate) fn behind_links(mut local: PathBuf) -> std::io::Result<PathBuf> {
     Err(Errno::LOOP.into())
 }
 
-/// The absolute path with the links resolved, as far as it exists.
+/// Returns the absolute path, with links resolved in the part that exists.
 pub(crate) fn real_path(local: &Path) -> PathBuf {
     let mut real = PathBuf::new();
     for part in std::path::absolute(local).as_deref().unwrap_or(local).components() {
@@ -104,19 +107,22 @@ pub(crate) fn real_path(local: &Path) -> PathBuf {
     real
 }
 
-/// The file system that a path is on, or will be on when it is made. A link at its end is not followed.
+/// Returns the device of the file system that a path is on, or will be on once created. A link at the end of
+/// the path is not followed.
 pub(crate) fn device(local: &Path) -> Option<u64> {
     local.ancestors().find_map(|path| Some(ShortPath::to(path).ok()?.path().symlink_metadata().ok()?.dev()))
 }
 
-/// What a file of this host is, if it has no contents. Device numbers of Linux have 32 bits.
+/// Returns the kind and device number of a local special file, or `None` for other files. Linux device
+/// numbers have 32 bits.
 pub(crate) fn special_file(found: &std::fs::Metadata) -> Option<(SpecialFile, Device)> {
     let special = SpecialFile::of_mode(found.mode())?;
     let device = if special.is_device() { u32::try_from(found.rdev()).unwrap_or_default() } else { 0 };
     Some((special, Device(device)))
 }
 
-/// The last name of a path. For `.` and `..` it is the name of the directory there.
+/// Returns the last component of a path. For `.` and `..`, returns the name of the directory that they refer
+/// to.
 pub(crate) fn own_name(path: &Path) -> Result<Bytes> {
     let real = match path.file_name() {
         Some(_) => path.to_owned(),

@@ -1,8 +1,8 @@
-//! Tells `watch` and `follow` when a tree is worth comparing again.
+//! Decides when `watch` and `follow` should compare a tree again.
 //!
-//! A comparison wakes all shards, and lists each changed directory twice. So they first read the stored time
-//! of the last change below the top, which costs a few small requests, and pause the longer the last
-//! comparison took.
+//! A comparison wakes all shards and lists each changed directory twice. The poller therefore first reads the
+//! stored time of the last change below the top, which costs only a few small requests. It also pauses in
+//! proportion to how long the last comparison took.
 
 use std::time::{Duration, Instant};
 
@@ -13,23 +13,24 @@ use crate::path::find_behind_links;
 use crate::run::Run;
 use crate::{About, ClusterPath, Result};
 
-/// The stored time lags while no janitor runs. So a tree is compared this often, whatever that says.
+/// Maximum time between comparisons, regardless of the stored change time, which lags while no janitor is
+/// running.
 const UNCOMPARED_MAX: Duration = Duration::from_secs(60);
 /// Comparisons take at most a tenth of the time, as long as the pause stays below [`PAUSE_MAX`].
 const PAUSE_PER_COMPARISON: u32 = 9;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// After a failure, the time between looks is kept within these bounds.
+/// Lower bound on the polling interval after a failure. `RETRY_MAX` is the upper bound.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Lookout {
     every: Duration,
-    /// Before the next look.
+    /// The pause before the next poll.
     pause: Duration,
-    /// `None`: the next look ends the wait.
+    /// When the tree was last compared. If `None`, the next poll ends the wait.
     compared: Option<Instant>,
-    /// What the path led to at the last look.
+    /// The inode that the path resolved to at the last poll.
     top: Option<InodeId>,
 }
 
@@ -62,7 +63,7 @@ impl Lookout {
         run.goes_on()
     }
 
-    /// Makes the next wait end at once.
+    /// Makes the next wait end immediately.
     pub(crate) fn hurry(&mut self) {
         self.compared = None;
         self.pause = Duration::ZERO;
@@ -73,7 +74,7 @@ impl Lookout {
         self.pause = pause_after(took).max(self.every);
     }
 
-    /// `worked`: how long the failed attempt has kept the cluster busy.
+    /// Records a failed attempt. `worked` is how long the attempt kept the cluster busy.
     pub(crate) fn note_failure(&mut self, worked: Duration) {
         self.compared = None;
         self.pause = pause_after(worked).max(self.every.clamp(RETRY_MIN, RETRY_MAX));
@@ -84,7 +85,7 @@ fn pause_after(work: Duration) -> Duration {
     work.saturating_mul(PAUSE_PER_COMPARISON).min(PAUSE_MAX)
 }
 
-/// What the path leads to, and when that changed last.
+/// Returns the inode that the path resolves to, and the time of its last change.
 async fn look(client: &Client, path: &ClusterPath) -> Result<(Option<InodeId>, Time)> {
     let Some(found) = find_behind_links(&client.at(Time::ZERO), path).await? else {
         return Ok((None, Time::ZERO));
@@ -97,9 +98,9 @@ async fn look(client: &Client, path: &ClusterPath) -> Result<(Option<InodeId>, T
     Ok((Some(found.inode), changed_at))
 }
 
-/// An instant after all changes that the cluster has acknowledged.
+/// Returns an instant that is later than all changes that the cluster has acknowledged.
 pub(crate) async fn present(client: &Client) -> Result<Time> {
-    // The answer of a shard brings the cluster's time up to date.
+    // Any reply from a shard updates the client's view of the cluster's time.
     client.resolve("/").await.about("/")?;
     Ok(client.now())
 }

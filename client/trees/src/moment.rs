@@ -1,8 +1,8 @@
-//! A moment as people name it: by a time, or by a snapshot.
+//! A point in time as users specify it: either a time or the name of a snapshot.
 //!
-//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a
-//! script means. The exception is a time of the day alone, as in `15:00`: up to 0.4.0 that could only be a
-//! name, so a snapshot of that name comes first.
+//! Text that parses as a time always means that time, so a new snapshot never changes the meaning of a
+//! script. The exception is a bare time of day, such as `15:00`. Up to 0.4.0 such text could only be a
+//! snapshot name, so a snapshot with that name takes precedence.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,56 +13,57 @@ use crate::path::quoted;
 use crate::times::Typed;
 use crate::{About, ClusterPath, Error, Hint, Result};
 
-/// Says that the name of a snapshot follows, also if that reads as a time.
+/// Prefix that marks the rest as a snapshot name, even if it would parse as a time.
 const SNAPSHOT: &str = "snapshot:";
 
 /// A [time](crate::times), or the name of a snapshot.
 #[derive(Debug, Clone)]
 pub struct Moment {
     text: String,
-    /// The error says why the text is not a time.
+    /// The parsed time, or the reason why the text is not a time.
     time: Result<Typed, String>,
 }
 
 impl Moment {
-    /// Only the cluster knows whether a text is the name of a snapshot.
+    /// Parses a time or a snapshot name. A name is not checked here, because only the cluster knows its
+    /// snapshots.
     pub fn parse(text: &str) -> Result<Moment, String> {
         match Typed::parse(text) {
-            // No snapshot has such a name.
+            // Such text cannot be a snapshot name either.
             Err(why) if text.is_empty() || text.contains('/') => Err(why),
             time => Ok(Moment { text: text.to_owned(), time }),
         }
     }
 
-    /// What to type for the snapshot with a name.
+    /// Returns the text that a user must type to refer to the snapshot `name`.
     pub fn of_snapshot(name: &str) -> String {
         let is_time = Typed::parse(name).is_ok_and(|time| !time.is_clock());
         let is_plain = !is_time && !name.starts_with(SNAPSHOT) && !name.starts_with('-');
         if is_plain { name.to_owned() } else { format!("{SNAPSHOT}{name}") }
     }
 
-    /// As it was typed.
+    /// Returns the text as it was typed.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// `None` if the text can only be the name of a snapshot.
+    /// Returns the parsed time, or `None` if the text can only be the name of a snapshot.
     pub fn time(&self) -> Option<&Typed> {
         self.time.as_ref().ok()
     }
 
-    /// An instant that is not in the future. `paths` say which snapshot a name means.
+    /// Resolves to an instant that is not in the future. `paths` determine which snapshot a name refers to.
     pub async fn past(&self, client: &Client, paths: &[ClusterPath]) -> Result<Time> {
         self.read(client, paths, Typed::past_in, |instant| instant).await
     }
 
-    /// The same for the end of a period, which may be in the future.
+    /// Like `past`, but for the end of a period, which may be in the future.
     pub async fn limit(&self, client: &Client, paths: &[ClusterPath]) -> Result<Time> {
         self.read(client, paths, |time, client| time.in_cluster(client, Typed::limit), |instant| instant)
             .await
     }
 
-    /// The same for a time that a file may have, also before 1970.
+    /// Like `past`, but for a file timestamp, which may be before 1970.
     pub async fn of_file(&self, client: &Client, paths: &[ClusterPath]) -> Result<SystemTime> {
         self.read(client, paths, |time, _| time.of_file(), |at| UNIX_EPOCH + Duration::from_nanos(at.0)).await
     }
@@ -83,13 +84,14 @@ impl Moment {
         {
             return Ok(of_instant(instant));
         }
-        // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are
-        // before it.
+        // Any reply from a shard updates the client's view of the cluster's time, so that very recent changes
+        // are before "now".
         client.resolve("/").await.about("/")?;
         of_time(time, client).map_err(Error::invalid)
     }
 
-    /// The instant of the snapshot that the text names. `why` says why the text is not a time.
+    /// Returns the instant of the snapshot that the text names. `why` is the reason why the text is not a
+    /// time.
     async fn snapshot(&self, client: &Client, paths: &[ClusterPath], why: &str) -> Result<Time> {
         let name = self.text.strip_prefix(SNAPSHOT).unwrap_or(&self.text);
         instant_of(client, name, paths).await?.ok_or_else(|| {
@@ -100,7 +102,7 @@ impl Moment {
     }
 }
 
-/// The instant of the snapshot of this name that has all `paths`, if there is one.
+/// Returns the instant of the snapshot with this name that covers all `paths`, if there is one.
 async fn instant_of(client: &Client, name: &str, paths: &[ClusterPath]) -> Result<Option<Time>> {
     let paths: Vec<&[u8]> = paths.iter().map(ClusterPath::as_bytes).collect();
     match client.snapshot_for_all(name, &paths).await {
@@ -110,18 +112,18 @@ async fn instant_of(client: &Client, name: &str, paths: &[ClusterPath]) -> Resul
     }
 }
 
-/// A name that was missing at some time, and came later.
+/// A name that did not exist at a given time and was created later.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct CreatedLater {
     pub path: ClusterPath,
     pub at: Time,
-    /// It had another name before.
+    /// Whether the entry was moved here from another name.
     pub was_moved: bool,
 }
 
-/// If `path` was missing at the time of `view`: the first name on the way that was missing, and how it came
-/// after that. `None` if it was there, or has not been created since.
+/// Explains why `path` was missing at the time of `view`. Returns its first missing component, and when and
+/// how that appeared afterwards. Returns `None` if the path existed, or has not been created since.
 pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<CreatedLater>, ClientError> {
     if !view.resolve(path).await.is_err_and(|error| error.is_not_found()) {
         return Ok(None);
@@ -135,8 +137,8 @@ pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<Cre
     };
     let name = missing.name().unwrap_or_default();
     let then = view.time();
-    // A version that has died since is older than the living one. Longer names that begin with this one come
-    // after it.
+    // Check dead versions first, because a version that has since died is older than the living one. Longer
+    // names with this prefix sort after the name itself.
     for (dead, since) in [(true, then), (false, Time::ZERO)] {
         let options = ListOptions { dead, since, prefix: name.to_vec().into(), ..ListOptions::default() };
         if let Some(first) =

@@ -1,4 +1,4 @@
-//! Moves to a directory in other areas, where an inode cannot get a name.
+//! Moves entries by copying when the destination is in different areas, where the inode cannot be linked.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,31 +16,35 @@ use crate::{
     placeholders,
 };
 
-/// The key of a mover would cost more than the copy of a shorter file.
+/// Files smaller than this are moved without registering the mover's liveness key, which would cost more than
+/// the copy itself.
 const BRIEF_BYTES: u64 = 1 << 20;
 const MOVER_LIFETIME: Duration = Duration::from_secs(30);
 const UNFINISHED: &str = "a mount has not finished writing it, so nothing is moved; wait until it is closed, or remove it if that mount has died (below .eggs-uploads, an S3 upload is not completed)";
 
-/// After other errors, the copy may still get its name.
+/// Returns whether the cluster definitely refused the rename. After other errors, the rename may still take
+/// effect.
 fn is_refused<T>(placed: &Result<T>) -> bool {
     placed.as_ref().is_err_and(|error| error.refusal().is_some())
 }
 
-/// How the hidden names of the copies of `original` begin.
+/// Returns the prefix of the hidden names of copies of `original`.
 fn copy_prefix(original: InodeId) -> String {
     format!("{}{original}-", eggs_proto::names::MOVING)
 }
 
 impl Trees {
-    /// Does what [`Client::rename`](eggs_client::Client::rename) refuses with
-    /// [`is_other_area`](eggs_client::ClientError::is_other_area), as `mv` does between filesystems: it
-    /// copies, and then deletes the original. The copy appears whole, with all that is set on the directories
-    /// of the original. If a setting cannot go along, a mount is writing a file in the original, or the
-    /// original has changed while it was copied, this fails and nothing is moved. If a directory changes
-    /// after that, this fails and both stay.
+    /// Performs a move that [`Client::rename`](eggs_client::Client::rename) refuses with
+    /// [`is_other_area`](eggs_client::ClientError::is_other_area). Like `mv` between filesystems, this copies
+    /// and then deletes the original. The copy appears atomically, with all settings of the original
+    /// directories.
+    ///
+    /// Fails without moving anything if a setting cannot be transferred, if a mount is writing a file in the
+    /// original, or if the original changed while it was copied. If a directory changes after that, this
+    /// fails and both the original and the copy remain.
     pub async fn move_across(&self, from: &ClusterPath, to: &ClusterPath, replace: Replace) -> Result {
         let client = self.client();
-        // This stops at the first failure, whatever the observer would go on after.
+        // Drop the caller's observer, so that the move always stops at the first failure.
         let trees = Trees::new(client);
         let found = client.stat(from).await.about(from)?;
         let there = unless_missing(client.stat(to).await).about(to)?;
@@ -55,7 +59,7 @@ impl Trees {
         let above = client.directory(&from.parent()).await.about(from)?;
         let into = client.directory(&to.parent()).await.about(to)?;
         let _within = Internal(client).move_within(found.inode, &above, &into).await.about(from)?;
-        // Only a regular file under versioning has an answer.
+        // This request succeeds only for a regular file under versioning.
         let lock = unless_refused(client.object_lock(from.as_bytes(), None).await).about(from)?;
         if found.is_file() && lock.is_some_and(|lock| lock != ObjectLock::default()) {
             return Err(Error::refused(from, "operation not permitted: the file is locked"));
@@ -66,15 +70,15 @@ impl Trees {
             let _ = trees.remove_all(&copy).await;
         }
         placed?;
-        // A version that was saved since the copy must stay.
+        // Unlink only the inode that was copied, so that a version saved since then is kept.
         above.unlink_expected(from.name().unwrap_or_default(), found.inode).await.about(from)?;
         trees.remove_leftovers(found.inode, &to.parent()).await;
         Ok(())
     }
 
-    /// [`Trees::move_across`] of a directory, as rename(2) needs it. `replaces`: an empty directory at `to`
-    /// gives way, unless the move is refused. `is_wanted` is asked after the copying, when the move can still
-    /// be given up.
+    /// Performs [`Trees::move_across`] for a directory, with the semantics of rename(2). If `replaces` is
+    /// set, an empty directory at `to` is replaced, unless the move is refused. `is_wanted` is called after
+    /// the copy is made, when the move can still be cancelled.
     #[doc(hidden)]
     pub async fn rename_across(
         &self,
@@ -99,7 +103,7 @@ impl Trees {
             Ok(None)
         };
         if removed.is_err() {
-            // The first failure says more.
+            // Ignore a cleanup error, because the first failure is more informative.
             let _ = trees.remove_all(&copy).await;
         }
         let has_removed = removed?.is_some();
@@ -116,8 +120,8 @@ impl Trees {
         Ok(())
     }
 
-    /// Removes the copies that killed moves of `original` have left in a directory. The original must be
-    /// gone, so that no move of it can succeed any more. A failure here does not fail the move, which is
+    /// Removes the copies that killed moves of `original` have left in a directory. The original must already
+    /// be gone, so that no move of it can still succeed. Errors are ignored, because the move itself is
     /// complete.
     async fn remove_leftovers(&self, original: InodeId, directory: &ClusterPath) {
         let client = self.client();
@@ -126,7 +130,8 @@ impl Trees {
         let mut listing = found.list(ListOptions { prefix, ..ListOptions::default() });
         let Ok(Some(leftovers)) = listing.next_page().await else { return };
         for leftover in leftovers {
-            // A move that is still running must not give its name to a copy that is half removed.
+            // Rename the copy first, so that a move that is still running cannot publish a partly removed
+            // copy.
             let taken = directory.join(&[&leftover.name[..], b"-old"].concat());
             if client.rename(directory.join(&leftover.name), &taken, Replace::Refuse).await.is_ok() {
                 let _ = self.remove_all(&taken).await;
@@ -134,7 +139,8 @@ impl Trees {
         }
     }
 
-    /// Makes a whole copy under a hidden name, or none. Returns its path, and when it was begun.
+    /// Makes a complete copy under a hidden name, and removes it on failure. Returns the copy's path and the
+    /// instant at which copying began.
     async fn copy_beside(
         &self,
         from: &ClusterPath,
@@ -152,7 +158,7 @@ impl Trees {
                 CopyOptions { keeps_layouts: true, ..CopyOptions::new().recursive(true).preserve(true) };
             let failures = client.late_failure_count();
             self.copy(from, &copy, &options).await?;
-            // A client that holds directories may only have queued parts of the copy.
+            // A client with write delegations on directories may only have queued parts of the copy.
             client.sync().await.about(to)?;
             if client.late_failure_count() != failures {
                 return Err(Error::refused(from, "a queued change was refused while it was copied"));
@@ -164,15 +170,15 @@ impl Trees {
             !original.is_directory() && client.stat_inode(original).await.about(from)?.size < BRIEF_BYTES;
         let copied = if is_brief { copying.await } else { self.while_alive(&copy, copying).await };
         if let Err(error) = copied {
-            // The first failure says more.
+            // Ignore a cleanup error, because the first failure is more informative.
             let _ = self.remove_all(&copy).await;
             return Err(error);
         }
         Ok((copy, began))
     }
 
-    /// Runs `copying`, and holds a key beside the copy meanwhile. If this program dies, the janitor removes
-    /// the copy.
+    /// Runs `copying` while holding a liveness key next to the copy. If this process dies, the janitor
+    /// removes the copy.
     async fn while_alive(&self, copy: &ClusterPath, copying: impl Future<Output = Result>) -> Result {
         let client = self.client();
         let sign = [copy.as_bytes(), MOVER].concat();
@@ -187,7 +193,7 @@ impl Trees {
                 .hold("")
                 .await
         };
-        // A full quota or an older cluster may refuse it, and the move works without.
+        // A full quota or an older cluster may refuse the key. The move also works without it.
         let guard = hold.await.ok();
         let mut copying = std::pin::pin!(copying);
         let mut copied = None;
@@ -205,7 +211,7 @@ impl Trees {
         }
     }
 
-    /// Removes what was copied since `began`, and has handed over these settings.
+    /// Removes the original, whose copy was started at `began` and has taken over `settings`.
     async fn remove_original(&self, from: &ClusterPath, began: Time, settings: &BTreeSet<Setting>) -> Result {
         const CHANGED: &str =
             "the copy has its name and the settings, but this original was changed meanwhile, so it stays";
@@ -213,7 +219,7 @@ impl Trees {
             self.check_unchanged(from, began..Time::ZERO, CHANGED).await?;
             return self.remove_all(from).await;
         }
-        // Mounts and gateways use the original until they have noticed that it has left its path.
+        // Mounts and gateways keep using the original until they notice that it has left its path.
         let away = from.parent().join(format!("{MOVED}{}", began.0).as_bytes());
         self.client().rename(from, &away, Replace::Refuse).await.about(from)?;
         let renamed = self.client().at(Time::ZERO).lookup(&away).await.about(&away)?.created_at;
@@ -224,10 +230,10 @@ impl Trees {
         self.remove_all(&away).await
     }
 
-    /// An unset end is now.
+    /// Fails with the message `otherwise` if the tree changed during the period. An unset end means now.
     async fn check_unchanged(&self, path: &ClusterPath, during: Range<Time>, otherwise: &str) -> Result {
-        // History lacks placeholders. They are looked for first, so that the diff has one that is published
-        // in between.
+        // Placeholders do not appear in history. Look for them first, so that one that is published in
+        // between shows up in the diff.
         if during.end.is_unset() && placeholders::find(self, path).await?.is_some() {
             return Err(Error::refused(path, otherwise));
         }

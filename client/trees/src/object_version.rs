@@ -1,15 +1,15 @@
-//! What S3 knows about a version of a file: its id, and its object lock.
+//! The S3 properties of a file version: its id and its object lock.
 
 use eggs_client::key_versions::VersionId;
 use eggs_proto::{Date, Time, pb};
 
-/// A version of a file, as S3 has it. Without versioning and locks, it equals the default.
+/// A file version as S3 sees it. Equals the default value if there is no versioning and no lock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectVersion {
-    /// `None`: S3 does not show it as a version.
+    /// The version id, or `None` if S3 does not show the file as a version.
     pub id: Option<String>,
-    /// When its lock ends. `None` also if that has happened.
+    /// When the version's lock expires. `None` if it has no lock, or the lock has expired.
     pub locked_until: Option<Time>,
     pub has_legal_hold: bool,
 }

@@ -1,4 +1,4 @@
-//! What operations report while they run.
+//! Events that operations report while they run.
 
 use std::fmt;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, Time};
 
 use crate::{Error, ListedEntry, Totals, TreePath};
 
-/// Something that has happened in an operation.
+/// An event reported by an operation.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Event<'a> {
@@ -28,26 +28,26 @@ pub enum Event<'a> {
     Summed { path: &'a TreePath, totals: Totals },
     /// [`Trees::diff`](crate::Trees::diff) has found a difference.
     Differs(&'a crate::Difference),
-    /// [`Trees::verify`](crate::Trees::verify) has read a file, with or without faults.
+    /// [`Trees::verify`](crate::Trees::verify) has read a file, whether or not it found damage.
     Verified { path: &'a TreePath, verified: &'a Verified },
-    /// The same for a file in history, which had this path until `died_at`.
+    /// Like `Verified`, but for a file in history, which had this path until `died_at`.
     VerifiedVersion { path: &'a TreePath, died_at: Time, verified: &'a Verified },
     /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose
     /// subject may be above it.
     NotVerified { path: &'a TreePath, error: &'a Error },
-    /// [`Trees::cache`](crate::Trees::cache) has looked at a file, or has warmed it.
+    /// [`Trees::cache`](crate::Trees::cache) has inspected or warmed a file.
     Cached { path: &'a TreePath, cached: Cached },
-    /// An entry has its path again, or a copy of it has.
+    /// An entry, or a copy of it, was restored to its path.
     Undeleted { path: &'a TreePath, inode: InodeId },
-    /// What has this path is deleted, so that `inode` can be undeleted there.
+    /// The entry at this path is deleted, so that `inode` can be undeleted there.
     Displaced { path: &'a TreePath, inode: InodeId },
     /// An entry is not undeleted, because it was moved and still exists under the path `now`.
     StaysElsewhere { path: &'a TreePath, inode: InodeId, now: &'a TreePath },
-    /// The collector would remove this deleted name. `size` is that of the file, if the file goes with the
-    /// name.
+    /// The collector would remove this deleted name. `size` is the file's size if the file is removed along
+    /// with the name.
     Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
-    /// Something was left out, such as a link that a bucket cannot have, or a new file that a mount is still
-    /// writing. That is no failure.
+    /// An entry was skipped, such as a link that a bucket cannot store, or a new file that a mount is still
+    /// writing. This is not a failure.
     Skipped(&'a Error),
     /// The copy of this path lacks an attribute. Only the first ten such paths are reported; the summary
     /// counts all.
@@ -55,18 +55,18 @@ pub enum Event<'a> {
     /// A recursive `get` is about to overwrite this local file, which differs from its original in size or
     /// time.
     Overwriting(&'a Path),
-    /// A large file continues after the `bytes` that an interrupted run has copied. Here and below, `path` is
-    /// in the cluster.
+    /// The copy of a large file resumes after the `bytes` that an interrupted run has copied. In this and the
+    /// following events, `path` is a path in the cluster.
     Resumed { path: &'a str, bytes: u64 },
     /// The local part of a large file is being compared with its original, which takes a while.
     CheckingPartial { path: &'a str, bytes: u64 },
-    /// What an interrupted run has copied of a large file cannot be continued.
+    /// An interrupted copy of a large file cannot be resumed, and starts from the beginning.
     StartedOver { path: &'a str, reason: Restart },
-    /// The copy of a large file has failed or was dropped. The same call continues it after its last whole
-    /// span. If the copy is `in_cluster`, that works for an hour.
+    /// The copy of a large file has failed or was dropped. Repeating the call resumes it after its last
+    /// complete span. If the copy is `in_cluster`, resuming is possible for an hour.
     Interrupted { path: &'a str, in_cluster: bool },
-    /// A [`Watch`](crate::Watch) or [`Follower`](crate::Follower) has failed for a reason that may pass, and
-    /// tries again after a pause.
+    /// A [`Watch`](crate::Watch) or [`Follower`](crate::Follower) has hit an error that may be temporary, and
+    /// retries after a pause.
     Retrying(&'a Error),
     /// A dry run of a sync would change this path below the destination.
     WouldSync { change: SyncChange, path: &'a [u8], is_directory: bool },
@@ -77,28 +77,28 @@ pub enum Event<'a> {
     Salvaged { path: &'a crate::ClusterPath, local: &'a Path, size: u64, missing: &'a [Range<u64>] },
 }
 
-/// What a sync does to a path.
+/// The change that a sync makes to a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncChange {
     Add,
-    /// Copies it again, or sets its attributes.
+    /// The entry is copied again, or its attributes are set.
     Update,
     Remove,
 }
 
-/// Why a large file is copied from its beginning again.
+/// The reason why the copy of a large file starts over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Restart {
     LocalFileChanged,
-    /// The source of a copy within the cluster, or its attributes.
+    /// The source of a copy within the cluster was replaced, or its attributes have changed.
     SourceChanged,
-    /// The cluster has removed what was sent.
+    /// The cluster has removed the data that was already uploaded.
     Expired,
     SentPartUnusable,
     PartialFileMissing,
     PartialFileUnusable,
-    /// The file that was being fetched.
+    /// The file that was being downloaded has been replaced in the cluster.
     Replaced,
 }
 
@@ -116,9 +116,9 @@ impl fmt::Display for Restart {
     }
 }
 
-/// Gets the events of operations. Every `Fn(Event)` is one.
+/// Receives the events of operations. Implemented for every `Fn(Event)`.
 ///
-/// Several tasks may call it at the same time, and they wait for it.
+/// Several tasks may call the observer concurrently, and each blocks until it returns.
 pub trait Observer: Send + Sync + 'static {
     fn event(&self, event: Event<'_>);
 

@@ -1,7 +1,7 @@
-//! Gives the options of all operations one shape.
+//! A macro that gives the options of all operations a uniform API.
 
-/// Declares a type of options with private fields, `new`, and a setter for each field, which gets the field's
-/// comment. The fields after `without setters` get none, so that the type can have its own.
+/// Declares an options type with private fields, `new`, and a setter for each field, which gets the field's
+/// comment. Fields after `without setters` get no generated setter, so that the type can define its own.
 macro_rules! options {
     (
         $(#[$about:meta])*

@@ -1,8 +1,8 @@
-//! Finds mounts through which the local end of a copy leads into its end in the cluster.
+//! Detects mounts through which the local end of a copy overlaps its end in the cluster.
 //!
-//! Such a copy would copy its own copies without end, or remove its own source. The kernel's table says which
-//! directory of which cluster each mount shows, also for bind mounts. So the copy is refused before it
-//! changes anything.
+//! Such a copy would copy its own output endlessly, or remove its own source. The kernel's mount table says
+//! which directory of which cluster each mount shows, including bind mounts, so the copy can be refused
+//! before it changes anything.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -22,7 +22,7 @@ use crate::path::unescape;
 use crate::transfer::destination::INTO_ITSELF;
 use crate::{About, ClusterPath, Error, Hint, Result, local};
 
-/// Why a sync that removes files is refused.
+/// The error reason for a deleting sync that would remove its own source.
 pub(crate) const SOURCE_INSIDE: &str = "the source is inside the destination";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,30 +36,30 @@ pub(crate) struct CopyEnds<'a> {
     pub(crate) local: &'a Path,
     pub(crate) cluster: &'a ClusterPath,
     pub(crate) direction: Direction,
-    /// The copy removes what the source does not have.
+    /// Whether the copy removes destination entries that the source does not have.
     pub(crate) removes: bool,
     pub(crate) one_file_system: bool,
-    /// Whether the copy leaves out the directory with this path below its ends.
+    /// Returns whether the copy excludes the directory at this path, which is relative to the copy's ends.
     pub(crate) leaves_out: &'a (dyn Fn(&Path) -> bool + Sync),
 }
 
 /// A part of the local end that is in a mount of some cluster.
 struct Part {
     mounted: Mounted,
-    /// Its path below the local end. Empty if the local end itself is in the mount.
+    /// The part's path relative to the local end. Empty if the local end itself is in the mount.
     below: PathBuf,
-    /// Its path on this host.
+    /// The part's full path on this host.
     path: PathBuf,
 }
 
 impl<'a> CopyEnds<'a> {
-    /// A copy that takes everything and removes nothing.
+    /// Describes a copy that excludes nothing and removes nothing.
     pub(crate) fn new(local: &'a Path, cluster: &'a ClusterPath, direction: Direction) -> CopyEnds<'a> {
         CopyEnds { local, cluster, direction, removes: false, one_file_system: false, leaves_out: &|_| false }
     }
 
-    /// Refuses the copy if a mount leads from one end into the other. `view` is the tree that a source in the
-    /// cluster is in.
+    /// Refuses the copy if a mount leads from one end into the other. `view` is the view from which a source
+    /// in the cluster is read.
     pub(crate) async fn check(&self, view: &View) -> Result {
         let client = view.client();
         for part in self.parts() {
@@ -81,7 +81,8 @@ impl<'a> CopyEnds<'a> {
         Ok(())
     }
 
-    /// The parts that the copy does not leave out. Without /proc no mounts are known.
+    /// Returns the mounted parts that the copy does not exclude. If `/proc` is unavailable, no mounts are
+    /// found.
     fn parts(&self) -> Vec<Part> {
         let top = local::real_path(self.local);
         let mut parts = Vec::new();
@@ -107,10 +108,10 @@ impl<'a> CopyEnds<'a> {
         parts
     }
 
-    /// What the copy would do if the part `below` its local end is the directory `shown` of the cluster, and
-    /// whether that is to remove its source.
+    /// Returns the harm that the copy would do if the part at `below` in its local end is the cluster
+    /// directory `shown`. The flag is true if the copy would remove its source.
     fn harm(&self, below: &Path, shown: &Path, cluster: &Path) -> Option<(&'static str, bool)> {
-        // The path of the inner one of the two, below the end that it is in.
+        // The path of the inner directory, relative to the end that contains it.
         let (inner, is_in_local) = match (cluster.strip_prefix(shown), shown.strip_prefix(cluster)) {
             (Ok(rest), _) => (below.join(rest), true),
             (_, Ok(rest)) => (rest.to_owned(), false),
@@ -123,16 +124,17 @@ impl<'a> CopyEnds<'a> {
         } else if self.removes {
             Some((SOURCE_INSIDE, true))
         } else {
-            // A directory may be copied to one above it, as within the cluster. The copy of a mount inside it
-            // may go anywhere.
+            // A directory may be copied into one of its ancestors, as within the cluster. But if the mount is
+            // inside the local end, its contents could be copied anywhere.
             Some(("the copy could overwrite its own source", false)).filter(|_| below != Path::new(""))
         }
     }
 
-    /// Whether the copy both reads and changes the present tree there. Writing now does not change the past.
+    /// Returns whether the copy would both read and modify the current tree there. Reading history is safe,
+    /// because writes do not change it.
     async fn is_reached(&self, view: &View, part: &Part, shown: &Path, cluster: &Path) -> Result<bool> {
         match self.direction {
-            // The cluster has no such path as `.eggs/at/TIME`.
+            // Virtual paths such as `.eggs/at/TIME` do not exist in the cluster.
             Direction::IntoCluster => Ok(exists(view, shown).await? && !part.shows_past()),
             Direction::OutOfCluster if self.removes && part.is_inside() => Ok(true),
             Direction::OutOfCluster => {
@@ -147,7 +149,7 @@ impl Part {
         self.below != Path::new("")
     }
 
-    /// Its path in the cluster of the mount, if that is the cluster of `client`.
+    /// Returns the part's path in the cluster, assuming that the mount belongs to the cluster of `client`.
     async fn in_cluster(&self, client: &Client) -> Result<PathBuf> {
         let (_, mounted) = split_source(self.mounted.source.as_bytes());
         let mounted = PathBuf::from(OsString::from_vec(unescape(mounted)));
@@ -157,14 +159,16 @@ impl Part {
         Ok(path)
     }
 
-    /// The table does not show `mount --at`. Such a mount refuses every change as read-only, although the
-    /// table does not say so. It is asked for one that changes nothing.
+    /// Returns whether the mount was made with `mount --at`, which the mount table does not show. Such a
+    /// mount rejects every change as read-only without being listed as read-only, so this probes it with a
+    /// change that has no effect.
     fn shows_past(&self) -> bool {
         !self.mounted.read_only && rustix::fs::removexattr(&self.path, "user.eggs.none") == Err(Errno::ROFS)
     }
 }
 
-/// Whether a path is on the file system of a mount. The table also has mounts that others cover.
+/// Returns whether a path is on the file system of a mount. The mount table also lists mounts that are hidden
+/// by others.
 fn is_seen_at(mounted: &Mounted, path: &Path) -> bool {
     local::device(path)
         .is_some_and(|device| format!("{}:{}", major(device), minor(device)) == mounted.device())
@@ -174,7 +178,7 @@ async fn exists(view: &View, path: &Path) -> Result<bool> {
     Ok(unless_refused(view.resolve(path.as_os_str().as_bytes()).await).about(path.display())?.is_some())
 }
 
-/// A path of the cluster with the links resolved, as far as it exists.
+/// Returns a cluster path with links resolved in the part that exists.
 async fn real_path(view: &View, path: &Path) -> Result<PathBuf> {
     for above in path.ancestors() {
         let real = unless_refused(view.real_path(above.as_os_str().as_bytes()).await);
@@ -187,18 +191,18 @@ async fn real_path(view: &View, path: &Path) -> Result<PathBuf> {
     Ok(path.to_owned())
 }
 
-/// Whether a mount is of the cluster of `client`. The two may name it by different addresses.
+/// Returns whether a mount belongs to the cluster of `client`. The two may use different addresses for it.
 async fn is_of(client: &Client, mounted: &Mounted) -> Result<bool> {
     let host = this_host();
     let source = mount_text(mounted.source.as_bytes());
-    // A registry of 0.1.0 lists no mounts, and one that has just begun to lead lacks some.
+    // A version 0.1.0 registry lists no mounts, and a newly elected leader does not know all of them yet.
     let known = client.mounts().await.map(|known| known.mounts).unwrap_or_default();
     if known.iter().any(|known| known.alive && known.report.host == host && known.report.source == source) {
         return Ok(true);
     }
     let map = client.cluster_map().await.about("")?;
     let mut ours = resolved(map.stores.into_iter().map(|store| store.address).collect()).await;
-    // The cluster may be on another host, and then these addresses mean something else here.
+    // Ignore loopback addresses. If the cluster is on another host, they mean something else here.
     ours.retain(|address| !address.ip().is_loopback());
     ours.extend(resolved(client.options().shuckle.clone()).await);
     let theirs = split_source(mounted.source.as_bytes()).0.unwrap_or_default();

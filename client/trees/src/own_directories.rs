@@ -1,4 +1,4 @@
-//! The directories that are granted to a user, with what they hold and how much more fits.
+//! The directories granted to a user, with their usage and remaining quota.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -9,28 +9,30 @@ use tokio::time::timeout;
 
 use crate::{About, DirectoryPaths, Result, Trees};
 
-/// The list is also needed while a shard is down. This leaves time for the stored totals.
+/// Time limit for counting a directory's usage, because the list is also needed while a shard is down. It
+/// leaves enough time to fall back to the stored totals.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A directory that is granted to the user, or to a group of the user.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct OwnDirectory {
-    /// The grant with the highest role there.
+    /// The grant with the highest role on this directory.
     pub grant: Grant,
-    /// Whether the grant's path leads to it, as in [`DirectoryPaths::of_grants`].
+    /// Whether the directory was found at the grant's path, as in [`DirectoryPaths::of_grants`].
     pub is_found: Option<bool>,
-    /// `None`: it is gone or not marked yet, or a shard has not answered within seconds.
+    /// The directory's usage. `None` if it is deleted or not marked yet, or if a shard did not reply within a
+    /// few seconds.
     pub usage: Option<Usage>,
-    /// The limit of the tightest quota at or above it, in bytes. `None` without a quota, or if it is not
-    /// known.
+    /// The limit of the tightest quota at or above the directory, in bytes. `None` if there is no quota or it
+    /// is unknown.
     pub quota_bytes: Option<u64>,
-    /// What that quota has left.
+    /// The bytes remaining under that quota.
     pub quota_bytes_left: Option<u64>,
 }
 
 impl Trees {
-    /// The directories that are granted to this client's user, by path.
+    /// Returns the directories granted to this client's user, sorted by path.
     pub fn own_directories(&self) -> BoxFuture<'_, Result<Vec<OwnDirectory>>> {
         Box::pin(async move {
             let client = &self.client;

@@ -14,7 +14,7 @@ use crate::run::Run;
 use crate::{About, ClusterPath, Operation, Result, Trees};
 
 const SET_USER: u32 = 0o4000;
-/// The set-group-id bit, with the permission without which it does not apply to programs.
+/// The set-group-id bit together with group execute, without which it does not apply to programs.
 const SET_GROUP: u32 = 0o2010;
 
 options! {
@@ -24,14 +24,14 @@ options! {
         uid: Option<u32>,
         /// The new group.
         gid: Option<u32>,
-        /// Changes a directory with everything in it. Links in it are changed themselves, and not followed.
+        /// Changes a directory recursively. Links in it are changed themselves, and not followed.
         recursive: bool,
     }
 }
 
 impl Trees {
-    /// Changes the owner or group of what a path leads to, and returns the number of entries changed. As on
-    /// Linux, a program loses its set-user-id and set-group-id bits.
+    /// Changes the owner or group of a path, following links, and returns the number of entries changed. As
+    /// on Linux, a program loses its set-user-id and set-group-id bits.
     pub fn chown<'a>(&'a self, path: &'a ClusterPath, options: &'a ChownOptions) -> Operation<'a, u64> {
         Box::pin(async move {
             let run = Run::new(self);
@@ -77,7 +77,7 @@ impl PageVisitor for Chown {
         entry.metadata.is_some().then_some(())
     }
 
-    /// Skips entries that another program removes meanwhile.
+    /// Changes the entries of a page, skipping any that are removed concurrently.
     async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
         let change = |entry: Entry| async move {
             let Some(found) = &entry.metadata else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Lists the directories of a tree in parallel, and calls a visitor for each page of entries.
 //!
-//! Other programs may remove entries during the walk. One rule, [`skips_vanished`], says what a directory
-//! means that is gone when its turn comes. Operations that read deleted entries, merge two listings or need
+//! Other programs may remove entries during the walk. [`skips_vanished`] decides how to treat a directory
+//! that is gone by the time it is visited. Operations that read deleted entries, merge two listings or need
 //! an order use [`walk`] directly.
 
 use std::future::ready;
@@ -17,9 +17,10 @@ use crate::{Error, Result, TreePath, placeholders};
 /// A directory, with the visitor's state for it.
 pub(crate) struct Node<S = ()> {
     pub(crate) inode: InodeId,
-    /// Only for messages and events: a tree may be deeper than paths are long.
+    /// The directory's path. Used only for messages and events, because a deep tree may exceed the maximum
+    /// path length.
     pub(crate) path: TreePath,
-    /// 0 for a directory that the caller has named.
+    /// Depth below the root of the walk, which is 0 for a directory that the caller named.
     pub(crate) depth: u32,
     pub(crate) state: S,
 }
@@ -30,16 +31,16 @@ impl<S> Node<S> {
     }
 }
 
-/// The work on the entries of each directory.
+/// A visitor that processes the entries of each directory, page by page.
 pub(crate) trait PageVisitor: Send + Sync + 'static {
     type State: Send + Sync + 'static;
 
-    /// Whether it copies or deletes by what is listed, so that a vanished directory must never pass for an
-    /// empty one.
+    /// Whether the visitor copies or deletes based on the listing, so that a vanished directory must never be
+    /// mistaken for an empty one.
     const NEEDS_EVERY_DIRECTORY: bool;
 
-    /// Whether [`placeholders`] are reported as left out, and are not in its pages. Nor are unfinished
-    /// uploads of S3.
+    /// Whether [`placeholders`] are omitted from the pages and reported as skipped. Unfinished S3 uploads are
+    /// then omitted too.
     const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
     /// Runs before the first page.
@@ -47,10 +48,10 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
         ready(Ok(()))
     }
 
-    /// The state for a directory in `node`. With `None` it is not visited.
+    /// Returns the state for a subdirectory of `node`, or `None` to skip it.
     fn below(&self, node: &Node<Self::State>, entry: &Entry) -> Option<Self::State>;
 
-    /// Works on a page, which includes directories. Returns true if it has reported a refusal.
+    /// Processes a page of entries, including directories. Returns true if it has reported a refusal.
     ///
     /// An entry lacks its metadata if its inode has vanished, or is outside the user's grants.
     fn page(
@@ -64,7 +65,7 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
         ready(Ok(()))
     }
 
-    /// Sees the error of a directory that cannot be listed, and returns the error to report.
+    /// Called with the error for a directory that cannot be listed. Returns the error to report.
     fn not_listed(&self, _path: &TreePath, error: Error) -> Error {
         error
     }
@@ -81,9 +82,9 @@ pub(crate) async fn visit<V: PageVisitor>(
     walk::visit(Arc::new(pager), roots, run).await
 }
 
-/// Whether a directory that is not found is skipped, as if it had been removed before the walk. It is an
-/// error instead if the caller has named it, if it is missing from history, or if the visitor needs every
-/// directory.
+/// Returns whether a missing directory is skipped, as if it had been removed before the walk. A missing
+/// directory is an error instead if the caller named it, if it is missing from history, or if the visitor
+/// needs every directory.
 fn skips_vanished<V: PageVisitor>(view: &View, node: &Node<V::State>) -> bool {
     node.depth > 0 && view.time().is_unset() && !V::NEEDS_EVERY_DIRECTORY
 }

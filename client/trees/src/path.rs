@@ -1,4 +1,4 @@
-//! Paths inside the cluster, as typed: absolute, any bytes, no working directory.
+//! User-supplied paths inside the cluster. They are always absolute and may contain arbitrary bytes.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -11,7 +11,7 @@ use eggs_proto::names::{self, NameError};
 
 use crate::{About, Error, Hint, Result};
 
-/// Marks a path as one in the cluster. `sync` needs it, and the other commands accept it.
+/// Prefix that marks a path as being in the cluster. `sync` requires it, and the other commands accept it.
 pub const IN_CLUSTER: &str = "eggs:";
 
 /// An absolute path inside the cluster: `/`, or `/` and names with `/` between them. Repeated
@@ -39,7 +39,8 @@ impl ClusterPath {
             if name == b".." {
                 return Err("'..' cannot be used in a path in the cluster; write the path out".to_owned());
             }
-            // The cluster refuses names that are too long (exit code 1); they are no wrong usage.
+            // Leave overlong names for the cluster to refuse (exit code 1), because they are not usage
+            // errors.
             names::validate(name).or_else(|error| match error {
                 NameError::TooLong => Ok(()),
                 error => Err(error.to_string()),
@@ -65,7 +66,7 @@ impl ClusterPath {
         &self.bytes
     }
 
-    /// It was typed with a `/` at its end: a directory is meant.
+    /// Returns whether the path was typed with a trailing `/`, which means that it must be a directory.
     pub fn means_directory(&self) -> bool {
         self.into
     }
@@ -74,7 +75,7 @@ impl ClusterPath {
         self.bytes == b"/"
     }
 
-    /// The last name; `None` for the root.
+    /// Returns the last component, or `None` for the root.
     pub fn name(&self) -> Option<&[u8]> {
         self.components().next_back()
     }
@@ -83,14 +84,14 @@ impl ClusterPath {
         self.bytes.split(|&byte| byte == b'/').filter(|name| !name.is_empty())
     }
 
-    /// The directory it is in; the root is in itself.
+    /// Returns the parent directory. The root is its own parent.
     #[must_use]
     pub fn parent(&self) -> ClusterPath {
         let cut = self.bytes.iter().rposition(|&byte| byte == b'/').unwrap_or(0);
         ClusterPath { bytes: self.bytes[..cut.max(1)].to_vec(), into: false }
     }
 
-    /// The path of `name` in this directory.
+    /// Returns the path of `name` in this directory.
     #[must_use]
     pub fn join(&self, name: &[u8]) -> ClusterPath {
         let mut bytes = if self.is_root() { Vec::new() } else { self.bytes.clone() };
@@ -99,14 +100,14 @@ impl ClusterPath {
         ClusterPath { bytes, into: false }
     }
 
-    /// Whether `self` is `other` or below it.
+    /// Returns whether `self` is `other` or below it.
     pub fn is_within(&self, other: &ClusterPath) -> bool {
         let mut names = self.components();
         other.components().all(|name| names.next() == Some(name))
     }
 }
 
-/// Follows links at the end of a path. The target may be missing, but not the directory that it would be in.
+/// Follows links at the end of a path. The target may be missing, but its parent directory must exist.
 pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath> {
     match view.real_path(path.as_bytes()).await {
         Ok(real) => ClusterPath::parse(&real).map_err(|error| Error::refused(path, error)),
@@ -114,13 +115,14 @@ pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath
     }
 }
 
-/// The attributes of what a path leads to, behind links.
+/// Returns the metadata of a path, following links.
 pub(crate) async fn stat_behind_links(view: &View, path: &ClusterPath) -> Result<Metadata> {
     let real = behind_links(view, path).await?;
     view.stat(real.as_bytes()).await.about(path)
 }
 
-/// As [`stat_behind_links`]. `None`: it leads to nothing, also if a link dangles or a file is in the way.
+/// Like [`stat_behind_links`], but returns `None` if the path does not exist. This includes dangling links
+/// and paths that go through a file.
 pub(crate) async fn find_behind_links(view: &View, path: &ClusterPath) -> Result<Option<Metadata>> {
     match stat_behind_links(view, path).await {
         Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => Ok(None),
@@ -128,7 +130,7 @@ pub(crate) async fn find_behind_links(view: &View, path: &ClusterPath) -> Result
     }
 }
 
-/// The path in `eggs:/path`, for an operand that is not always a path in the cluster.
+/// Returns the path part of `eggs:/path`, for an operand that may be either local or in the cluster.
 pub fn marked(typed: &OsStr) -> Option<&[u8]> {
     typed.as_bytes().strip_prefix(IN_CLUSTER.as_bytes()).filter(|path| path.starts_with(b"/"))
 }
@@ -178,7 +180,7 @@ impl fmt::Debug for ClusterPath {
     }
 }
 
-/// Bytes for people: UTF-8 as it is, control letters and bytes that are not UTF-8 as `\xHH`.
+/// Formats bytes as human-readable text. Control characters and invalid UTF-8 become `\xHH`.
 pub fn escape(bytes: &[u8]) -> String {
     let hex = |byte: &u8| format!("\\x{byte:02x}");
     let mut text = String::with_capacity(bytes.len());
@@ -195,12 +197,13 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
-/// As [`escape`], and a backslash is `\x5c`. So different bytes never have the same text.
+/// Like [`escape`], but also writes a backslash as `\x5c`, so that different inputs never produce the same
+/// text.
 pub fn escape_exactly(bytes: &[u8]) -> String {
     bytes.split(|&byte| byte == b'\\').map(escape).collect::<Vec<_>>().join(r"\x5c")
 }
 
-/// The bytes that [`escape`] has made a text of.
+/// Reverses [`escape`].
 pub(crate) fn unescape(mut text: &[u8]) -> Vec<u8> {
     let byte_of = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
     let mut bytes = Vec::with_capacity(text.len());
@@ -212,7 +215,7 @@ pub(crate) fn unescape(mut text: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A path to paste into a shell. One that cannot be printed as it is gets the `$'…'` of bash and zsh.
+/// Quotes a path for pasting into a shell. Unprintable paths use the `$'…'` syntax of bash and zsh.
 pub fn quoted(path: impl AsRef<[u8]>) -> String {
     let path = path.as_ref();
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-+,:@%".contains(letter);

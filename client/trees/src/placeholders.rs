@@ -1,7 +1,8 @@
-//! New files that a mount has not published yet (SH-23). They look empty, whatever was written to them.
+//! Placeholders are new files that a mount has not published yet (SH-23). They look empty regardless of what
+//! has been written to them.
 //!
-//! A copy of a tree leaves them out, as a snapshot does, and keeps what the destination has under their
-//! names. A move that copies is refused, because it would take their names from their writers.
+//! A tree copy skips them, as a snapshot does, and keeps whatever the destination has under their names. A
+//! move by copying is refused, because it would take the names away from their writers.
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
@@ -43,7 +44,7 @@ pub(crate) async fn find(trees: &Trees, path: &ClusterPath) -> Result<Option<Tre
     Ok(listing.is_placeholder(top.inode).then(|| path.into()))
 }
 
-/// Whether a mount has reported that it is changing the file.
+/// Returns whether a mount has reported that it is changing the file.
 async fn is_written(
     client: &Client,
     file: InodeId,
@@ -88,8 +89,8 @@ impl Visitor for Search {
     }
 }
 
-/// Whether this is the directory with the parts of unfinished S3 uploads. No copy reads, writes or removes
-/// it.
+/// Returns whether this is the directory that holds the parts of unfinished S3 uploads. Copies never read,
+/// write or remove it.
 pub(crate) fn is_uploads(name: &[u8], is_directory: bool) -> bool {
     is_directory && name == eggs_s3_core::key::UPLOADS.as_bytes()
 }

@@ -1,4 +1,4 @@
-//! Policies as people type and read them, and changes of several at once.
+//! Policies in human-readable form, and changes to several policies in one call.
 //!
 //! ```no_run
 //! # async fn example(trees: eggs_trees::Trees) -> Result<(), Box<dyn std::error::Error>> {
@@ -31,8 +31,8 @@ use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
-/// Part of a shard's refusal when a directory remembers no further former policies. Replicas store that text,
-/// so it stays.
+/// Part of a shard's error when a directory cannot record any more former policies. Replicas store this text,
+/// so it must not change.
 const TOO_OFTEN: &str = "changed too often within a day";
 
 /// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`,
@@ -50,8 +50,8 @@ impl FromStr for Setting {
     }
 }
 
-/// Policies without values, parsed from the name of one, or from `all`. That leaves out `share`, which the
-/// root of a new cluster would lose.
+/// A set of policies without values, parsed from one policy name or from `all`. `all` excludes `share`, which
+/// the root of a new cluster would otherwise lose.
 #[derive(Debug, Clone, Default)]
 pub struct Kinds {
     stored: Vec<PolicyKind>,
@@ -110,7 +110,7 @@ impl FromStr for Kinds {
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct PolicyChange {
-    /// How files are stored. `None` unsets the policy.
+    /// Changes to the storage policies. `None` unsets the policy.
     stored: Vec<(PolicyKind, Option<Policies>)>,
     kept: Kept,
     unset_words: Vec<Word>,
@@ -152,7 +152,8 @@ impl PolicyChange {
             Parsed::Lifetime(word, ns) => self.lifetimes.set(word, ns)?,
             Parsed::Kept(more) => {
                 let kept = self.kept;
-                // `lines` has both `snapshot=30d` and `keep=30d`, and scripts pass them on.
+                // Allow equal values, because `lines` prints both `snapshot=30d` and `keep=30d`, and scripts
+                // pass both back.
                 let differs =
                     |word: &Word| word.of(&kept).zip(word.of(&more)).is_some_and(|(one, other)| one != other);
                 if let Some(word) = Word::ALL.into_iter().find(differs) {
@@ -183,12 +184,13 @@ impl PolicyChange {
         self
     }
 
-    /// A policy that keeps less than before takes effect at once, instead of a day later.
+    /// Makes a policy that keeps less than before take effect immediately, instead of a day later.
     pub fn at_once(self, at_once: bool) -> PolicyChange {
         PolicyChange { at_once, ..self }
     }
 
-    /// Whether all that it says about the past is to keep everything. Then there is no mistake to wait for.
+    /// Returns whether every history setting in this change keeps everything. Such a change needs no grace
+    /// period, because it cannot remove anything by mistake.
     fn ends_nothing(&self) -> bool {
         let keeps_all = |word: Word| match word {
             Word::Keep | Word::Versions => word.of(&self.kept).is_none_or(|value| value == word.unsaid()),
@@ -198,22 +200,23 @@ impl PolicyChange {
     }
 }
 
-/// What follows from [`Trees::change_policies`].
+/// The result of [`Trees::change_policies`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct PoliciesChanged {
-    /// The policies as they are now.
+    /// The directory's policies after the change.
     pub policies: DirectoryPolicies,
-    /// If the change was about how new files are stored: the [`shortages`] of the cluster, usually none.
+    /// The cluster's [`shortages`], usually none. Set only if the change affects how new files are stored.
     pub shortages: Option<Vec<Shortage>>,
-    /// If it was about how long the past is kept: an estimate of what is due when it takes effect.
+    /// An estimate of what becomes collectable when the change takes effect. Set only if the change affects
+    /// how long history is kept.
     pub collectable: Option<Collectable>,
-    /// The change asks for spans to move to a bucket, and the cluster has none.
+    /// Whether the change asks for spans to move to a bucket although the cluster has none.
     pub lacks_bucket: bool,
 }
 
 impl PoliciesChanged {
-    /// What the cluster lacks for these policies, one sentence each.
+    /// Returns one sentence for each resource that the cluster lacks for these policies.
     #[doc(hidden)]
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let no_bucket = self
@@ -224,8 +227,7 @@ impl PoliciesChanged {
 }
 
 impl Trees {
-    /// Sets and unsets policies of a directory. Only admins may change `share`, and how long the past is
-    /// kept.
+    /// Sets and unsets policies of a directory. Only admins may change `share` or how long history is kept.
     pub fn change_policies<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -233,7 +235,7 @@ impl Trees {
     ) -> BoxFuture<'a, Result<PoliciesChanged>> {
         Box::pin(async move {
             match self.apply_change(path, change).await {
-                // A change at once needs no room for the former policy.
+                // Retry as an immediate change, which does not need to record the former policy.
                 Err(error) if error.reason().contains(TOO_OFTEN) && change.ends_nothing() => {
                     let at_once = change.clone().at_once(true);
                     self.apply_change(path, &at_once).await
@@ -293,7 +295,8 @@ impl Trees {
                 ..
             } = change;
             let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
-            // What needs an admin comes first: if the caller is not one, nothing has been changed.
+            // Apply the changes that need an admin first, so that nothing is changed if the caller is not
+            // one.
             let changes_locking = self.change_locking(path, change).await?;
             let changes_lifetimes = self.change_lifetimes(path, change).await?;
             if share.is_some() || *unset_share {
@@ -309,7 +312,8 @@ impl Trees {
                 client.set_policy(path, *kind, value.clone()).await.about(path)?;
             }
             let mut policies = client.policies(path).await.about(path)?;
-            // `all` also works before the cluster knows these words.
+            // Skip the request if there is nothing to set or unset, so that unsetting `all` also works on a
+            // cluster that does not support these policies yet.
             if tiers.if_set().is_some()
                 || unset_tiers.if_set().and(Tiers::of(&policies.own).if_set()).is_some()
             {
@@ -326,7 +330,7 @@ impl Trees {
                 let map = client.cluster_map().await.about("")?;
                 changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
             }
-            // The janitor looks at the policies again when it gets a job to collect.
+            // The janitor rereads the policies when it gets a collection job.
             if is_about_past || changes_locking || changes_lifetimes {
                 changed.collectable = collect_and_estimate(&Run::new(self), path, *at_once).await?;
             }
@@ -334,8 +338,8 @@ impl Trees {
         })
     }
 
-    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock`. Returns whether the change is about
-    /// them.
+    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock`. Returns whether the change affects any
+    /// of them.
     async fn change_lifetimes(&self, path: &ClusterPath, change: &PolicyChange) -> Result<bool> {
         if change.lifetimes == Lifetimes::default() {
             return Ok(false);
@@ -346,10 +350,11 @@ impl Trees {
         Ok(true)
     }
 
-    /// Sets or unsets `locked`. Returns whether the change is about that.
+    /// Sets or unsets `locked`. Returns whether the change affects it.
     async fn change_locking(&self, path: &ClusterPath, change: &PolicyChange) -> Result<bool> {
         let client = &self.client;
-        // `all` also works for the admin of an area, and before the cluster knows this policy.
+        // Unset only if it is set, so that unsetting `all` also works for an area's admin, and on a cluster
+        // that does not support this policy yet.
         let unsets =
             change.unset_locked && retention::locked(&client.policies(path).await.about(path)?.own).is_some();
         if change.locked.is_none() && !unsets {
@@ -361,18 +366,18 @@ impl Trees {
     }
 }
 
-/// A policy as people read it. `name=text` parses as a [`Setting`].
+/// A policy in human-readable form. `name=text` parses as a [`Setting`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Line {
     pub name: &'static str,
     pub text: String,
-    /// It is set on the directory itself, not inherited.
+    /// Whether the policy is set on the directory itself, as opposed to inherited.
     pub is_own: bool,
 }
 
-/// The policies that hold in a directory. All but `snapshot`, `span`, `block` and `stripe` are listed only if
-/// they are set there or above.
+/// Returns the effective policies of a directory. `snapshot`, `span`, `block` and `stripe` are always listed,
+/// and the others only if they are set on the directory or above it.
 pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let DirectoryPolicies { own, effective } = policies;
     let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
@@ -402,19 +407,20 @@ pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     stored.chain(words).chain(locked).chain(share).chain(tiers).chain(lifetimes::lines(policies)).collect()
 }
 
-/// The names and texts of `snapshot`, `span`, `block` and `stripe`.
+/// Returns the names and texts of `snapshot`, `span`, `block` and `stripe`.
 pub fn texts(policies: &Policies) -> impl Iterator<Item = (&'static str, String)> {
     KINDS.into_iter().map(|(name, kind)| (name, text::text(policies, kind)))
 }
 
-/// The policy as version 0.1.0 shows it, also where that version stored it and it has no effect until it is
-/// set again.
+/// Returns the `snapshot` policy as version 0.1.0 shows it. This includes a policy that 0.1.0 stored, which
+/// has no effect until it is set again.
 fn stored_snapshot(policies: &Policies) -> Option<SnapshotPolicy> {
     let kept = text::snapshot_of(policies);
     kept.filter(|kept| *kept != SnapshotPolicy::default()).or(policies.snapshot).or(kept)
 }
 
-/// Policies as numbers, in the form of `eggsctl policy get --json`. Absent policies are null.
+/// Returns policies with numeric values, in the format of `eggsctl policy get --json`. Absent policies are
+/// null.
 pub fn json(policies: &Policies) -> Value {
     json!({
         "snapshot": stored_snapshot(policies).map(|policy| json!({
@@ -487,7 +493,7 @@ mod tests {
         }
     }
 
-    /// As in version 0.1.0, which had neither of the others.
+    /// This matches version 0.1.0, which had neither `daily` nor `weekly`.
     #[test]
     fn snapshot_stands_for_keep_and_versions() {
         let words = |text: &str| text.parse::<Kinds>().unwrap().words;

@@ -1,8 +1,8 @@
-//! Policies as they are typed and printed: one word each, `span=4K:inline,64K:mirror3,64M:4+2`.
+//! Parses and prints policies, each as a single argument such as `span=4K:inline,64K:mirror3,64M:4+2`.
 //!
-//! Sizes are powers of 1024 (`4K`, `64M`); rules are for spans (or blocks) of up to that size, in rising
-//! order. How long the past is kept is said in several words, `keep=30d versions=100 daily=7`, or as in
-//! version 0.1.0, `snapshot=30d,100v`.
+//! Sizes are powers of 1024 (`4K`, `64M`). Each rule applies to spans (or blocks) of up to its size, and
+//! rules are in ascending order. History retention is given as several settings, `keep=30d versions=100
+//! daily=7`, or in the form of version 0.1.0, `snapshot=30d,100v`.
 //!
 //! `tests/fuzz` compiles this file without the client, so it imports only `eggs_proto`, `sizes` and the
 //! durations.
@@ -36,18 +36,18 @@ pub(crate) enum Parsed {
         kind: PolicyKind,
         value: Box<Policies>,
     },
-    /// Words on how long the past is kept. The others stay as they are.
+    /// History retention settings. Settings that are not given stay unchanged.
     Kept(Kept),
     Locked(bool),
     Share(bool),
-    /// One word on when spans move to a bucket.
+    /// One setting that controls when spans move to a bucket.
     Tiers(Tiers),
     Versioning(VersioningChange),
-    /// In nanoseconds.
+    /// A lifetime setting and its value in nanoseconds.
     Lifetime(Lifetime, u64),
 }
 
-/// Parses `span=…`, `block=…`, `stripe=…`, `share=…`, `snapshot=…`, or a word on how long the past is kept.
+/// Parses `span=…`, `block=…`, `stripe=…`, `share=…`, `snapshot=…`, or a history retention setting.
 pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     let (name, rest) =
         text.split_once('=').ok_or("KIND=RULES is expected, as in span=64K:mirror3,64M:4+2")?;
@@ -83,8 +83,8 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     Ok(Parsed::Stored { kind, value: Box::new(value) })
 }
 
-/// Whether `text` is the value that is printed as `printed`, also in other usual words. `keep=never` is left
-/// out, since it may mean both "nothing" and "forever".
+/// Returns whether `text` is `printed` or a common synonym of it. `keep=never` is not accepted, because it
+/// could mean either "nothing" or "forever".
 fn means(text: &str, printed: &str) -> bool {
     let others: &[&str] = match printed {
         "all" => &["forever", "always", "unlimited"],
@@ -102,7 +102,7 @@ fn versioning(text: &str) -> Result<VersioningChange, String> {
     }
 }
 
-/// Finds a word on how long files and their versions last.
+/// Looks up, by name, a setting for the lifetime of files and their versions.
 pub(crate) fn lifetime(name: &str) -> Option<Lifetime> {
     Lifetime::ALL.into_iter().find(|word| word.name() == name)
 }
@@ -115,7 +115,7 @@ fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
     let wrong = || format!("{}: '{text}': {named} or a time is expected, as in 30d or 12h", word.name());
     let time = parse_duration(text).map_err(|_| wrong())?;
     if word == Lifetime::Expire && time.is_zero() {
-        // People may take it for "off".
+        // Users may mistake 0 for "off".
         return Err("expire: 0 would delete every file at once; use never, or a time".to_owned());
     }
     let ns = u64::try_from(time.as_nanos()).unwrap_or(ALL_TIME);
@@ -124,13 +124,13 @@ fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
     retention::validate(&kept).map(|()| ns)
 }
 
-/// The text of a value of such a word.
+/// Formats the value of a lifetime setting.
 pub(crate) fn lifetime_text(word: Lifetime, ns: u64) -> String {
     let (named_ns, named) = word.named_value();
     if ns == named_ns { named.to_owned() } else { duration_text(Duration::from_nanos(ns)) }
 }
 
-/// The word of this name, with any value.
+/// Looks up a tiering setting by name. The result has that one setting filled in with an arbitrary value.
 pub(crate) fn tier_word(name: &str) -> Option<Tiers> {
     let [cloud_ns, local_ns] = ["cloud", "local"].map(|word| (name == word).then_some(NEVER));
     Tiers { cloud_ns, local_ns, spill: (name == "spill").then_some(false) }.if_set()
@@ -152,7 +152,7 @@ fn tiers(name: &str, text: &str) -> Result<Tiers, String> {
     })
 }
 
-/// The names of the three words, and the texts of those that are set.
+/// Returns the names of the three tiering settings, with the formatted values of those that are set.
 pub(crate) fn tier_texts(Tiers { cloud_ns, local_ns, spill }: Tiers) -> [(&'static str, Option<String>); 3] {
     let age = |age: Option<u64>, never: &str| {
         age.map(|age| if age == NEVER { never.to_owned() } else { duration_text(Duration::from_nanos(age)) })
@@ -170,7 +170,7 @@ pub(crate) fn switch_text(is_on: bool) -> &'static str {
     if is_on { "on" } else { "off" }
 }
 
-/// Finds a word on how long the past is kept.
+/// Looks up a history retention setting by name.
 pub(crate) fn word(name: &str) -> Option<Word> {
     Word::ALL.into_iter().find(|word| word.name() == name)
 }
@@ -194,13 +194,14 @@ fn kept(word: Word, text: &str) -> Result<Kept, String> {
     Ok(kept)
 }
 
-/// The text of a word, without its name, as [`parse`] reads it. `None` if the word is unset.
+/// Formats the value of a retention setting as [`parse`] reads it, without its name. Returns `None` if it is
+/// unset.
 pub(crate) fn word_text(policies: &Policies, word: Word) -> Option<String> {
     let kept = policies.retention.as_ref()?.kept?;
     word.of(&kept).map(|value| value_text(word, value))
 }
 
-/// The text of a value of a word.
+/// Formats a value of a retention setting.
 pub(crate) fn value_text(word: Word, value: u64) -> String {
     match word {
         Word::Keep | Word::Versions if value == word.unsaid() => "all".to_owned(),
@@ -216,8 +217,8 @@ pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     })
 }
 
-/// The last rule needs no size. If it is the only one, the shortest files stay inline, as they do without a
-/// policy.
+/// Parses a span policy. The last rule needs no size. If it is the only rule, the smallest files stay inline,
+/// as they do without a policy.
 fn span(text: &str) -> Result<SpanPolicy, String> {
     let count = text.split(',').count();
     let rule = |(n, rule): (usize, &str)| {
@@ -307,14 +308,14 @@ fn snapshot(text: &str) -> Result<SnapshotPolicy, String> {
     Ok(policy)
 }
 
-/// `64K`, `64KiB`, `65536`.
+/// Parses a size such as `64K`, `64KiB` or `65536`.
 fn size_of(text: &str) -> Result<u32, String> {
     let wrong = |_| format!("'{text}' is not a valid size; use 4096, 64K or 8M (powers of 1024)");
     let bytes = sizes::typed(text).map_err(wrong)?;
     u32::try_from(bytes).map_err(|_| format!("'{text}' is too large"))
 }
 
-/// What [`parse`] reads, without the name.
+/// Formats a policy's value as [`parse`] reads it, without its name.
 pub(crate) fn text(policies: &Policies, kind: PolicyKind) -> String {
     let text = match kind {
         PolicyKind::PolicySpan => policies.span.as_ref().map(|policy| {
@@ -339,7 +340,7 @@ pub(crate) fn text(policies: &Policies, kind: PolicyKind) -> String {
     text.unwrap_or_else(|| "unset".to_owned())
 }
 
-/// How long the past is kept, in the form of version 0.1.0.
+/// Returns the history retention in the form of version 0.1.0.
 pub(crate) fn snapshot_of(policies: &Policies) -> Option<SnapshotPolicy> {
     let kept = policies.retention.as_ref().and_then(|retention| retention.kept);
     kept.and_then(|kept| retention::to_snapshot(&kept)).or(policies.snapshot)

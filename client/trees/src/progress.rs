@@ -11,48 +11,50 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 struct Counters {
     files: AtomicU64,
-    /// Bytes of all files, with those that were refused halfway.
+    /// Bytes processed for all files, including files that were refused partway through.
     bytes: AtomicU64,
-    /// The bytes among them that an interrupted run had copied.
+    /// The part of `bytes` that an interrupted run had already copied.
     before: AtomicU64,
-    /// Grows while the source is being searched.
+    /// Expected total bytes, which grows while the source is being scanned.
     bytes_total: AtomicU64,
-    /// The number of files that were compared with their copies, or are being compared, and the path of the
+    /// Number of files that were or are being compared with their copies. `comparing` holds the path of the
     /// last one.
     compared: AtomicU64,
     comparing: Mutex<String>,
-    /// The number of [`Progress::copying`] that have not ended.
+    /// Number of [`Progress::copying`] calls in progress.
     copying: AtomicU64,
-    /// [`Progress::counts`] was called, so paths are worth formatting and sizes worth adding up.
+    /// Whether [`Progress::counts`] has been called. Until then, formatting paths and adding up sizes is
+    /// skipped.
     is_read: AtomicBool,
 }
 
 thread_local! {
-    /// When the work that this thread polls may continue. `None`: at once.
+    /// The time at which the work that this thread is polling may continue. `None` means immediately.
     static CONTINUES_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Counts what was done. Clones share the counts.
+/// Progress counters for operations. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     counts: Arc<Counters>,
-    /// The most bytes per second, and the time at which all bytes counted so far may have been sent at this
-    /// rate.
+    /// The rate limit in bytes per second, and the time by which all bytes counted so far would have been
+    /// sent at that rate.
     limit: Option<Arc<(u64, Mutex<Instant>)>>,
 }
 
-/// How far operations have come.
+/// A snapshot of the progress of operations.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Counts {
     pub files: u64,
-    /// Includes files that are not complete, and `bytes_resumed`.
+    /// Bytes processed, including incomplete files and `bytes_resumed`.
     pub bytes: u64,
-    /// What an interrupted run had copied.
+    /// Bytes that an interrupted run had already copied.
     pub bytes_resumed: u64,
-    /// Grows while the source is being searched.
+    /// Expected total bytes, which grows while the source is being scanned.
     pub bytes_total: u64,
-    /// While files are compared and none is copied: how many were compared, and the path of the last one.
+    /// The number of files compared and the path of the last one. Set only while files are being compared and
+    /// none is being copied.
     pub comparing: Option<(u64, String)>,
 }
 
@@ -79,8 +81,9 @@ impl Progress {
         self.counts.is_read.load(Relaxed)
     }
 
-    /// A counter for the client, which reports how far a file is. Its first `before` bytes were copied by
-    /// another run. Only `share` of its bytes are sent: the rest are holes.
+    /// Returns a callback through which the client reports its position in a file. The first `before` bytes
+    /// were copied by an earlier run. `share` is the fraction of the bytes that is actually sent, the rest
+    /// being holes.
     pub(crate) fn counter(&self, mut before: u64, share: f64) -> impl FnMut(u64) + Send + use<> {
         let progress = self.clone();
         progress.counts.bytes.fetch_add(before, Relaxed);
@@ -97,13 +100,13 @@ impl Progress {
         self.counts.bytes_total.fetch_add(bytes, Relaxed);
     }
 
-    /// Bytes that were expected need not be copied.
+    /// Subtracts bytes that turned out not to need copying from the expected total.
     pub(crate) fn expect_fewer_bytes(&self, bytes: u64) {
         let _ =
             self.counts.bytes_total.fetch_update(Relaxed, Relaxed, |total| Some(total.saturating_sub(bytes)));
     }
 
-    /// A clone whose [`Progress::copying`] delays work that counts more bytes per second than this.
+    /// Returns a clone whose [`Progress::copying`] throttles work to this many bytes per second.
     pub(crate) fn limited(&self, bytes_per_second: u64) -> Progress {
         Progress { limit: Some(Arc::new((bytes_per_second, Mutex::new(Instant::now())))), ..self.clone() }
     }
@@ -117,18 +120,18 @@ impl Progress {
         let Some((rate, sent)) = self.limit.as_deref() else { return };
         let continues_at = {
             let mut sent = sent.lock();
-            // Time in which nothing was sent is not made up for.
+            // Idle time does not earn credit for later bursts.
             *sent = (*sent).max(Instant::now()) + Duration::from_secs_f64(bytes / *rate as f64);
             *sent
         };
         CONTINUES_AT.set(Some(continues_at));
     }
 
-    /// Does work that copies, no faster than [`Progress::limited`] allows.
+    /// Runs copy work, no faster than [`Progress::limited`] allows.
     ///
-    /// The work is not polled while it is too early. Its thread must not sleep instead: a task cannot be
-    /// aborted in its sleep, and would wake up in a runtime that has been shut down, where every timer
-    /// panics.
+    /// Throttling works by not polling the work until it may continue. Putting the thread to sleep would be
+    /// wrong: a sleeping task cannot be aborted, and would wake up in a runtime that has been shut down,
+    /// where every timer panics.
     pub(crate) async fn copying<T>(&self, work: impl Future<Output = T>) -> T {
         self.counts.copying.fetch_add(1, Relaxed);
         let mut work = std::pin::pin!(work);
@@ -151,7 +154,8 @@ impl Progress {
         }
     }
 
-    /// A file is compared with its copy. [`Counts`] names it while nothing is copied.
+    /// Records that a file is being compared with its copy. [`Counts`] shows its path while nothing is being
+    /// copied.
     pub(crate) fn comparing(&self, path: impl FnOnce() -> String) {
         self.counts.compared.fetch_add(1, Relaxed);
         if self.is_read() {
@@ -174,14 +178,14 @@ mod tests {
         assert_eq!(progress.counts().comparing, None);
         progress.comparing(|| "a".to_owned());
         progress.comparing(|| "below/b".to_owned());
-        // Bytes of files that were copied before do not hide it.
+        // Bytes from earlier copies do not hide the compared path.
         progress.bytes(5);
         assert_eq!(progress.counts().comparing, Some((2, "below/b".to_owned())));
         progress.counts.copying.store(1, Relaxed);
         assert_eq!(progress.counts().comparing, None);
     }
 
-    /// A thread that sleeps would panic here: this runtime has no other one.
+    /// Throttling must not put the thread to sleep, because this runtime has only one.
     #[tokio::test]
     async fn work_over_the_limit_waits_and_can_be_aborted() {
         let progress = Progress::new().limited(1 << 20);

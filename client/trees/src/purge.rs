@@ -18,16 +18,16 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Operation, Result, TreePath, Trees};
 
-/// Names in one request.
+/// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
-/// Purged files that are gathered before the shards are asked which of them stay.
+/// Number of purged files to collect before asking the shards which of them are still stored.
 const UNASKED_MAX: usize = 4096;
 
 options! {
-    /// Options of [`Trees::purge`]. Without any, it purges all that was deleted, however recently.
+    /// Options of [`Trees::purge`]. By default, everything that was deleted is purged, however recently.
     pub struct PurgeOptions {
-        /// Purges only what was deleted longer ago than this. The cluster's time counts, so a wrong clock
-        /// here purges nothing younger.
+        /// Purges only entries deleted longer ago than this. Age is measured by the cluster's time, so a
+        /// wrong local clock cannot purge anything more recent.
         older_than: Option<Duration>,
         /// Purges only what was deleted before this instant.
         before: Option<Time>,
@@ -35,55 +35,57 @@ options! {
         only: Option<PurgeOnly>,
         /// Counts what would be purged, and changes nothing.
         dry_run: bool,
-        /// Also purges files with an object lock or a legal hold. The client needs the cluster secret.
+        /// Purges files even if they have an object lock or a legal hold. The client needs the cluster
+        /// secret.
         break_locks: bool,
     }
 }
 
-/// One of the two things that a path can mean to [`Trees::purge`].
+/// Selects which of the two possible meanings of a path [`Trees::purge`] uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PurgeOnly {
-    /// What was deleted under the name.
+    /// The deleted entries that had this name.
     Name,
-    /// What was deleted in the directory that has the name now, and below it.
+    /// The deleted entries in and below the directory that currently has this name.
     Below,
 }
 
-/// What [`Trees::purge`] has purged, or would purge.
+/// Summary of what [`Trees::purge`] has purged, or would purge in a dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Purged {
-    /// Everything but directories.
+    /// Number of purged entries other than directories.
     pub files: u64,
-    /// What those files store themselves, without redundancy. It becomes free, but for `shared_bytes`.
+    /// Bytes that the purged files store themselves, without redundancy. All of this is freed except
+    /// `shared_bytes`.
     pub bytes: u64,
     pub directories: u64,
     /// Old names whose inode still has another name, or is purged under another one.
     pub names: u64,
     /// Entries that stay, for example because a snapshot keeps them.
     pub refused: u64,
-    /// Purged files that stay stored while others share their contents, and their bytes. A dry run does not
-    /// count them.
+    /// Purged files that stay stored while other files share their contents. `shared_bytes` is their size. A
+    /// dry run does not count them.
     pub shared_files: u64,
     pub shared_bytes: u64,
-    /// In the order of [`Need::ALL`].
+    /// Number of spared entries per reason, in the order of [`Need::ALL`].
     spared: [u64; Need::ALL.len()],
 }
 
-/// The entries that a purge has left for one reason.
+/// The entries that a purge has spared for one reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Spared {
-    /// For programs: `snapshot`, `in_use`, `old_name`, `hard_link` or `object_lock`. Later versions may have
-    /// more.
+    /// The machine-readable reason: `snapshot`, `in_use`, `old_name`, `hard_link` or `object_lock`. Later
+    /// versions may add more.
     pub need: &'static str,
-    /// For people: it completes "kept by".
+    /// The human-readable reason, which completes the phrase "kept by".
     pub keeper: &'static str,
     pub entries: u64,
 }
 
 impl Purged {
-    /// What is still needed, and was left.
+    /// Returns the number of entries that were spared because they are still needed, grouped by reason.
     pub fn spared(&self) -> Vec<Spared> {
         let counted = Need::ALL.into_iter().zip(self.spared).filter(|&(_, entries)| entries > 0);
         counted.map(|(need, entries)| Spared { need: need.name(), keeper: need.keeper(), entries }).collect()
@@ -91,15 +93,22 @@ impl Purged {
 }
 
 impl Trees {
-    /// Removes deleted entries permanently: they disappear from history, and their space becomes free.
+    /// Removes deleted entries permanently: they disappear from history, and their space is freed.
     ///
-    /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of
-    /// directories. If it is a directory that exists, this purges all that was deleted in it and below.
+    /// If `path` is a deleted name, this purges everything that was deleted under it, including the contents
+    /// of directories. If it is an existing directory, this purges everything that was deleted in and below
+    /// it.
     ///
-    /// It spares what a snapshot or an object lock keeps, what another client has open, a file that retention
-    /// keeps under a former name outside the user's grants, what `publish` has replaced outside `path` while
-    /// retention keeps it there, and the old versions of a file with a hard link outside `path`. Each is
-    /// refused, but in a directory that exists all but the first kind are only [counted](Purged::spared).
+    /// The following are spared:
+    ///
+    /// - entries that a snapshot or an object lock keeps;
+    /// - files that another client has open;
+    /// - files that retention keeps under a former name outside the user's grants;
+    /// - trees that `publish` has replaced outside `path`, while retention keeps them there;
+    /// - old versions of a file with a hard link outside `path`.
+    ///
+    /// Each of these is reported as refused. When purging an existing directory, all but the first kind are
+    /// only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
             let run = Run::new(self);
@@ -117,7 +126,7 @@ impl Trees {
 
 async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
     let living = unless_missing(run.client().stat(path).await).about(path)?;
-    // The answer of the path's shard has just brought the cluster's time up to date.
+    // The reply from the path's shard has just updated the client's view of the cluster's time.
     let ago = |age: Duration| run.client().instant_at(run.client().date().saturating_sub(age));
     let visitor = Arc::new(PurgeTree {
         run: run.clone(),
@@ -137,7 +146,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
     let result = visitor.all(path, living, options.only).await;
     *purged = *visitor.purged.lock();
     result?;
-    // The borrowers of a file may have been purged after it.
+    // Check the shared files again, because the files that shared their contents may have been purged later.
     let files = [&visitor.unasked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
     for (_, bytes) in Upkeep::new(run.client()).nameless(files).await.about(path)? {
         purged.shared_files += 1;
@@ -149,44 +158,46 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
 struct PurgeTree {
     run: Run,
     began: Instant,
-    /// Only what was deleted before this is purged.
+    /// Only entries deleted before this instant are purged.
     until: Option<Time>,
     dry_run: bool,
     on_lock: OnLock,
     purged: Mutex<Purged>,
-    /// Purged files that may still be stored, and those that were when their shards were asked.
+    /// Purged files that may still be stored and have not been checked yet. `shared` holds those that were
+    /// still stored when their shards were asked.
     unasked: Mutex<Vec<InodeId>>,
     shared: Mutex<Vec<InodeId>>,
-    /// How many links of each anchor have not been met.
+    /// Number of links of each anchor that the walk has not seen yet.
     links_left: Mutex<HashMap<Option<InodeId>, u64>>,
-    /// The files with hard links that were met, by their anchors.
+    /// The hard-linked files that the walk has seen, keyed by anchor.
     linked: Mutex<HashMap<InodeId, Linked>>,
-    /// Deleted directories that stay because an open file is in them or below, until the walk leaves them.
+    /// Deleted directories that must be kept because they contain an open file at some depth. Each is tracked
+    /// until the walk leaves it.
     staying: Mutex<HashSet<InodeId>>,
-    /// It was reported that this user may not purge.
+    /// Whether "permission denied" has already been reported.
     is_denied: AtomicBool,
-    /// It was reported how to purge what `publish` has replaced.
+    /// Whether the hint on purging trees that `publish` replaced has already been reported.
     has_met_replaced: AtomicBool,
 }
 
 /// A directory whose deleted entries are purged.
 struct Node {
     inode: InodeId,
-    /// Set for a deleted directory that is purged, too.
+    /// Set for a deleted directory that is itself being purged.
     death: Option<Death>,
     lives: bool,
     path: TreePath,
     scope: Scope,
 }
 
-/// What the purge has been asked for.
+/// The extent of the purge request.
 #[derive(Clone, Copy)]
 struct Scope {
-    /// Its path is a directory that exists.
+    /// Whether the requested path is an existing directory.
     is_tree: bool,
-    /// In an anchor: how many names of the file it covers.
+    /// For an anchor, the number of the file's names that the purge covers.
     links: u32,
-    /// The living or deleted directory that has its path, as in `Client::purge_within`.
+    /// The living or deleted directory at the requested path, as in `Client::purge_within`.
     top: Option<InodeId>,
 }
 
@@ -197,13 +208,13 @@ impl Scope {
         Scope { is_tree: true, links: 0, top: Some(top) }
     }
 
-    /// For the entries that had the last name of `path`. Only the last name of what `publish` has replaced
-    /// means that itself.
+    /// Returns the scope for the entries that had the final name of `path`. A tree that `publish` has
+    /// replaced is covered only if `path` names it directly.
     fn name(path: &ClusterPath) -> Scope {
         Scope { top: (!is_replaced_name(path.as_bytes())).then_some(InodeId::NULL), ..Scope::NAME }
     }
 
-    /// For the entries of a deleted directory.
+    /// Returns the scope for the entries of a deleted directory.
     fn below(self, directory: InodeId) -> Scope {
         let top = self.top.filter(|top| !top.is_null()).unwrap_or(directory);
         Scope { top: Some(top), ..self }
@@ -211,7 +222,7 @@ impl Scope {
 }
 
 impl Node {
-    /// A directory that is not purged itself, and whose living entries are not visited.
+    /// Creates a node for a directory that is not itself purged, and whose living entries are not visited.
     fn new(inode: InodeId, path: TreePath, scope: Scope) -> Node {
         Node { inode, death: None, lives: false, path, scope }
     }
@@ -220,9 +231,9 @@ impl Node {
 /// A file that has or had hard links.
 #[derive(Default)]
 struct Linked {
-    /// Its anchor, if a living name was met.
+    /// The node for the file's anchor, if the walk has seen a living name.
     versions: Option<Node>,
-    /// The living names that were met, and the deleted ones that a dry run would have purged.
+    /// Number of living names seen, plus the deleted names that a dry run would have purged.
     links: u32,
 }
 
@@ -235,9 +246,9 @@ impl Visitor for PurgeTree {
         }
         let dead = ListOptions { dead: true, ..ListOptions::default() };
         let mut listing = self.run.client().list_inode(node.inode, dead).with_markers();
-        // An anchor goes with its last entry.
+        // An anchor is removed together with its last entry, so it may vanish during the listing.
         while let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten() {
-            // A link in an anchor is on its way to a name.
+            // Skip links in an anchor, because they are about to be given a name.
             let entries = page.iter().filter(|entry| !(node.inode.is_anchor() && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry)).collect();
             self.purge(node, deaths, entered).await?;
@@ -245,7 +256,7 @@ impl Visitor for PurgeTree {
         Ok(())
     }
 
-    /// The contents are purged, so a deleted directory is purged itself.
+    /// Purges a deleted directory itself, now that its contents have been purged.
     async fn leave(&self, node: &Node, broken: bool) -> Result {
         let stays = self.staying.lock().remove(&node.inode);
         let Some(death) = node.death.as_ref().filter(|_| !broken) else { return Ok(()) };
@@ -253,7 +264,7 @@ impl Visitor for PurgeTree {
             self.staying.lock().insert(death.directory);
             return Ok(());
         }
-        // `spares_tree` has compared its former place with the path.
+        // `spares_tree` has already compared the directory's former location with the path.
         let scope = Scope { top: None, ..node.scope };
         for outcome in self.remove(death.directory, std::slice::from_ref(death), scope).await {
             self.note(node, death, || node.path.clone(), outcome).await?;
@@ -263,8 +274,8 @@ impl Visitor for PurgeTree {
 }
 
 impl PurgeTree {
-    /// Old versions of files with hard links come last, when it is known how many of their names the purge
-    /// covers.
+    /// Runs the whole purge. Old versions of hard-linked files are handled last, once it is known how many of
+    /// their names the purge covers.
     async fn all(
         self: &Arc<Self>,
         path: &ClusterPath,
@@ -282,7 +293,7 @@ impl PurgeTree {
         walk::visit(self.clone(), anchors, &self.run).await.and(names)
     }
 
-    /// Counts a name of a file with hard links. A living one brings the node of the `versions`.
+    /// Counts one name of a hard-linked file. For a living name, `versions` is the node of the file's anchor.
     fn meet_link(&self, anchor: InodeId, versions: Option<Node>) {
         let mut all = self.linked.lock();
         let linked = all.entry(anchor).or_default();
@@ -305,9 +316,11 @@ impl PurgeTree {
         }
     }
 
-    /// Whether a directory in `node` is spared with all that is below it. It counts as one entry.
+    /// Returns whether a subdirectory of `node` is spared together with everything below it. Such a tree
+    /// counts as one entry.
     async fn spares_tree(&self, node: &Node, death: &Death, entered: &mut Entered<Node>) -> Result<bool> {
-        // Other directories take their history along, so they need no request.
+        // Only trees replaced by `publish` need a request, because other directories take their history with
+        // them.
         if !is_replaced_name(&death.name) {
             return Ok(false);
         }
@@ -323,8 +336,8 @@ impl PurgeTree {
         Ok(true)
     }
 
-    /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and
-    /// that of `found`, which has the name now.
+    /// Purges the deleted files and links with this name. Returns the directories to visit: the deleted ones,
+    /// and `found` if a directory currently has the name.
     async fn roots(
         &self,
         path: &ClusterPath,
@@ -374,7 +387,8 @@ impl PurgeTree {
         self.until.is_none_or(|until| death.died_at < until)
     }
 
-    /// Counts what has become of an entry. A user who may not purge reads that once, and not for every name.
+    /// Records the outcome of purging an entry. "Permission denied" is reported only once, not for every
+    /// name.
     async fn note(
         &self,
         node: &Node,
@@ -391,7 +405,7 @@ impl PurgeTree {
                 if let Some(index) = Need::ALL.iter().position(|need| need.name() == spared.need) {
                     self.purged.lock().spared[index] += 1;
                 }
-                // The history of a file with a name elsewhere is no part of a tree.
+                // The history of a file that has a name elsewhere does not belong to this tree.
                 let is_elsewhere =
                     [Need::HardLink, Need::OldName].iter().any(|need| need.name() == spared.need);
                 if is_elsewhere && node.scope.is_tree && node.death.is_none() {
@@ -400,7 +414,7 @@ impl PurgeTree {
                     }
                     return Ok(());
                 }
-                // Scripts purge trees in which programs run, and must not fail for that.
+                // Open files are not an error, because scripts purge trees that running programs are using.
                 if node.scope.is_tree && spared.need == Need::InUse.name() {
                     self.staying.lock().insert(node.inode);
                     return Ok(());
@@ -410,7 +424,7 @@ impl PurgeTree {
             }
             Err(error) => error,
         };
-        // Another program has purged or undeleted it.
+        // Another program has purged or undeleted the entry.
         if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotOwned)) {
             return Ok(());
         }
@@ -421,7 +435,7 @@ impl PurgeTree {
         Err(Error::of(path(), error))
     }
 
-    /// The next deleted entries with the name of `path`.
+    /// Returns the next batch of deleted entries that had the name of `path` and are old enough to purge.
     async fn due(&self, path: &ClusterPath, listing: &mut Option<Deaths>) -> Result<Vec<Death>> {
         let mut due = Vec::new();
         while let Some(deaths) = listing.as_mut().filter(|_| due.len() < NAMES_AT_ONCE) {
@@ -444,7 +458,8 @@ impl PurgeTree {
             for Entry { name, target, created_at, .. } in
                 page.into_iter().filter(|entry| entry.target.is_directory())
             {
-                // `publish` may be removing an old tree, or was interrupted at that.
+                // The directory may be an old tree that `publish` is removing, or was removing when it was
+                // interrupted.
                 let entry = Death {
                     directory: node.inode,
                     name,
@@ -462,8 +477,8 @@ impl PurgeTree {
         Ok(())
     }
 
-    /// Purges files and links. Deleted directories are visited first, also those that stay because they are
-    /// too young.
+    /// Purges files and links, and queues deleted directories to be visited first. This includes directories
+    /// that were deleted too recently to be purged themselves.
     async fn purge(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
         let &Node { inode: directory, ref path, scope, .. } = node;
         let (below, others): (Vec<_>, Vec<_>) =
@@ -502,15 +517,15 @@ impl PurgeTree {
         Ok(())
     }
 
-    /// The bytes that go with each entry.
+    /// Returns the number of bytes that purging each entry frees.
     async fn sizes(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, u64>> {
         let files =
             deaths.iter().filter(|death| death.owned && death.target.is_file()).map(|death| death.target);
         let (upkeep, (links, files)) =
             (Upkeep::new(self.run.client()), files.partition::<Vec<_>, _>(|file| file.is_link()));
         let mut sizes = HashMap::from_iter(upkeep.own_sizes(files, |_| true).await?);
-        // At an instant, the number of a file's links includes the deleted ones. Its bytes go with the last
-        // of them.
+        // In a view at an instant, a file's link count includes deleted links. Its bytes are attributed to
+        // the last of them.
         let view = self.run.client().at(self.run.client().now());
         for link in links {
             let Some(file) = unless_missing(view.stat_inode(link).await)? else { continue };
@@ -522,7 +537,7 @@ impl PurgeTree {
         Ok(sizes)
     }
 
-    /// The anchors of the hard links among these entries.
+    /// Returns the anchors of the hard links among these entries.
     async fn anchors(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, InodeId>> {
         let mut anchors = HashMap::new();
         for death in deaths.iter().filter(|death| death.owned && death.target.is_link()) {
@@ -532,8 +547,9 @@ impl PurgeTree {
         Ok(anchors)
     }
 
-    /// A link of this anchor was purged. Returns the anchor if that was its last link, because the shard
-    /// leaves versions to the collector if they are many, or a reader holds them.
+    /// Handles the purge of one link of this anchor. Returns the anchor for visiting if that was its last
+    /// link, because the shard leaves the versions to the collector if there are many or a reader keeps them
+    /// alive.
     async fn after_link(&self, anchor: Node) -> Result<Option<Node>> {
         if self.dry_run {
             self.meet_link(anchor.inode, None);

@@ -1,7 +1,7 @@
 //! Copies local files and directories into the cluster.
 //!
-//! Directories are made from the top, many at once. The small files in each are sent in batches, and the
-//! others are streamed. A common budget limits the memory of all of them.
+//! Directories are created top-down, many concurrently. The small files in each are sent in batches, and the
+//! others are streamed. A common budget limits their total memory.
 
 pub(crate) mod files;
 
@@ -30,11 +30,12 @@ use crate::xattrs::{self, Xattrs};
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Hint, Operation, Progress, Result, Trees};
 use files::Uploader;
 
-/// What [`Trees::put`] copies. Every path converts into one.
+/// A source for [`Trees::put`]. Any path can be converted into one.
 pub enum Input {
     /// A file or directory. A link is followed, and a pipe or device is read to its end.
     Path(PathBuf),
-    /// Bytes that become one file, and what errors call them. The destination must not be a directory.
+    /// A name for error messages, and a stream whose bytes become one file. The destination must not be a
+    /// directory.
     Stream(String, Box<dyn AsyncRead + Unpin + Send>),
 }
 
@@ -58,12 +59,13 @@ impl Trees {
     /// times and extended attributes.
     ///
     /// A single file is copied to `destination`, or into it if that is a directory. The contents of a single
-    /// directory are copied into `destination`, which is made if it is missing. With several sources, or a
+    /// directory are copied into `destination`, which is created if it is missing. With several sources, or a
     /// `/` at the end of `destination`, every source is copied into that directory under its own name. A file
     /// appears when it is complete.
     ///
-    /// Below a setgid directory, copies get its group in place of this user's. Those without an ACL get its
-    /// default ACL. If the cluster's user has a uid and gid, all copies belong to those.
+    /// Below a setgid directory, copies get that directory's group in place of this user's. Copies without an
+    /// ACL get the directory's default ACL. If the cluster's user has a uid and gid, all copies are owned by
+    /// them.
     pub fn put<'a>(
         &'a self,
         sources: Vec<Input>,
@@ -111,7 +113,7 @@ struct PutPlan<'a> {
     destination: &'a ClusterPath,
     /// The destination, if it is a directory.
     directory: Option<Directory>,
-    /// Directories are copied into the destination under their own names.
+    /// Whether directories are copied into the destination under their own names.
     into: bool,
     recursive: bool,
     files: Vec<LocalFile>,
@@ -123,25 +125,26 @@ pub(crate) struct Node {
     metadata: Metadata,
     xattrs: Xattrs,
     path: ClusterPath,
-    /// The directory in which it is made or found. With `is_destination`: the existing one that gets its
-    /// contents.
+    /// The parent in which the copy is created or found. If `is_destination` is set, this is instead the
+    /// existing directory that receives the contents.
     directory: Directory,
     is_destination: bool,
-    /// Knows what `directory` passes on.
+    /// An uploader that applies the permissions inherited from `directory`.
     uploader: Arc<Uploader>,
-    /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths
-    /// are long.
+    /// The inode of the created copy. It is not looked up again, because a deep tree may exceed the maximum
+    /// path length.
     made: Option<InodeId>,
 }
 
 impl PutPlan<'_> {
-    /// Decides what to do with a source. A pipe or device is copied at once.
+    /// Adds a source to the plan. A pipe or device is copied immediately.
     async fn add(&mut self, source: &Path) -> Result {
         let transfer = &self.uploader.transfer;
         let destination = self.destination;
         check_local(source)?;
         let metadata = std::fs::metadata(source).about(source.display())?;
-        // Nothing can be read from a socket, so a recursive copy treats it as in a directory.
+        // A socket cannot be read, so a recursive copy recreates it, as it does for sockets inside a
+        // directory.
         let is_socket = special_file(&metadata).is_some_and(|(special, _)| special == SpecialFile::Socket);
         if is_socket && !self.recursive {
             return Err(Error::refused(source.display(), "a socket has no contents")
@@ -155,7 +158,8 @@ impl PutPlan<'_> {
             let mut input = tokio::fs::File::open(source).await.about(source.display())?;
             return put_stream(self.uploader, &mut input, &source.display().to_string(), &to).await;
         }
-        // A link that was named is followed. An open file that was deleted has no path.
+        // Follow an explicitly named link. Fall back to the given path, because an open file that was deleted
+        // has no real path.
         let real = source.canonicalize().unwrap_or_else(|_| source.to_owned());
         let (xattrs, all) = xattrs::of_local(&real);
         transfer.lacks(source.display(), not_kept(&metadata, all));
@@ -190,7 +194,7 @@ impl PutPlan<'_> {
         Ok(())
     }
 
-    /// Copies the files that were named one by one.
+    /// Copies the files that the caller named individually.
     async fn put_files(&mut self) -> Result {
         let uploader = self.uploader;
         let mut files = std::mem::take(&mut self.files);
@@ -198,7 +202,7 @@ impl PutPlan<'_> {
             let uploader = uploader.inheriting_from(directory).await.about(self.destination)?;
             return uploader.put_files(directory, self.destination, files).await.map(drop);
         }
-        // Without a directory there is only one source.
+        // If the destination is not a directory, there is only one source.
         let Some(file) = files.pop() else { return Ok(()) };
         let client = uploader.transfer.client();
         let to = named_file(client, self.destination, uploader.replace).await?;
@@ -215,7 +219,7 @@ impl PutPlan<'_> {
     }
 }
 
-/// Returns `None` if `path` is not a directory. With `is_needed`, that is an error.
+/// Looks up a directory. If `path` is not a directory, returns `None`, or an error if `is_needed` is set.
 async fn find_directory(client: &Client, path: &ClusterPath, is_needed: bool) -> Result<Option<Directory>> {
     match client.directory(path).await {
         Ok(directory) => Ok(Some(directory)),
@@ -230,7 +234,7 @@ async fn find_directory(client: &Client, path: &ClusterPath, is_needed: bool) ->
     }
 }
 
-/// `name` is what errors call the input.
+/// Uploads a stream as one file. `name` identifies the input in error messages.
 async fn put_stream(
     uploader: &Uploader,
     input: &mut (dyn AsyncRead + Unpin + Send),
@@ -246,8 +250,8 @@ async fn put_stream(
     Ok(())
 }
 
-/// Adds up the sizes of local trees in the background, if the progress is read. That ends when the result is
-/// dropped.
+/// Adds up the sizes of local trees in the background, if the progress is being read. The scan stops when the
+/// result is dropped.
 fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
     let scan = Arc::new(progress.clone());
     if trees.is_empty() || !progress.is_read() {

@@ -13,7 +13,7 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees};
 
-/// Names in one request.
+/// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
 
 options! {
@@ -26,18 +26,18 @@ options! {
     }
 }
 
-/// What [`Trees::remove`] has removed.
+/// Summary of what [`Trees::remove`] has removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Removed {
-    /// Everything but directories.
+    /// Number of removed entries other than directories.
     pub files: u64,
     pub directories: u64,
 }
 
 impl Trees {
-    /// Removes a file, a link or a directory. It can be undeleted for as long as the policies of its
-    /// directory say.
+    /// Removes a file, a link or a directory. The entry can be undeleted for as long as its directory's
+    /// policies keep it.
     pub fn remove<'a>(&'a self, path: &'a ClusterPath, options: &'a RemoveOptions) -> Operation<'a, Removed> {
         Box::pin(async move {
             let run = Run::new(self);
@@ -86,7 +86,7 @@ pub(crate) async fn remove_tree(
         Err(error) if error.is_not_found() && force => return Ok(()),
         found => found.about(&path)?,
     };
-    // This is only a hint for `undelete`, so a refusal, as by a full disk, does not matter.
+    // This is only a hint for `undelete`, so a refusal, such as for a full disk, can be ignored.
     unless_refused(run.client().begin_removal(&found).await).about(&path)?;
     let node = Node { inode: found.inode, parent, path, named: true, gone: false };
     let visitor = Arc::new(RemoveTree { run: run.clone(), force, done: Mutex::new(*removed) });
@@ -105,19 +105,19 @@ struct Node {
     inode: InodeId,
     parent: Directory,
     path: TreePath,
-    /// The user named it, so it is an error if it is gone already.
+    /// Whether the user named this directory, in which case it is an error if it is already gone.
     named: bool,
-    /// It was removed together with the last of its files.
+    /// Whether the directory was removed together with its last batch of files.
     gone: bool,
 }
 
 impl Visitor for RemoveTree {
     type Node = Node;
 
-    /// Removes the files, finds the directories.
+    /// Removes the directory's files and queues its subdirectories.
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let directory = unless_missing(node.parent.below(node.inode).await).about(&node.path)?;
-        // Another program may have been faster.
+        // Another program may have removed the directory already.
         let Some(directory) = directory else { return Ok(()) };
         let mut listing = directory.list(ListOptions::default());
         let mut last: Vec<Bytes> = Vec::new();
@@ -144,7 +144,7 @@ impl Visitor for RemoveTree {
             None => (directory.unlink_many(last.clone()).await, Ok(())),
         };
         entered.broken |= self.count(node, &last, removed)?;
-        // After a refusal it is tried again when the directory is left, and reported then.
+        // A refused removal is retried when the walk leaves the directory, and reported then.
         node.gone = unless_refused(gone).about(&node.path)?.is_some() && name.is_some();
         self.done.lock().directories += u64::from(node.gone);
         Ok(())
@@ -168,7 +168,7 @@ impl RemoveTree {
     fn count(&self, node: &Node, names: &[Bytes], removed: Vec<eggs_client::Result<()>>) -> Result<bool> {
         let mut refused = false;
         for (name, removed) in names.iter().zip(removed) {
-            // Another program may have been faster.
+            // Another program may have removed the file already.
             match unless_missing(removed) {
                 Ok(removed) => self.done.lock().files += u64::from(removed.is_some()),
                 Err(error) => refused |= self.run.is_refused(Err(Error::of(node.path.join(name), error)))?,

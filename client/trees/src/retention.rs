@@ -1,5 +1,5 @@
-//! Which deleted entries the collector would remove, and when. Uses the collector's own rules, and removes
-//! nothing.
+//! Predicts which deleted entries the collector would remove, and when. Uses the collector's own rules, and
+//! removes nothing.
 
 mod preview;
 
@@ -22,31 +22,32 @@ use crate::error::unless_refused;
 use crate::policy_text::{lifetime_text, value_text};
 use crate::{About, ClusterPath, Result, Trees};
 
-/// How long the cluster keeps something that was deleted, as policies and snapshots are now.
+/// How long the cluster keeps a deleted entry, given the current policies and snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptUntil {
-    /// The collector may remove it at any time.
+    /// The collector may remove the entry at any time.
     Expired,
     Time(Time),
     Forever,
-    /// Only snapshots keep it. This is the name of the one that is locked longest, or else stays longest.
+    /// Only snapshots keep the entry. Contains the name of the snapshot that is locked longest or, if none is
+    /// locked, lasts longest.
     SnapshotEnds(String),
 }
 
-/// An earlier policy that still holds, because the present one keeps less.
+/// An earlier policy that is still in effect, because the current one keeps less.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FormerPolicy {
-    /// `keep`, `versions`, `noncurrent` or `expire`.
+    /// The policy's name: `keep`, `versions`, `noncurrent` or `expire`.
     pub name: &'static str,
-    /// Its value, as people type it.
+    /// The policy's value, in the form that users type.
     pub text: String,
     pub until: Time,
 }
 
 impl Trees {
-    /// How long the cluster keeps what had `path` at the instant `at`. `None` if that still has the path, or
-    /// if nothing is collected because some host is not upgraded.
+    /// Returns how long the cluster keeps the entry that was at `path` at the instant `at`. Returns `None` if
+    /// the entry is still at that path, or if nothing is collected because some host is not upgraded.
     pub fn kept_until<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -55,7 +56,7 @@ impl Trees {
         Box::pin(async move { kept_until(&self.client, path, at).await.about(path) })
     }
 
-    /// What still holds in a directory of policies that were set before, on it or on one above.
+    /// Returns the former policies, set on a directory or above it, that are still in effect there.
     pub fn former_policies<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<FormerPolicy>>> {
         Box::pin(async move {
             let Some(retention) = Retention::read(&self.client).await.about(path)? else {
@@ -93,8 +94,8 @@ async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Opt
     }))
 }
 
-/// Everything that decides which dead entries are removed at one instant: snapshots, policies, and where
-/// directories were.
+/// The inputs that decide which dead entries are removed at one instant: snapshots, policies, and the former
+/// locations of directories.
 struct Retention {
     client: Client,
     upkeep: Upkeep,
@@ -104,8 +105,8 @@ struct Retention {
 }
 
 impl Retention {
-    /// For the present instant. `None` until all hosts are upgraded: before that, nothing is removed and
-    /// there are no snapshots.
+    /// Reads the inputs for the current instant. Returns `None` until all hosts are upgraded, because until
+    /// then nothing is removed and there are no snapshots.
     async fn read(client: &Client) -> Result<Option<Retention>, ClientError> {
         let map = client.cluster_map().await?;
         if map.level < LEVEL_PAST {
@@ -120,12 +121,13 @@ impl Retention {
         Ok(Some(Retention { client: client.clone(), upkeep, now: keepers.read_at(), keepers, grace_ns }))
     }
 
-    /// The rule for one directory.
+    /// Returns the retention rule for one directory.
     async fn rule(&self, directory: InodeId) -> Result<Rule, ClientError> {
         self.keepers.rule(&self.upkeep, directory, self.grace_ns).await
     }
 
-    /// What becomes of a death. `newer` is the number of old versions of the name that died later.
+    /// Decides whether a dead entry is kept. `newer` is the number of old versions of the name that died
+    /// later.
     async fn judge(&self, death: &Death, newer: u32) -> Result<Verdict, ClientError> {
         let Death { directory, name, died_at, target, .. } = death;
         let Some(mut entry) = self.upkeep.dead_entry(*directory, name, *died_at, *target).await? else {
@@ -137,12 +139,12 @@ impl Retention {
         }
     }
 
-    /// What becomes of an entry that the rule of its directory does not keep any more. Adds the attributes of
-    /// a file of another shard.
+    /// Decides whether anything else keeps an entry that its directory's rule no longer keeps. Also fills in
+    /// the entry's attributes if the file is on another shard.
     async fn released(&self, directory: InodeId, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
         let older = self.keepers.older_names(&self.upkeep, entry).await?;
         let mut version = self.keepers.version(&self.upkeep, directory, entry, older).await?;
-        // The others go before this entry.
+        // Older names that are not kept are removed before this entry, so they do not count.
         version.older.retain(DeadName::is_kept);
         let reason = version.spared_from(Destroyer::Collection, self.now, Internal(&self.client).lock_date());
         entry.attributes = version.file.or(entry.attributes.take());
@@ -160,16 +162,16 @@ impl Retention {
     }
 }
 
-/// Asks the janitor to look at all dead entries in a directory and below. If it has too many jobs, that is no
-/// error: its regular look comes later.
+/// Asks the janitor to check all dead entries in and below a directory. A refusal because it has too many
+/// jobs is not an error, since its regular scan will get there later.
 pub(crate) async fn collect_soon(client: &Client, directory: InodeId, path: impl fmt::Display) -> Result {
     let job = Upkeep::new(client).put_collection(directory, &path.to_string()).await;
     unless_refused(job).about(path).map(drop)
 }
 
-/// The earlier values of a word that still hold, because the present one keeps less.
+/// Returns the earlier values of a setting that are still in effect, because the current value keeps less.
 fn still_hold(said: &[Said], now: Time) -> Vec<&Said> {
-    // Policies of places that the directory has left are only about what was deleted there.
+    // Policies from the directory's former locations apply only to entries that were deleted there.
     let here = said.iter().filter(|said| said.left == Time::MAX);
     let (present, mut before): (Vec<&Said>, Vec<&Said>) = here.partition(|said| said.ends == Time::MAX);
     let present = present.iter().map(|said| said.value).max().unwrap_or(0);
@@ -177,7 +179,7 @@ fn still_hold(said: &[Said], now: Time) -> Vec<&Said> {
     before
 }
 
-/// Of several values of a word that still hold, the one that keeps most.
+/// Returns the value that keeps the most, among a setting's earlier values that are still in effect.
 fn longest(said: &[Said], now: Time) -> Option<&Said> {
     still_hold(said, now).into_iter().max_by_key(|said| (said.value, said.ends))
 }
@@ -197,8 +199,8 @@ fn former_lifetime(word: Lifetime, said: &[Said], now: Time) -> Option<FormerPol
     Some(FormerPolicy { name: word.name(), text: lifetime_text(word, said.value), until: said.ends })
 }
 
-/// When the last of the policies that were set before ends, so that only the present ones hold. `now` if none
-/// of them still holds.
+/// Returns the time at which the last former policy ends, so that only the current ones apply. Returns `now`
+/// if no former policy is in effect.
 fn in_force_from(rule: &Rule, now: Time) -> Time {
     let noncurrent = rule.noncurrent.times().copied().collect::<Vec<_>>();
     let before = [&rule.keep, &rule.versions, &noncurrent].into_iter().flat_map(|said| still_hold(said, now));
@@ -219,7 +221,8 @@ mod tests {
             said(7, Time::MAX, Time::MAX),
             said(30, Time::MAX, Time(9)),
             said(30, Time::MAX, Time(8)),
-            // It keeps less than the present one or than another, it is over, or it is of another place.
+            // None of these is reported. Each keeps less than the current value or another one, has ended, or
+            // belongs to a former location.
             said(1, Time::MAX, Time(9)),
             said(20, Time::MAX, Time(9)),
             said(10, Time::MAX, Time(99)),

@@ -1,4 +1,4 @@
-//! What the tasks of one operation share.
+//! State shared by the tasks of one operation.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -11,22 +11,23 @@ use parking_lot::Mutex;
 
 use crate::{About, Error, ErrorKind, Event, Failed, NotKept, Progress, Result, Trees};
 
-/// Files of one directory waiting for their turn at the same time.
+/// Maximum number of files of one directory that are in progress or waiting for memory at the same time.
 const FILES_AT_ONCE: usize = 32;
-/// On a disk without owners or extended attributes, every copy lacks them.
+/// Maximum number of paths reported for lost attributes. On a disk without owners or extended attributes,
+/// every copy would be reported.
 const NOT_KEPT_PATHS_MAX: u64 = 10;
 
-/// One call of an operation.
+/// A shared handle to one invocation of an operation.
 #[derive(Debug, Clone)]
 pub(crate) struct Run(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     trees: Trees,
-    /// The first refusal, and the number of all.
+    /// The first refusal, and the total number of refusals.
     refused: Mutex<Option<(Error, u64)>>,
     not_kept_paths: AtomicU64,
-    /// While it is set, refusals of quotas are not reported. It keeps the first.
+    /// Set while quota refusals are deferred instead of reported. Only the first one is stored.
     deferred: Mutex<Option<Vec<Error>>>,
 }
 
@@ -48,7 +49,7 @@ impl Run {
         &self.0.trees.progress
     }
 
-    /// Fails if the observer has stopped.
+    /// Sends an event to the observer. Fails if the observer has stopped.
     pub(crate) fn report(&self, event: Event<'_>) -> Result {
         self.0.trees.observer.event(event);
         self.goes_on()
@@ -59,14 +60,14 @@ impl Run {
         if self.0.trees.observer.has_stopped() { Err(Error::stopped()) } else { Ok(()) }
     }
 
-    /// Names a path whose copy lacks something, if it is among the first.
+    /// Reports a path whose copy lacks some attribute, unless the limit for such reports has been reached.
     pub(crate) fn report_not_kept(&self, path: impl Display, lacks: NotKept) {
         if lacks != NotKept::default() && self.0.not_kept_paths.fetch_add(1, Relaxed) < NOT_KEPT_PATHS_MAX {
             self.0.trees.observer.event(Event::NotKept { path: &path.to_string(), lacks });
         }
     }
 
-    /// Reports an error about one path, so that the caller can continue. Returns an error that is final.
+    /// Reports an error about one path, so that the caller can continue. A final error is returned instead.
     pub(crate) fn tolerate(&self, error: Error) -> Result {
         if error.client_error().is_some_and(ClientError::is_over_quota)
             && let Some(deferred) = &mut *self.0.deferred.lock()
@@ -98,12 +99,12 @@ impl Run {
         result.and(Err(first))
     }
 
-    /// Tolerates the error of a result. Returns true if there was one.
+    /// Tolerates the result's error, if any. Returns true if there was one.
     pub(crate) fn is_refused(&self, result: Result) -> Result<bool> {
         result.map_or_else(|error| self.tolerate(error).map(|()| true), |()| Ok(false))
     }
 
-    /// The next page of a directory. An error goes to [`Run::listing_failed`].
+    /// Returns the next page of a directory. Errors are handled by [`Run::listing_failed`].
     pub(crate) async fn next_page(
         &self,
         listing: &mut Listing,
@@ -114,9 +115,9 @@ impl Run {
         page.or_else(|error| self.listing_failed(listing, error, broken).map(|()| None))
     }
 
-    /// Returns the error of a listing, unless it comes after the last page: history may lack names whose old
-    /// versions were collected. That is reported, and sets `broken`. The rest of the directory, and
-    /// everything below it, can be read all the same.
+    /// Returns a listing's error, unless it came after the last page, which means that history lacks names
+    /// whose old versions were collected. Such an error is reported and sets `broken`. The rest of the
+    /// directory, and everything below it, can still be read.
     pub(crate) fn listing_failed(&self, listing: &Listing, error: Error, broken: &mut bool) -> Result {
         if !listing.has_ended() {
             return Err(error);
@@ -125,7 +126,7 @@ impl Run {
         self.tolerate(error)
     }
 
-    /// Does `work` for every item, many at once. Returns true if some were refused.
+    /// Runs `work` for every item, concurrently. Returns true if some were refused.
     pub(crate) async fn each<I, F>(&self, items: Vec<I>, work: impl Fn(I) -> F) -> Result<bool>
     where
         F: Future<Output = Result>,
@@ -140,7 +141,7 @@ impl Run {
         Ok(refused)
     }
 
-    /// The result of the operation. It has failed if anything was tolerated.
+    /// Returns the result of the operation, which counts as failed if any error was tolerated.
     pub(crate) fn finish<S>(&self, result: Result, summary: S) -> Result<S, Failed<S>> {
         match (result, self.0.refused.lock().take()) {
             (Ok(()), None) => Ok(summary),

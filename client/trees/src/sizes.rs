@@ -1,4 +1,4 @@
-//! Sizes as people type them: `100`, `10K`, `1.5GiB`. K, M, G and T are powers of 1024.
+//! Parses human-readable sizes: `100`, `10K`, `1.5GiB`. K, M, G and T are powers of 1024.
 
 const UNITS: [(&str, u32); 5] = [("K", 10), ("M", 20), ("G", 30), ("T", 40), ("P", 50)];
 

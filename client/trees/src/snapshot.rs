@@ -1,4 +1,4 @@
-//! Makes snapshots, and finds them by the paths that their directories have or had.
+//! Creates snapshots, and finds them by the current or former paths of their directories.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,19 +15,19 @@ use crate::path::escape;
 use crate::retention::collect_soon;
 use crate::{About, ClusterPath, DirectoryPaths, Error, Result, Trees, times};
 
-/// The most directories that a refusal names.
+/// Maximum number of directories listed in an error message.
 const NAMED_MAX: usize = 8;
 
 options! {
-    /// Options of [`Trees::create_snapshot`]. Without any, the snapshot is of this instant and stays until it
-    /// is removed.
+    /// Options of [`Trees::create_snapshot`]. By default, the snapshot captures the current instant and is
+    /// kept until it is removed.
     pub struct SnapshotOptions {
-        /// Keeps the directory that had the path at this instant, as it was then. It may have been deleted
-        /// since.
+        /// Captures the directory that had the path at this instant, as it was then. The directory may have
+        /// been deleted since.
         at: Time,
         /// The cluster removes the snapshot after this time.
         lifetime: Option<Duration>,
-        /// The name that the snapshot shows as its maker, instead of the login or user id of this process.
+        /// The creator name to record in the snapshot, instead of the login or user id of this process.
         made_by: Option<String>,
     }
 }
@@ -35,7 +35,8 @@ options! {
 /// The directory of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SnapshotOf {
-    /// The path that it has now, had when the snapshot was made, or was deleted under.
+    /// The directory's current path, its path when the snapshot was taken, or the path under which it was
+    /// deleted.
     Path(ClusterPath),
     Inode(InodeId),
 }
@@ -50,8 +51,8 @@ impl fmt::Display for SnapshotOf {
 }
 
 impl Trees {
-    /// Keeps a directory readable as it is now, with everything below it. It takes no time and no space,
-    /// however large the directory is.
+    /// Creates a snapshot, which keeps a directory and everything below it readable in its current state.
+    /// Creating it takes no time and no space, however large the directory is.
     pub fn create_snapshot<'a>(
         &'a self,
         name: &'a str,
@@ -64,9 +65,9 @@ impl Trees {
         })
     }
 
-    /// As [`Trees::create_snapshot`], and for its `lifetime`, which is required, no login can remove it or
-    /// purge what it has. Needs an admin of the cluster. With the name and instant of a snapshot that exists,
-    /// this locks that one, or extends its lock.
+    /// Like [`Trees::create_snapshot`], but no login can remove the snapshot or purge its contents during its
+    /// `lifetime`, which is required. Needs a cluster admin. Given the name and instant of an existing
+    /// snapshot, this locks that snapshot or extends its lock.
     pub fn create_locked_snapshot<'a>(
         &'a self,
         name: &'a str,
@@ -89,11 +90,11 @@ impl Trees {
         let client = &self.client;
         let directory = client.at(options.at).directory(path).await.about(path)?;
         if !options.at.is_unset() {
-            // No snapshot brings back what was purged. The first page is refused if the directory lacks
-            // names. Single names cannot lack their versions, since the collector takes nothing that died as
-            // recently as the oldest instant of a new snapshot. Directories below are not checked: there may
-            // be millions, and a snapshot is made at once. Operations that read them at this instant say
-            // which ones are not whole.
+            // A snapshot cannot restore purged entries, so read the first page, which is refused if the
+            // directory lacks names. Individual names cannot lack their versions, because the collector
+            // removes nothing that died as recently as the oldest instant allowed for a new snapshot.
+            // Subdirectories are not checked, because there may be millions and creating a snapshot must be
+            // immediate. Operations that read them at this instant report the incomplete ones.
             directory
                 .list(ListOptions { page: 1, ..ListOptions::default() })
                 .next_page()
@@ -103,8 +104,8 @@ impl Trees {
         Ok(Snapshot {
             name: name.to_owned(),
             directory: directory.inode(),
-            // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has
-            // all earlier changes.
+            // A shard's reply has just updated the client's view of the cluster's time, so a snapshot of
+            // "now" includes all earlier changes.
             instant: options.at,
             until: options.lifetime.map(|lifetime| client.date().saturating_add(lifetime)),
             made_by: match (&options.made_by, client.login()) {
@@ -116,15 +117,16 @@ impl Trees {
         })
     }
 
-    /// All snapshots, or those of the directories that have or had `path`, by path and instant. Those that a
-    /// policy has made get the present path of their directory, or `inode 0x…` if it was deleted.
+    /// Returns all snapshots, sorted by path and instant. If `path` is given, only directories that have or
+    /// had that path are included. Snapshots created by a policy show the current path of their directory, or
+    /// `inode 0x…` if it was deleted.
     pub fn snapshots<'a>(&'a self, path: Option<&'a ClusterPath>) -> BoxFuture<'a, Result<Vec<Snapshot>>> {
         Box::pin(async move {
             Ok(self.listed_snapshots(path).await?.into_iter().map(|listed| listed.snapshot).collect())
         })
     }
 
-    /// As [`Trees::snapshots`], with their locks.
+    /// Like [`Trees::snapshots`], but includes each snapshot's lock.
     pub fn listed_snapshots<'a>(
         &'a self,
         path: Option<&'a ClusterPath>,
@@ -142,7 +144,7 @@ impl Trees {
                 all.retain(|listed| found.contains(&(listed.snapshot.directory, &listed.snapshot.name)));
             }
             let mut paths = DirectoryPaths::new(&self.client);
-            // The janitor knows only the inode.
+            // Snapshots created by the janitor have no path, because it knows only the inode.
             for listed in all.iter_mut().filter(|listed| listed.snapshot.path.is_empty()) {
                 listed.snapshot.path = escape(&paths.directory(listed.listed_at).await.about("")?);
             }
@@ -153,8 +155,8 @@ impl Trees {
         })
     }
 
-    /// Removes a snapshot. What only this one kept is soon removed permanently, so this fails if a path could
-    /// mean several directories.
+    /// Removes a snapshot. Data that only this snapshot kept is soon removed permanently, so this fails if
+    /// the path is ambiguous between several directories.
     pub fn remove_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let directory = self.directory_of_snapshot(name, of).await?;
@@ -163,7 +165,7 @@ impl Trees {
         })
     }
 
-    /// As [`Trees::remove_snapshot`], even if it is locked. Needs the cluster secret.
+    /// Like [`Trees::remove_snapshot`], but also removes a locked snapshot. Needs the cluster secret.
     pub fn remove_locked_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let directory = self.directory_of_snapshot(name, of).await?;
@@ -186,14 +188,14 @@ impl Trees {
     }
 }
 
-/// A snapshot, after the directory at which it is listed.
+/// A snapshot, paired with the directory at which it is listed.
 type Listed = (InodeId, Snapshot);
 
 fn candidate(listed: &ListedSnapshot) -> Listed {
     (listed.listed_at, listed.snapshot.clone())
 }
 
-/// The snapshots that a path stands for.
+/// The snapshots that a path may refer to.
 struct Candidates {
     /// The directory that has the path now.
     there: Option<InodeId>,
@@ -201,9 +203,9 @@ struct Candidates {
 }
 
 impl Candidates {
-    /// Finds the snapshots of the directory that has the path now, and of others that had it: a directory may
-    /// have been moved or deleted since, and its snapshots still take space. With a name, finds only those
-    /// that can be removed by it.
+    /// Finds the snapshots of the directory that has the path now, and of directories that had it before.
+    /// Those may have been moved or deleted since, but their snapshots still take space. If `name` is given,
+    /// finds only the snapshots that can be removed by that name.
     async fn by(
         client: &Client,
         mut all: Vec<Listed>,
@@ -211,15 +213,15 @@ impl Candidates {
         name: Option<&str>,
     ) -> Result<Candidates> {
         let directory = match client.directory(path.as_bytes()).await {
-            // It is not known what is there.
+            // The lookup failed without a refusal, so it is unknown what is at the path.
             Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
             directory => directory.map(|directory| directory.inode()),
         };
         let there = directory.as_ref().ok().copied();
         all.retain(|(_, snapshot)| name.is_none_or(|name| snapshot.name == name));
         let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
-        // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots
-        // have no path are listed by their inodes.
+        // For a removal, prefer the snapshots that are listed with this path, if any. Deleted directories
+        // whose snapshots have no path are listed by their inodes.
         if snapshots.is_empty() || name.is_none() {
             snapshots.extend(of_deleted(client, path, others).await?);
         }
@@ -236,8 +238,8 @@ impl Candidates {
         }
     }
 
-    /// The directory whose snapshot `name` is removed. If several directories have one, the user must say
-    /// which, because nothing brings back what only a snapshot has kept.
+    /// Returns the directory whose snapshot `name` should be removed. If several directories have one, the
+    /// user must choose, because data that only a snapshot kept cannot be recovered.
     fn only_one(mut self, name: &str) -> Result<InodeId, String> {
         match &self.snapshots[..] {
             [] => return Err(format!("the directory has no snapshot {name}")),
@@ -262,19 +264,19 @@ impl Candidates {
     }
 }
 
-/// Separates the snapshots of the directory that has a path now, and those that were made under the path,
-/// from all others.
+/// Partitions the snapshots. The first group has the snapshots of the directory that is at the path now, and
+/// the snapshots that were created under the path. The second has all others.
 fn by_path(snapshots: Vec<Listed>, there: Option<InodeId>, path: &str) -> (Vec<Listed>, Vec<Listed>) {
     snapshots.into_iter().partition(|(listed_at, snapshot)| {
         there == Some(*listed_at) || there == Some(snapshot.directory) || snapshot.path == path
     })
 }
 
-/// Those of the snapshots whose directories were deleted under a path.
+/// Returns the snapshots whose directories were deleted under `path`.
 async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<Listed>) -> Result<Vec<Listed>> {
     let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|(listed_at, _)| *listed_at).collect();
-    // The directories above may have been deleted, too. They were there at the instant of the snapshot. All
-    // snapshots together have at most `PINS_MAX` instants.
+    // The ancestor directories may have been deleted too, but they existed at the snapshot's instant. All
+    // snapshots together have at most `PINS_MAX` distinct instants.
     let instants: BTreeSet<Time> =
         snapshots.iter().map(|(_, snapshot)| snapshot.instant).chain([Time::ZERO]).collect();
     let mut looked_at = BTreeSet::new();
@@ -283,7 +285,7 @@ async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<List
             break;
         }
         let mut deaths = match client.list_deaths(path.as_bytes(), at).await {
-            // There was no such directory then.
+            // The parent directory did not exist at that instant.
             Err(error) if error.refusal().is_some() => continue,
             deaths => deaths.about(path)?,
         };
@@ -332,7 +334,7 @@ mod tests {
         assert_eq!(names(Some(9)), ["old", "moved", "new"]);
     }
 
-    /// Both are listed with the same path.
+    /// Both snapshots are listed with the same path.
     #[test]
     fn of_several_directories_with_a_path_one_must_be_named() {
         let found = |directories: &[u64]| Candidates {

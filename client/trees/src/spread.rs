@@ -1,4 +1,4 @@
-//! Where the blocks of a span are, and whether they are far enough from each other.
+//! Checks whether the blocks of a span are spread over enough disks and failure domains.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,14 @@ impl Disks {
         self.0.get(&service)
     }
 
-    /// `crowded` or `exposed`, if the span is under-spread.
+    /// Returns `crowded` or `exposed` if the span is under-spread.
     pub fn word(&self, blocks: &Blocks) -> Option<&'static str> {
         let span = Span { blocks: Some(blocks.clone()), ..Span::default() };
         spread::shape(&span, |disk| self.get(disk).map(|disk| &disk.failure_domain))?.0.word()
     }
 
-    /// Why a span is under-spread: two of its blocks are on one disk, or in one failure domain.
+    /// Describes why a span is under-spread, which means that two of its blocks share a disk or a failure
+    /// domain.
     pub fn under_spread(&self, blocks: &Blocks) -> Option<String> {
         let domain = |id: BlockServiceId| self.get(id.0).map(|disk| &disk.failure_domain[..]);
         let (place, there) = shared(blocks, domain)?;

@@ -1,8 +1,8 @@
-//! Makes a directory like another one by copying the differences.
+//! Syncs one directory to another by copying the differences.
 //!
-//! Each directory of the destination is listed and remembered as numbers ([`compare`]). The code of `put`,
-//! `get` and `copy` copies what the source has beside that. Names that the source lacks are removed at the
-//! end, if every copy succeeded ([`delete`]).
+//! Each destination directory is listed and remembered as a set of hashes ([`compare`]). Source entries that
+//! do not match are copied by the code of `put`, `get` and `copy`. Names that the source lacks are removed at
+//! the end, if every copy succeeded ([`delete`]).
 
 mod compare;
 mod copier;
@@ -37,7 +37,7 @@ use ends::{Location, ReadEnd};
 use options::SyncOptions;
 use visit::{Node, SyncTree};
 
-/// What [`Trees::sync`] has done, or in a dry run would do.
+/// Summary of what [`Trees::sync`] has done, or would do in a dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Synced {
@@ -45,26 +45,26 @@ pub struct Synced {
     pub has_started: bool,
     pub copied: Copied,
     pub same_files: u64,
-    /// Files of which only permissions, owners or extended attributes were set. A dry run does not count
+    /// Files for which only permissions, owners or extended attributes were updated. A dry run does not count
     /// them.
     pub changed_attributes: u64,
-    /// Files, and whole directories.
+    /// Number of removed files and directories. A directory counts once, including its contents.
     pub removed: u64,
-    /// [`SyncOptions::delete`] had no effect, because not everything could be read and copied.
+    /// True if [`SyncOptions::delete`] had no effect, because not everything could be read and copied.
     pub has_skipped_removal: bool,
 }
 
 impl Trees {
-    /// Makes the directory `destination` like `source`. One of them or both must be in the cluster.
+    /// Makes the directory `destination` match `source`. At least one of them must be in the cluster.
     ///
-    /// Files with the same size and modification time are not copied again. Within the cluster they must have
-    /// the same checksum, too. Their permissions, owners, ACLs and extended attributes are set if they
-    /// differ, and so is what S3 knows of them. A file in the cluster that is known to have lost data is
-    /// copied again ([`Event::Damaged`](crate::Event::Damaged)).
+    /// Files with the same size and modification time are not copied again. Within the cluster they must also
+    /// have the same checksum. Their permissions, owners, ACLs, extended attributes and S3 metadata are
+    /// updated if they differ. A file in the cluster that is known to have lost data is copied again
+    /// ([`Event::Damaged`](crate::Event::Damaged)).
     ///
-    /// `destination` and the directories above it are made if they are missing. If it ends with `/`, the
-    /// source is copied into it under its own name. If a mount of the cluster leads from one of the two into
-    /// the other, nothing is copied.
+    /// `destination` and its ancestors are created if they are missing. If it ends with `/`, the source is
+    /// copied into it under its own name. If a mount of the cluster leads from one of the two into the other,
+    /// nothing is copied.
     pub fn sync<'a>(
         &'a self,
         source: &'a Location,
@@ -79,9 +79,9 @@ impl Trees {
         })
     }
 
-    /// Makes the directory `to` like the directory `from` of another cluster, as [`Trees::sync`] does within
-    /// one. `source` is a client of that cluster, and only reads. Contents pass through memory.
-    /// [`SyncOptions::at`] is an instant of the source.
+    /// Makes the directory `to` match the directory `from` of another cluster, as [`Trees::sync`] does within
+    /// one cluster. `source` is a client of the other cluster, and is only used for reading. File contents
+    /// pass through this process's memory. [`SyncOptions::at`] is an instant of the source.
     pub fn sync_from_cluster<'a>(
         &'a self,
         source: &'a Client,
@@ -125,8 +125,9 @@ pub(crate) struct Remote<'a> {
     pub(crate) earlier: Option<Earlier>,
 }
 
-/// With a forgotten address, a directory would be made like its own past. And a copy of a cluster's data has
-/// its id, but other inodes.
+/// Fails if both clients have the same cluster id. If the user forgot the source's address, a directory would
+/// otherwise be overwritten with its own history. Also, a copy of a cluster's data has the same id but
+/// different inodes.
 pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Result {
     if source.cluster_id() == destination.cluster_id() {
         Err(Error::invalid("the login of the source is for the cluster of the destination"))
@@ -217,17 +218,18 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     if options.dry_run {
         return delete::plan(syncer, &removals);
     }
-    // A rollback may have moved a directory back that was in the way.
+    // A rollback may have moved a conflicting directory back to its old place.
     let has_made_way = syncer.is_rollback && syncer.in_the_way.load(Relaxed);
     let lacks_room = syncer.makes_room.swap(false, Relaxed);
     if removals.is_empty() && !has_made_way && !lacks_room {
         return Ok(());
     }
-    // After a revoke during the walk, the source may have listed only the way to another grant.
+    // Check again: if a grant was revoked during the walk, the source may have listed only the entries that
+    // lead to another grant.
     root.from.check_whole(syncer.copier.source_client()).await?;
     delete::remove(syncer, removals).await?;
     syncer.has_removed.store(true, Relaxed);
-    // Copies what had to wait for the removal.
+    // Copy the entries that had to wait for the removals.
     if lacks_room {
         syncer.summary.lock().same_files = 0;
         copy(syncer, &root).await?;
@@ -237,8 +239,8 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     Ok(())
 }
 
-/// A rollback or a follower must not fail if its result fits a quota. So if the copies do not fit yet, this
-/// only finds what to remove.
+/// Copies the differences. A rollback or a follower must not fail if its final result fits the quota, so if
+/// the copies do not fit yet, this only determines what to remove.
 async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
     let transfer = &syncer.copier.transfer;
     let mirrors = syncer.options.delete && (syncer.is_rollback || transfer.remote.is_some());
@@ -250,15 +252,15 @@ async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
     }
     syncer.removals.lock().clear();
     if !Box::pin(may_fit(syncer, root)).await.about("")? {
-        // This names the files that do not fit.
+        // Copy again to report the files that do not fit.
         return copy(syncer, root).await;
     }
     syncer.makes_room.store(true, Relaxed);
     visit_again(syncer, root.clone()).await
 }
 
-/// Whether the whole source fits the quotas of a follower's copy. History has no totals, so a rollback must
-/// try.
+/// Returns whether the whole source fits the quotas of a follower's copy. History has no totals, so this is
+/// always true for a rollback, which has to try.
 async fn may_fit(syncer: &SyncTree, root: &Node) -> eggs_client::Result<bool> {
     let transfer = &syncer.copier.transfer;
     let (Some(source), ReadEnd::Cluster(top, _), WriteEnd::Cluster(copy, _)) =
@@ -275,7 +277,8 @@ async fn may_fit(syncer: &SyncTree, root: &Node) -> eggs_client::Result<bool> {
     Ok(fits(room.bytes, wanted.bytes, used.bytes) && fits(room.entries, wanted.entries(), used.entries()))
 }
 
-/// An empty source of a follower is no sign of a mishap if its files were due.
+/// Returns whether a follower's source is empty because its files have expired, in which case it is not a
+/// sign of an accident.
 async fn has_expired(syncer: &SyncTree, root: &Node) -> Result<bool> {
     let (Some(earlier), ReadEnd::Cluster(top, path)) = (&syncer.earlier, &root.from) else {
         return Ok(false);
@@ -283,12 +286,12 @@ async fn has_expired(syncer: &SyncTree, root: &Node) -> Result<bool> {
     Internal(syncer.copier.source_client()).has_expired(*top, earlier.source_time()).await.about(path)
 }
 
-/// Visits the tree, and again while hard links wait.
+/// Visits the tree, and repeats the visit while hard links are pending.
 async fn copy(syncer: &Arc<SyncTree>, root: &Node) -> Result {
     let transfer = &syncer.copier.transfer;
     walk::visit(syncer.clone(), vec![root.clone()], &transfer.run).await?;
     while syncer.earlier.as_ref().is_some_and(|earlier| earlier.next_pass(transfer)) {
-        // Each visit notes them all.
+        // Each visit collects all removals again.
         syncer.removals.lock().clear();
         visit_again(syncer, Node { is_same: false, ..root.clone() }).await?;
     }
@@ -299,7 +302,7 @@ async fn visit_again(syncer: &Arc<SyncTree>, root: Node) -> Result {
     let transfer = &syncer.copier.transfer;
     let copied = transfer.summary().files;
     syncer.summary.lock().same_files = 0;
-    // These are counted again, too.
+    // Reset these counts, because the visit counts them again.
     match root.from {
         ReadEnd::Local(_) => transfer.summary().not_kept = NotKept::default(),
         ReadEnd::Cluster(..) => {
@@ -309,7 +312,7 @@ async fn visit_again(syncer: &Arc<SyncTree>, root: Node) -> Result {
         }
     }
     walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
-    // The files that were copied before count as the same now.
+    // Subtract the files copied by the earlier visit, which this visit counted as unchanged.
     let mut summary = syncer.summary.lock();
     summary.same_files = summary.same_files.saturating_sub(copied);
     Ok(())

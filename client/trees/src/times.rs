@@ -1,7 +1,7 @@
-//! Times as people type and read them.
+//! Parsing and formatting of human-readable times.
 //!
-//! A text is parsed without a cluster, so that nonsense is refused early. `10min` and `yesterday` become
-//! instants later, since the time of the cluster is needed for that ([`Typed::past`]).
+//! Text is parsed without a cluster, so that invalid input is rejected early. Relative times such as `10min`
+//! and `yesterday` are resolved to instants later, because that needs the cluster's time ([`Typed::past`]).
 
 mod durations;
 mod zone;
@@ -20,15 +20,15 @@ use jiff::tz::TimeZone;
 pub use self::durations::{duration_text, parse_duration};
 use self::zone::Zone;
 
-/// What the options that take a time accept, for their help.
+/// The accepted time formats, for the help of options that take a time.
 pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 9:00 (today), monday, 2026-12-01, '2026-12-01 18:00' (in your \
                          time zone, unless another one follows), RFC 3339, what date, stat and git print, @SECONDS or nanoseconds \
                          since 1970, or the name of a snapshot";
-/// The most common of them, for errors.
+/// The most common formats, for error messages.
 const EXAMPLES: &str = "10min, 'yesterday 18:00' or 2026-12-01";
 
-/// Dates as other programs print them, without their zones: git and `date`, RFC 2822, and `date` in English
-/// locales.
+/// Date formats that other programs print, without their zones: git and `date`, RFC 2822, and `date` in
+/// English locales.
 const PRINTED: [&str; 5] = [
     "%a %b %d %H:%M:%S %Y",
     "%a, %d %b %Y %H:%M:%S",
@@ -49,13 +49,13 @@ pub struct Typed {
 enum Form {
     Exact(Timestamp),
     Ago(Duration),
-    /// In a time zone, as the forms below.
+    /// A calendar date and time. This variant and the following ones depend on a time zone.
     Date(DateTime),
     Today(civil::Time),
-    /// A time of today, without a word for the day.
+    /// A bare time of day, which means today.
     Clock(civil::Time),
     Yesterday(civil::Time),
-    /// The most recent one.
+    /// The most recent occurrence of this weekday and time.
     Last(Weekday, civil::Time),
 }
 
@@ -71,28 +71,28 @@ impl Typed {
         zoned.or_else(local).ok_or_else(|| format!("'{text}' is not a valid time (try {EXAMPLES})"))
     }
 
-    /// The text, if it is a short number without a unit. It means nanoseconds after 1970, which few people
-    /// intend.
+    /// Returns the value if the text is a small number without a unit. Such a number means nanoseconds after
+    /// 1970, which users rarely intend.
     pub fn short_number(&self) -> Option<i64> {
         let is_short = matches!(self.form, Form::Exact(at) if at.as_second().abs() < 10);
         self.text.parse().ok().filter(|&number| number != 0 && is_short)
     }
 
-    /// Whether it means the same instant whenever and wherever it is read.
+    /// Returns whether the text means the same instant regardless of when and where it is evaluated.
     pub fn is_exact(&self) -> bool {
         matches!(self.form, Form::Exact(_))
     }
 
-    /// Whether it is only a time of the day, as in `15:00`.
+    /// Returns whether the text is only a time of day, as in `15:00`.
     pub(crate) fn is_clock(&self) -> bool {
         matches!(self.form, Form::Clock(_))
     }
 
-    /// The instant of the past that the text means, if it is `now` in the cluster.
+    /// Resolves the text to an instant that is not in the future, given the cluster's time `now`.
     pub fn past(&self, now: Time) -> Result<Time, String> {
         let at = self.limit(now)?;
-        // A time is in the future only if it is so by the clock of this host and by that of a server, which
-        // may be a little ahead.
+        // A time counts as future only if it is so by both this host's clock and a server's clock, which may
+        // be slightly ahead.
         if at > now.saturating_add(CLOCK_OFFSET_MAX).max(self::now()) {
             let text = &self.text;
             return Err(format!("'{text}' is in the future; try {EXAMPLES}"));
@@ -100,12 +100,12 @@ impl Typed {
         Ok(at)
     }
 
-    /// The same for the end of a period, which may be in the future.
+    /// Like `past`, but for the end of a period, which may be in the future.
     pub fn limit(&self, now: Time) -> Result<Time, String> {
         self.instant(now, &TimeZone::system())
     }
 
-    /// The instant that `read` finds in the cluster of `client`, whose instants may be ahead of the
+    /// Resolves the text with `read` in the cluster of `client`, whose instants may be ahead of the
     /// [dates](Client::date).
     pub(crate) fn in_cluster(
         &self,
@@ -114,7 +114,7 @@ impl Typed {
     ) -> Result<Time, String> {
         let now = client.now();
         let as_instant = read(self, now)?;
-        // Commands print instants with all their digits, to be typed again.
+        // Commands print instants at full precision so that they can be typed back in.
         let is_printed = matches!(self.form, Form::Exact(at) if at.subsec_nanosecond() != 0);
         let is_dated = client.instant_at(client.date_of(as_instant)).since(as_instant) > CLOCK_OFFSET_MAX;
         if is_printed && (!is_dated || as_instant > client.date_of(now))
@@ -125,17 +125,19 @@ impl Typed {
         Ok(client.instant_at(read(self, client.date_of(now))?))
     }
 
-    /// As [`Typed::past`], in the cluster of `client`.
+    /// Like [`Typed::past`], but uses the time of the cluster of `client`.
     pub fn past_in(&self, client: &Client) -> Result<Time, String> {
         self.in_cluster(client, Typed::past)
     }
 
-    /// A time that a file may have, also before 1970. It counts by this machine's clock.
+    /// Resolves the text to a file timestamp, which may be before 1970. Relative times use this machine's
+    /// clock.
     pub fn of_file(&self) -> Result<SystemTime, String> {
         Ok(self.timestamp(Timestamp::now(), &TimeZone::system())?.into())
     }
 
-    /// An instant of the cluster. It is never unset, which would mean now, or all of time.
+    /// Resolves the text to a cluster instant. The result is never the unset time, which would mean "now" or
+    /// "all of time".
     fn instant(&self, now: Time, zone: &TimeZone) -> Result<Time, String> {
         let nanoseconds = self.timestamp(timestamp(now), zone)?.as_nanosecond();
         if nanoseconds < 0 {
@@ -157,7 +159,7 @@ impl Typed {
             Form::Today(time) | Form::Clock(time) => at(Ok(today), time),
             Form::Yesterday(time) => at(today.yesterday(), time),
             Form::Last(weekday, time) => match at(last(weekday), time) {
-                // The time is still to come today, so that of the week before is meant.
+                // The time is still in the future today, so use the previous week.
                 Ok(timestamp) if timestamp > now => at(today.nth_weekday(-1, weekday), time),
                 timestamp => timestamp,
             },
@@ -170,13 +172,13 @@ fn out_of_range(_: jiff::Error) -> String {
     "is out of range".to_owned()
 }
 
-/// A number alone is nanoseconds since 1970, as in JSON. Those with the length of what `date +%s` prints are
-/// seconds. Other numbers of about that length are refused: they may be milliseconds, or a date without
-/// dashes.
+/// Parses a bare number, which means nanoseconds since 1970, as in JSON. Numbers as long as the output of
+/// `date +%s` mean seconds. Other numbers of similar length are rejected, because they may be milliseconds or
+/// a date without dashes.
 fn number(text: &str) -> Result<Option<Form>, String> {
     let whole = text.split_once('.').map_or(text, |(whole, _)| whole);
     let timestamp = match whole.parse::<i128>() {
-        // From 2001 to 2033. Larger ones look like 2026120118.
+        // This range covers the years 2001 to 2033. Larger numbers look like dates such as 2026120118.
         Ok(1_000_000_000..2_000_000_000) => since_1970(text),
         Ok(10_000_000..10_000_000_000_000_000) if text == whole => {
             return Err(format!(
@@ -189,8 +191,8 @@ fn number(text: &str) -> Result<Option<Form>, String> {
     Ok(timestamp.map(Form::Exact))
 }
 
-/// Seconds with a fraction. A float would be off by some hundred nanoseconds, so it reads only what has an
-/// exponent.
+/// Parses seconds since 1970, with an optional fraction. Floating point would be off by a few hundred
+/// nanoseconds, so it is used only for input with an exponent.
 fn since_1970(seconds: &str) -> Option<Timestamp> {
     let float = || Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?.as_nanos().try_into().ok();
     let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
@@ -199,7 +201,7 @@ fn since_1970(seconds: &str) -> Option<Timestamp> {
     Timestamp::from_nanosecond(nanoseconds?).ok()
 }
 
-/// The forms that mean the same in every time zone.
+/// Parses the forms that mean the same in every time zone.
 fn without_zone(text: &str) -> Option<Form> {
     if text == "now" {
         return Some(Form::Ago(Duration::ZERO));
@@ -211,9 +213,9 @@ fn without_zone(text: &str) -> Option<Form> {
     parse_duration(before).map(Form::Ago).ok().or_else(|| text.parse().map(Form::Exact).ok())
 }
 
-/// A day, and perhaps a time of it, without a zone.
+/// Parses a day with an optional time of day, without a zone.
 fn of_calendar(text: &str) -> Option<Form> {
-    // The parser would accept a zone, and ignore it.
+    // Reject text with a zone, which the parser would accept and ignore.
     let has_zone = |pieces: Pieces<'_>| pieces.offset().is_some() || pieces.time_zone_annotation().is_some();
     let iso = text.parse().ok().filter(|_| !Pieces::parse(text).is_ok_and(has_zone));
     let printed = || PRINTED.iter().find_map(|form| DateTime::strptime(form, text).ok());
@@ -221,12 +223,12 @@ fn of_calendar(text: &str) -> Option<Form> {
     dated.or_else(|| clock(text).map(Form::Clock)).or_else(|| of_day(text))
 }
 
-/// A time of the day, with or without seconds.
+/// Parses a time of day, with or without seconds.
 fn clock(text: &str) -> Option<civil::Time> {
     ["%H:%M", "%H:%M:%S"].iter().find_map(|form| civil::Time::strptime(form, text.trim()).ok())
 }
 
-/// A day by its name, with a time or from its beginning.
+/// Parses a named day with an optional time, which defaults to the start of the day.
 fn of_day(text: &str) -> Option<Form> {
     const WEEKDAYS: [&str; 7] =
         ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
@@ -246,12 +248,12 @@ fn of_day(text: &str) -> Option<Form> {
     }
 }
 
-/// Now, by this machine's clock.
+/// Returns the current time by this machine's clock.
 pub fn now() -> Time {
     Time(u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0))
 }
 
-/// A time at which something is destroyed, so that nobody can misread it: `14:02 today (6 minutes ago)`.
+/// Formats a time unambiguously, for destructive operations: `14:02 today (6 minutes ago)`.
 pub fn in_words(time: Time, now: Time) -> String {
     in_words_at(time, now, &TimeZone::system())
 }
@@ -277,27 +279,29 @@ pub fn typed_duration(text: &str) -> Result<Duration, String> {
     Ok(parsed)
 }
 
-/// Times of files may be before 1970 ([`eggs_client::file_time`]).
+/// Converts to a timestamp. The value is signed, because file times may be before 1970
+/// ([`eggs_client::file_time`]).
 fn timestamp(time: Time) -> Timestamp {
     Timestamp::from_nanosecond(time.0.cast_signed().into()).unwrap_or_default()
 }
 
-/// RFC 3339 in UTC with nanoseconds: reads back as the same instant.
+/// Formats as RFC 3339 in UTC with nanoseconds, which parses back to the same instant.
 pub fn rfc3339(time: Time) -> String {
     format!("{:.9}", timestamp(time))
 }
 
-/// `2026-11-21 14:30:05` in the local time zone.
+/// Formats as `2026-11-21 14:30:05` in the local time zone.
 pub fn local(time: Time, zone: &TimeZone) -> String {
     timestamp(time).to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-/// For a sentence: `11:10` if that is today in the local time zone, else `2026-11-21 11:10`.
+/// Formats a time for use in a sentence: `11:10` if it is today in the local time zone, otherwise `2026-11-21
+/// 11:10`.
 pub fn readable(time: Time) -> String {
     readable_at(time, now(), &TimeZone::system())
 }
 
-/// The same, with seconds if it would read like `other` without them.
+/// Like `readable`, but adds seconds if the result would otherwise look the same as `other`.
 pub fn readable_beside(time: Time, other: Time) -> String {
     match readable(time) {
         text if text == readable(other) => format!("{text}:{:02}", timestamp(time).as_second() % 60),
@@ -310,7 +314,7 @@ fn readable_at(time: Time, now: Time, zone: &TimeZone) -> String {
     time.strftime(if time.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" }).to_string()
 }
 
-/// How long ago, short: `3s`, `12m`, `5d`.
+/// Formats how long ago a time was, in a short form such as `3s`, `12m` or `5d`.
 pub fn age(time: Time, now: Time) -> String {
     if time.is_unset() {
         return "never".to_owned();
@@ -318,8 +322,8 @@ pub fn age(time: Time, now: Time) -> String {
     format!("{} ago", short_duration(now.since(time).as_secs()))
 }
 
-/// When the registry last heard of a host, disk or janitor. The time is unset if that was before its present
-/// leader was elected: leaders do not pass on what they have heard.
+/// Formats when the registry last saw a host, disk or janitor. The time is unset if that was before the
+/// current leader was elected, because leaders do not hand over their observations.
 pub fn last_seen(time: Time, now: Time) -> String {
     if time.is_unset() {
         "not seen since the registry elected its leader".to_owned()
@@ -396,12 +400,12 @@ mod tests {
     fn days_are_those_of_the_time_zone() {
         let zone = TimeZone::fixed(jiff::tz::offset(5));
         let read = |text| Typed::parse(text).unwrap().instant(NOW, &zone).map(rfc3339);
-        // It is 3:13 of the next day there.
+        // In that zone it is 3:13 on the next day.
         assert_eq!(read("today").as_deref(), Ok("2023-11-14T19:00:00.000000000Z"));
         assert_eq!(read("2023-11-14 18:00").as_deref(), Ok("2023-11-14T13:00:00.000000000Z"));
     }
 
-    /// For a user in Berlin.
+    /// Parses a time for a user in Berlin.
     fn read_in_berlin(text: &str) -> Result<Time, String> {
         Typed::parse(text)?.instant(NOW, &TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap())
     }
@@ -445,11 +449,11 @@ mod tests {
             ("Sun Nov  5 01:00:00 UTC 2023", "2023-11-05T01:00:00Z"),
             ("Sun Nov 5 01:00:00 2023 +0100", "2023-11-05T00:00:00Z"),
             ("Sun, 5 Nov 2023 01:00:00 +0100", "2023-11-05T00:00:00Z"),
-            // This hour was there twice.
+            // This hour occurred twice, at the end of daylight saving time.
             ("Sun Oct 29 02:30:00 CEST 2023", "2023-10-29T00:30:00Z"),
             ("Sun Oct 29 02:30:00 CET 2023", "2023-10-29T01:30:00Z"),
         ];
-        // Some containers have no zones.
+        // Some containers have no time zone database.
         if TimeZone::get("Asia/Tokyo").is_ok() {
             texts.push(("2023-11-14T18:00[Asia/Tokyo]", "2023-11-14T09:00:00Z"));
             texts.push(("2023-11-14 18:00 Asia/Tokyo", "2023-11-14T09:00:00Z"));

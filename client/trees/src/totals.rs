@@ -1,4 +1,4 @@
-//! The sizes of directories. The cluster knows those of the present, and those of the past are added up from
+//! Directory sizes. The cluster maintains the current totals, while historical ones are added up from
 //! listings.
 
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use crate::{About, ClusterPath, Event, Operation, Result, Totals, TreePath, Tree
 options! {
     /// Options of [`Trees::totals`].
     pub struct TotalsOptions {
-        /// Also reports the directories that are at most this far below the path. The default is 0: only the
-        /// path itself.
+        /// Reports directories down to this many levels below the path. The default is 0, which reports only
+        /// the path itself.
         report_depth: u32,
-        /// Also reports deleted directories in which something is kept. A view of the past ignores this.
+        /// Includes deleted directories that still contain retained entries. Ignored for a historical view.
         with_deleted: bool,
-        /// Reads every directory if a shard is slow. The default is to give the [stored
-        /// totals](Usage::is_stored) then.
+        /// Reads every directory if a shard is slow. By default, the [stored totals](Usage::is_stored) are
+        /// returned in that case.
         exact: bool,
-        /// Gives the stored totals without asking all shards first. `exact` overrides this.
+        /// Returns the stored totals without querying all shards first. `exact` overrides this.
         stored: bool,
     }
 }
@@ -40,10 +40,11 @@ impl TotalsOptions {
 }
 
 impl Trees {
-    /// Adds up what is below a directory, like `du`. A link at the end of `path` is followed, and a file
-    /// counts as itself. A directory above the user's grants has only what is granted below it.
+    /// Adds up everything below a directory, like `du`. A link at the end of `path` is followed, and a file
+    /// counts as itself. For a directory above the user's grants, only the granted parts below it are
+    /// counted.
     ///
-    /// Reports [`Event::Summed`] for a directory after those in it.
+    /// Reports [`Event::Summed`] for each directory after its subdirectories.
     pub fn totals<'a>(
         &'a self,
         view: &'a View,
@@ -117,7 +118,7 @@ struct SumTree {
     report_depth: u32,
 }
 
-/// The totals of a directory so far, and those of its parent.
+/// The running totals of a directory and of its parent.
 struct Sums {
     own: Arc<Mutex<Totals>>,
     above: Option<Arc<Mutex<Totals>>>,

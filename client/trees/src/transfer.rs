@@ -1,5 +1,4 @@
-//! What all copies have in common: what they count, how much is in flight at once, and how interrupted ones
-//! continue.
+//! Code shared by all copies: counters, the limit on data in flight, and resuming after an interruption.
 
 pub(crate) mod destination;
 pub(crate) mod hard_links;
@@ -17,18 +16,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::run::Run;
 use crate::{Copied, Error, Event, Failed, NotKept, Progress, Result};
 
-/// Files of at least this size continue where an interrupted run stopped. Shorter ones are copied again in a
-/// moment.
+/// Minimum size of files whose copy resumes where an interrupted run stopped. Smaller files are quick to copy
+/// again.
 pub const RESUMED_BYTES_MIN: u64 = 64 << 20;
 
-/// Memory for files in flight, all together.
+/// Total memory for all files in flight.
 const BUDGET_MIB: u32 = 256;
-/// The most memory of one file: a span with its parity, twice.
+/// Maximum memory for one file, which is two spans with their parity.
 const FILE_MIB_MAX: u32 = 192;
-/// Even an empty file takes this much: at most 64 files are in flight.
+/// Minimum memory charged even for an empty file, which limits the files in flight to 64.
 const FILE_MIB_MIN: u32 = 4;
 
-/// What the tasks of one copy share.
+/// State shared by the tasks of one copy.
 #[derive(Debug, Clone)]
 pub(crate) struct Transfer {
     pub(crate) run: Run,
@@ -60,7 +59,7 @@ impl Transfer {
         self.summary.lock()
     }
 
-    /// A file of this size is complete under its name.
+    /// Records that a file of this size has been copied completely and has its final name.
     pub(crate) fn copied(&self, bytes: u64) {
         self.progress.files(1);
         let mut summary = self.summary();
@@ -74,7 +73,7 @@ impl Transfer {
         self.summary().not_kept += not_kept;
     }
 
-    /// Reports an event about a large file. That file is continued even if the observer has stopped.
+    /// Reports an event about a large file. Copying that file continues even if the observer has stopped.
     pub(crate) fn inform(&self, event: Event<'_>) {
         let _ = self.run.report(event);
     }
@@ -84,12 +83,12 @@ impl Transfer {
     }
 }
 
-/// Does work on local files, on a thread that may wait for the disk.
+/// Runs local file I/O on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(Error::of_task)
 }
 
-/// Bounds what is in flight by its size.
+/// Limits the total size of the files in flight.
 #[derive(Debug, Clone)]
 pub(crate) struct Budget(Arc<Semaphore>);
 
@@ -98,8 +97,8 @@ impl Budget {
         Budget(Arc::new(Semaphore::new(BUDGET_MIB as usize)))
     }
 
-    /// Room for a file of `bytes`, waiting for it in order. It is never `None`, because the semaphore is
-    /// never closed.
+    /// Reserves memory for a file of `bytes`, waiting in FIFO order. Never returns `None`, because the
+    /// semaphore is never closed.
     pub(crate) async fn room(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         self.0.clone().acquire_many_owned(weight(bytes)).await.ok()
     }
@@ -110,8 +109,8 @@ fn weight(bytes: u64) -> u32 {
     mib.saturating_mul(2).clamp(FILE_MIB_MIN, FILE_MIB_MAX)
 }
 
-/// Whether the same transfer may succeed later, so that what it has copied is worth keeping. Disks that are
-/// down come back, and full ones get room.
+/// Returns whether the same transfer may succeed later, so that the data copied so far is worth keeping.
+/// Disks that are down may come back, and full ones may get free space.
 pub(crate) fn can_continue(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::WriteFailed { .. } | ClientError::DataLost { .. } => {
@@ -125,13 +124,13 @@ pub(crate) fn can_continue(error: &ClientError) -> bool {
     }
 }
 
-/// A large file that is being copied. If it is dropped before [`Underway::end`], it reports
-/// [`Event::Interrupted`].
+/// A guard for a large file that is being copied. Reports [`Event::Interrupted`] if it is dropped before
+/// [`Underway::end`].
 pub(crate) struct Underway<'a> {
     transfer: &'a Transfer,
     path: String,
     in_cluster: bool,
-    /// Enough is copied for the next run to continue.
+    /// Whether enough has been copied for the next run to resume.
     pub(crate) is_resumable: bool,
 }
 
@@ -140,7 +139,7 @@ impl Underway<'_> {
         Underway { transfer, path: path.to_string(), in_cluster, is_resumable: false }
     }
 
-    /// The file is complete, or what was copied has been removed.
+    /// Disarms the guard, because the file is complete or the partial copy has been removed.
     pub(crate) fn end(mut self) {
         self.is_resumable = false;
     }

@@ -1,7 +1,8 @@
 //! Paths in trees that are being walked.
 //!
-//! A tree may be much deeper than paths are long, and many of its names wait at once. So a path here is a
-//! name and a shared path above it, and all of them take as much memory as their names.
+//! A deep tree may far exceed the maximum path length, and many of its names are queued at the same time. A
+//! path is therefore stored as a name plus a shared parent path, so that all paths together take only as much
+//! memory as their names.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,23 +14,24 @@ pub struct TreePath(Arc<Component>);
 
 struct Component {
     above: Option<TreePath>,
-    /// A name. The first one has nothing above it, and is the whole path where the walk began.
+    /// The last name. In the first component, which has no parent, this is the whole path at which the walk
+    /// began.
     name: Box<[u8]>,
 }
 
 impl TreePath {
-    /// The path of `name` in this directory.
+    /// Returns the path of `name` in this directory.
     #[must_use]
     pub fn join(&self, name: &[u8]) -> TreePath {
         TreePath(Arc::new(Component { above: Some(self.clone()), name: name.into() }))
     }
 
-    /// The last name; `None` for the root.
+    /// Returns the last component, or `None` for the root.
     pub fn name(&self) -> Option<&[u8]> {
         self.0.name.rsplit(|&byte| byte == b'/').next().filter(|name| !name.is_empty())
     }
 
-    /// All of it.
+    /// Returns the full path.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut names = Vec::new();
         let mut step = &self.0;
@@ -37,7 +39,7 @@ impl TreePath {
             names.extend([&*step.name, b"/"]);
             step = above;
         }
-        // Names in the root have their slash already.
+        // Names directly in the root already have their slash.
         names.push(if names.is_empty() || &*step.name != b"/" { &step.name } else { b"" });
         names.reverse();
         names.concat()
@@ -63,7 +65,7 @@ impl fmt::Debug for TreePath {
 }
 
 impl Drop for Component {
-    /// Drops the steps above in a loop. If each one dropped the next, the stack would be as deep as the tree.
+    /// Drops the ancestors in a loop. Dropping them recursively would need a stack as deep as the tree.
     fn drop(&mut self) {
         let mut above = self.above.take();
         while let Some(TreePath(step)) = above {

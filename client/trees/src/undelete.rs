@@ -1,4 +1,5 @@
-//! Restores what was deleted: one name here, and the contents of a directory in `tree`.
+//! Restores deleted entries. This module handles a single name, and `tree` handles the contents of a
+//! directory.
 
 mod search;
 mod tree;
@@ -22,35 +23,35 @@ use crate::{About, ClusterPath, Error, Hint, Operation, Result, Trees};
 options! {
     /// Options of [`Trees::undelete`]. All are off by default.
     pub struct UndeleteOptions {
-        /// Restores what had the path at this instant, instead of what was deleted last.
+        /// Restores the entry that had the path at this instant, instead of the most recently deleted one.
         at: Time,
-        /// Restores it under exactly this path. Under the policy `versioning`, a file without hard links is
-        /// copied there.
+        /// Restores the entry to exactly this path. Under the policy `versioning`, a file without hard links
+        /// is copied there.
         to: Option<ClusterPath>,
         /// Restores the directory with this inode to the path, wherever it was deleted. Excludes
         /// [`at`](Self::at) and [`to`](Self::to).
         inode: Option<InodeId>,
         /// Restores the contents of a directory, too. With [`at`](Self::at), the directory may still exist.
         recursive: bool,
-        /// Deletes what has a name that is needed.
+        /// Deletes existing entries whose names are needed for restored ones.
         replace: bool,
-        /// With [`at`](Self::at): copies what was moved away back to its old place.
+        /// Copies entries that were moved away back to their old location. Requires [`at`](Self::at).
         copy_moved: bool,
         /// Reports the same events and refusals, but changes nothing.
         dry_run: bool,
     }
 }
 
-/// What [`Trees::undelete`] has restored, or would restore.
+/// Summary of what [`Trees::undelete`] has restored, or would restore in a dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Undeleted {
-    /// What has the path again. `None` if the operation failed before that.
+    /// The inode that was restored to the path. `None` if the operation failed before that.
     pub inode: Option<InodeId>,
-    /// Set if that is a directory whose contents were restored.
+    /// Set if the restored inode is a directory whose contents were restored.
     pub contents: Option<UndeletedContents>,
     pub directories: u64,
-    /// Everything but directories.
+    /// Number of restored entries other than directories.
     pub files: u64,
     pub refused: u64,
     /// Entries that were moved away, and stay there.
@@ -64,12 +65,12 @@ pub struct Undeleted {
 pub enum UndeletedContents {
     /// Everything that was there at this instant and was deleted since.
     AsOf(Time),
-    /// The last entry of every name before the end of a removal, if it was deleted in that removal.
+    /// For every name, the last entry before the end of a recursive removal, if that removal deleted it.
     Removed { since: Time, until: Time },
 }
 
 impl UndeletedContents {
-    /// Earlier deletions do not matter.
+    /// Returns the instant before which deletions are ignored.
     fn since(self) -> Time {
         match self {
             UndeletedContents::AsOf(at) => at.next(),
@@ -77,7 +78,7 @@ impl UndeletedContents {
         }
     }
 
-    /// Deletions from this instant on do not matter either. Unset: all later ones matter.
+    /// Returns the instant from which deletions are ignored. Unset if there is no upper bound.
     fn until(self) -> Time {
         match self {
             UndeletedContents::AsOf(_) => Time::ZERO,
@@ -87,12 +88,12 @@ impl UndeletedContents {
 }
 
 impl Trees {
-    /// Undoes the latest deletion of a name. The past does not change: it still shows when the name was
+    /// Undoes the latest deletion of a name. History does not change, and still shows when the name was
     /// missing.
     ///
     /// Reports [`Event::Undeleted`](crate::Event::Undeleted) for each entry, and
-    /// [`Event::StaysElsewhere`](crate::Event::StaysElsewhere) for those that were moved away instead of
-    /// deleted. A recursive call that was interrupted continues when it is repeated.
+    /// [`Event::StaysElsewhere`](crate::Event::StaysElsewhere) for entries that were moved away instead of
+    /// deleted. An interrupted recursive call resumes when it is repeated.
     pub fn undelete<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -107,7 +108,7 @@ impl Trees {
     }
 }
 
-/// What has the path again, and which contents should follow.
+/// The inode that was restored to the path, and which of its contents to restore next.
 type Top = (InodeId, Option<UndeletedContents>);
 
 async fn undelete(
@@ -123,7 +124,7 @@ async fn undelete(
     let copies = if replace { Replace::File } else { Replace::Refuse };
     let mut tree = UndeleteTree {
         run: run.clone(),
-        // This is known once the directory itself is back.
+        // The real value is known once the directory itself has been restored.
         contents: UndeletedContents::AsOf(at),
         replace,
         copier: options
@@ -143,15 +144,15 @@ async fn undelete(
     let contents = contents.filter(|_| options.recursive && inode.is_directory());
     tree.contents = contents.unwrap_or(tree.contents);
     let tree = Arc::new(tree);
-    // The directory around it matters only for its own name.
+    // The parent directory is not needed here, because it matters only for restoring the name itself.
     let top = Node { directory: inode, inode, path: options.to.as_ref().unwrap_or(path).into() };
     let result = if contents.is_some() { tree.all(top).await } else { Ok(()) };
     *undeleted = Undeleted { inode: Some(inode), contents, ..*tree.done.lock() };
     result
 }
 
-/// For a recursive call: the directory that has the name now, if there is one. Without an instant, only one
-/// that was undeleted, perhaps not completely.
+/// Returns the directory that currently has the name, if there is one and the call is recursive. If no
+/// instant is given, only a directory that was already undeleted, perhaps incompletely, counts.
 async fn living_directory(
     client: &Client,
     path: &ClusterPath,
@@ -169,7 +170,7 @@ async fn living_directory(
     }
     match client.resolve(path).await {
         Ok(inode) if inode.is_directory() => {
-            // Only if it is the directory that was there at that time.
+            // Accept the directory only if it is the one that had the path at that time.
             let then = client.resolve_at(path, at).await.about(path)?;
             Ok((then.inode == inode).then_some((inode, Some(UndeletedContents::AsOf(at)))))
         }
@@ -180,8 +181,8 @@ async fn living_directory(
     }
 }
 
-/// Gives a removed directory the path. For a recursive call it may have the path already, and lack only its
-/// contents.
+/// Restores a removed directory to the path. In a recursive call, the directory may already be at the path
+/// and lack only its contents.
 async fn undelete_inode(
     tree: &UndeleteTree,
     inode: InodeId,
@@ -217,7 +218,7 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
         }
         Err(error) if error.refusal() == Some(Refusal::NotOwned) && !at.is_unset() => {
             let there = client.resolve_at(path, at).await.about(path)?;
-            // Most likely it was given another name near by.
+            // The entry was most likely renamed to somewhere nearby.
             let near = (there.directory, &(&path.parent()).into());
             let mut found =
                 search(&tree.run, near, at.next(), BTreeSet::from([there.inode]), ENTRIES_MAX).await?;
@@ -241,13 +242,13 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
             return Err(Error::refused(path, "is a directory").with_hint(Hint::UndeleteRecursively));
         }
         tree.elsewhere(&node, None).await?;
-        // The copy is complete.
+        // The copy already includes all contents.
         return Ok((inode, None));
     };
     if death.target.is_link() && !at.is_unset() {
         tree.check_unwritten(&client.at(at).stat(path).await.about(path)?, &path.into()).await?;
     }
-    // This must be known before the directory is back, because its own deletion is the end of the removal.
+    // Determine this before restoring the directory, because its own deletion marks the end of the removal.
     let contents = if !at.is_unset() {
         Some(UndeletedContents::AsOf(at))
     } else if inode.is_directory() && options.recursive {
@@ -259,7 +260,7 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
     Ok((tree.one(&death, &node).await?, contents))
 }
 
-/// Why nothing of that path is found now.
+/// Builds an error that explains why there is nothing to undelete at the path.
 async fn not_found(
     client: &Client,
     path: &ClusterPath,

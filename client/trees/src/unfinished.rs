@@ -1,4 +1,4 @@
-//! Files that were begun and are not finished. They take space until they expire or are abandoned.
+//! Unfinished uploads, which take space until they expire or are abandoned.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use futures_util::future::BoxFuture;
 use crate::local::notes::{Begun, Note};
 use crate::{About, ClusterPath, Error, Result, Trees};
 
-/// Shards that are asked at the same time.
+/// Maximum number of shards queried concurrently.
 const SHARDS_AT_ONCE: usize = 32;
-/// Shards that are up answer in a moment.
+/// Time limit for all replies. Shards that are up reply almost immediately.
 const ANSWERS_MAX: Duration = Duration::from_secs(3);
 
 /// A file that is being written, or whose writer was interrupted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnfinishedFile {
-    /// The path that its writer has announced.
+    /// The destination path that the writer announced.
     pub path: String,
     pub size: u64,
-    /// When the cluster removes it, unless a writer continues it.
+    /// When the cluster removes the file, unless a writer resumes it.
     pub deadline: Time,
 }
 
 impl Trees {
-    /// The unfinished files of all users, the largest first. Shards that do not answer within three seconds
-    /// are left out.
+    /// Returns the unfinished files of all users, largest first. Shards that do not reply within three
+    /// seconds are skipped.
     pub fn unfinished_files(&self) -> BoxFuture<'_, Vec<UnfinishedFile>> {
         Box::pin(async move {
             let asked = (0..=u8::MAX).map(|shard| self.client.eden_files(shard));
@@ -47,10 +47,10 @@ impl Trees {
         })
     }
 
-    /// Removes what an interrupted copy has sent to `path`, which frees its space within minutes. A file at
-    /// `path` stays.
+    /// Removes the data that an interrupted copy has sent to `path`, which frees its space within minutes. An
+    /// existing file at `path` is kept.
     ///
-    /// Returns false if this user has begun no such copy on this host. Fails while the copy is running.
+    /// Returns false if this user has not started such a copy on this host. Fails while the copy is running.
     pub fn remove_unfinished<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let client = &self.client;

@@ -1,4 +1,4 @@
-//! Where the space is: what lives below a directory, what its past takes, and when that is freed.
+//! Space usage: the live data below a directory, the space that its history takes, and when that is freed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +17,15 @@ use crate::{About, ClusterPath, DirectoryPaths, Error, Result, TreePath, Trees};
 pub struct DirectoryUsage {
     pub inode: InodeId,
     pub usage: Usage,
-    /// When the directory's policy lets go of all of that past. Snapshots and the policies of directories
-    /// below may keep some of it longer. `None` if there is no past, or if the policy keeps it for ever.
+    /// The time by which the directory's policy releases all of its history. Snapshots and the policies of
+    /// subdirectories may keep some of it longer. `None` if there is no history, or if the policy keeps it
+    /// forever.
     pub freed_by: Option<Time>,
 }
 
 impl Trees {
-    /// The totals of the directory at `path`, at once however large it is. While a shard is slow, they are
-    /// the [stored ones](Usage::is_stored).
+    /// Returns the totals of the directory at `path`, immediately regardless of its size. While a shard is
+    /// slow, the [stored totals](Usage::is_stored) are returned.
     pub fn usage<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<DirectoryUsage>> {
         Box::pin(async move {
             let client = &self.client;
@@ -45,7 +46,7 @@ impl Trees {
         })
     }
 
-    /// The directories at and above `path` that have a quota, with their real paths, the nearest first.
+    /// Returns the directories at and above `path` that have a quota, with their real paths, nearest first.
     #[doc(hidden)]
     pub async fn quotas_over(&self, path: &ClusterPath) -> Result<Vec<(Vec<u8>, Usage)>> {
         let client = &self.client;
@@ -61,7 +62,7 @@ impl Trees {
             let inode = client.resolve(&real).await.about(path)?;
             if quotas.iter().any(|quota| quota.directory == inode.0) {
                 let usage = match census.usage(inode).await {
-                    // Above its grants, a user gets only the stored totals.
+                    // Users can read only the stored totals for directories above their grants.
                     Err(error) if error.is_outside_grants() => {
                         client.census_within(Duration::ZERO).await.about(path)?.usage(inode).await
                     }
@@ -76,8 +77,9 @@ impl Trees {
         }
     }
 
-    /// The directories at and below `path` that have a quota, depth first. This enters only trees that have
-    /// one. A user who has only grants gets those in the granted directories and above them.
+    /// Returns the directories at and below `path` that have a quota, depth first. Only subtrees that contain
+    /// a quota are entered. A user who is limited to grants gets the quotas in and above the granted
+    /// directories.
     pub fn quotas<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<(TreePath, Usage)>>> {
         Box::pin(async move {
             if self.client.is_limited() {
@@ -92,7 +94,7 @@ impl Trees {
         })
     }
 
-    /// The same with their inodes, for a client that may read all of the tree.
+    /// Like `quotas`, but includes the inodes. The client must be allowed to read the whole tree.
     #[doc(hidden)]
     pub fn quotas_with_inodes<'a>(
         &'a self,
@@ -134,7 +136,7 @@ impl Trees {
             let below = self.quotas_with_inodes(top).await?.into_iter();
             found.extend(below.map(|(path, _, usage)| (path.to_bytes(), usage)));
         }
-        // The others are above `path`.
+        // Drop the quotas above `path`, which have shorter paths.
         found.retain(|path, _| path.len() >= real.as_bytes().len());
         found.into_iter().map(|(path, usage)| Ok((TreePath::from(&parse(&path)?), usage))).collect()
     }

@@ -1,4 +1,4 @@
-//! Reads every block of files, with parity, and reports everything that is not as it was written.
+//! Reads every block of files, including parity, and reports anything that differs from what was written.
 
 mod history;
 
@@ -16,40 +16,40 @@ use crate::run::Run;
 use crate::transfer::Budget;
 use crate::{ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees};
 
-/// The most memory for one file: a round of a span's blocks, decoded.
+/// Maximum memory for one file, which covers one decoded round of a span's blocks.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 options! {
     /// Options of [`Trees::verify`]. All are off by default.
     pub struct VerifyOptions {
-        /// Verifies directories with everything in them.
+        /// Verifies directories recursively.
         recursive: bool,
         /// Does not report missing and damaged blocks to the registry, which would have them repaired.
         no_repair: bool,
-        /// Also verifies deleted files and earlier versions. The last name of a path may then be a deleted
-        /// one.
+        /// Verifies deleted files and earlier versions too. The last component of a path may then be a
+        /// deleted name.
         history: bool,
     }
 }
 
-/// What [`Trees::verify`] has read and found.
+/// Summary of what [`Trees::verify`] has read and found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verification {
     pub files: u64,
-    /// The files that have faults.
+    /// Number of files with at least one problem.
     pub files_damaged: u64,
-    /// The files that cannot be read whole.
+    /// Number of files that cannot be read completely.
     pub files_lost: u64,
-    /// Whether one of those has blocks on unreachable disks.
+    /// Whether one of the lost files has blocks on unreachable disks.
     pub may_come_back: bool,
     pub faults: u64,
     pub bytes: u64,
     pub spans: u64,
     pub blocks: u64,
-    /// Includes parity.
+    /// Total size of the blocks, including parity.
     pub block_bytes: u64,
-    /// The paths that could not be verified.
+    /// Number of paths that could not be verified.
     pub refused: u64,
 }
 
@@ -98,7 +98,7 @@ struct VerifyTree {
     options: VerifyOptions,
     budget: Budget,
     sum: Mutex<Verification>,
-    /// The files with hard links whose history was met.
+    /// The anchors of hard-linked files whose history the walk has already seen.
     anchors: Mutex<HashSet<InodeId>>,
 }
 
@@ -136,7 +136,7 @@ impl VerifyTree {
         }
         self.files(files).await?;
         self.run.is_refused(pages::visit(self.clone(), &view, trees, &self.run).await)?;
-        // History comes last, because files may be deleted meanwhile.
+        // Verify history last, to include files that were deleted in the meantime.
         for path in accepted.into_iter().filter(|_| self.options.history) {
             self.run.is_refused(self.history(path).await)?;
         }
@@ -149,7 +149,7 @@ impl VerifyTree {
         self.run.report(Event::NotVerified { path, error: &error }).err().unwrap_or(error)
     }
 
-    /// Returns true if a file was refused.
+    /// Verifies the files. Returns true if one was refused.
     async fn files(&self, files: Vec<File>) -> Result<bool> {
         self.run.progress().expect_bytes(files.iter().map(|file| file.size).sum());
         self.run.each(files, |file| self.file(file)).await
@@ -159,7 +159,7 @@ impl VerifyTree {
         let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await;
         let mut counter = self.run.progress().counter(0, 1.0);
         let verified = match self.run.client().verify(inode, !self.options.no_repair, &mut counter).await {
-            // It was removed after it was listed.
+            // The file was removed after it was listed.
             Err(error) if error.is_not_found() => return Ok(()),
             verified => verified.map_err(|error| self.refused(&path, Error::of(&path, error)))?,
         };

@@ -1,9 +1,9 @@
-//! Visits whole directories, in parallel or in order. Each one is entered before its contents and left after
-//! them.
+//! Walks directory trees, in parallel or in order. Each directory is entered before its contents and left
+//! after them.
 //!
-//! The newest ones are visited first, so the number of waiting directories is at most about the depth of the
-//! tree times its width. A directory in which something was refused is left as *broken*, and so are those
-//! above it.
+//! The most recently discovered directories are visited first, so the number of queued directories is at most
+//! about the depth of the tree times its width. A directory in which something was refused is left as
+//! *broken*, and so are its ancestors.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use tokio::task::JoinSet;
 use crate::run::Run;
 use crate::{Error, Result};
 
-/// Directories worked on at the same time.
+/// Maximum number of directories processed concurrently.
 const DIRECTORIES_AT_ONCE: usize = 16;
 
-/// Opens a file that was listed in `directory`. It may have been replaced and purged by now: then this opens
-/// the file that has its name. `None`: no file has it. A link is not followed.
+/// Opens a file that was listed in `directory`. If the file has since been replaced and purged, opens the
+/// file that now has its name. Returns `None` if no file has that name. Links are not followed.
 pub(crate) async fn open_listed(
     view: &View,
     directory: InodeId,
@@ -41,39 +41,40 @@ pub(crate) async fn open_listed(
     }
 }
 
-/// Options for a listing that fills in [`Entry::metadata`].
+/// Returns options for a listing that fills in [`Entry::metadata`].
 pub(crate) fn with_attributes() -> ListOptions {
     ListOptions { attributes: true, ..ListOptions::default() }
 }
 
-/// The work on each directory.
+/// The callbacks that a walk runs for each directory.
 pub(crate) trait Visitor: Send + Sync + 'static {
     type Node: Send + Sync + 'static;
 
-    /// Visits one directory at a time, in the task of the caller: depth first, in the order of
+    /// Whether to visit one directory at a time, in the caller's task: depth first, in the order of
     /// [`Entered::children`].
     const IN_ORDER: bool = false;
 
-    /// Works on the directory and the files in it. If this fails, the directory is not left, and its children
-    /// are not visited.
+    /// Processes the directory and the files in it. If this fails, the directory is not left, and its
+    /// children are not visited.
     fn enter(
         &self,
         node: &mut Self::Node,
         entered: &mut Entered<Self::Node>,
     ) -> impl Future<Output = Result> + Send;
 
-    /// Everything below is done. `_broken`: something at or below it was refused.
+    /// Called when everything below the directory is done. `_broken` is true if something at or below it was
+    /// refused.
     fn leave(&self, _node: &Self::Node, _broken: bool) -> impl Future<Output = Result> + Send {
         std::future::ready(Ok(()))
     }
 }
 
-/// What a visitor has found in a directory.
+/// The results of entering a directory.
 pub(crate) struct Entered<N> {
     pub(crate) children: Vec<N>,
-    /// Some file in it was refused (and that has been reported).
+    /// Whether some file in the directory was refused. The refusal has already been reported.
     pub(crate) broken: bool,
-    /// The visitor has not finished with the directory, and enters it again after these children.
+    /// Whether the visitor has more to do in the directory, and enters it again after these children.
     pub(crate) has_more: bool,
 }
 
@@ -83,8 +84,8 @@ impl<N> Entered<N> {
     }
 }
 
-/// A directory with its visitor. [`visit_all`] knows nothing else of them, so it is compiled once and not for
-/// each [`Visitor`].
+/// A type-erased directory with its visitor. [`visit_all`] uses only this trait, so it is compiled once and
+/// not for each [`Visitor`].
 trait Visit: Send {
     fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>>;
     fn leave(&self, broken: bool) -> BoxFuture<'_, Result>;
@@ -114,17 +115,17 @@ impl<V: Visitor> Visit for VisitBy<V> {
     }
 }
 
-/// A directory that is not left yet.
+/// A directory that the walk has not left yet.
 struct Job {
     visit: Box<dyn Visit>,
-    /// The key under which the directory above waits for this one.
+    /// The key under which the parent directory waits for this one.
     parent: Option<u64>,
     is_entered: bool,
     broken: bool,
 }
 
 impl Job {
-    /// The jobs for a stack: the first directory comes last.
+    /// Creates jobs in reverse order, so that the first directory ends up on top of the stack.
     fn stacked(visits: Vec<Box<dyn Visit>>, parent: Option<u64>) -> impl Iterator<Item = Job> {
         visits.into_iter().rev().map(move |visit| Job { visit, parent, is_entered: false, broken: false })
     }
@@ -140,18 +141,18 @@ impl Job {
     }
 }
 
-/// Visits the trees below `roots`. Refusals are reported and the rest is done;
-/// the first final error ends it.
+/// Visits the trees below `roots`. Refusals are reported and the walk continues. The first final error ends
+/// the walk.
 pub(crate) async fn visit<V: Visitor>(visitor: Arc<V>, roots: Vec<V::Node>, run: &Run) -> Result {
     visit_all(boxed(&visitor, roots), V::IN_ORDER, &|error| run.tolerate(error)).await
 }
 
-/// As [`Run::tolerate`].
+/// An error handler that behaves like [`Run::tolerate`].
 type Tolerate<'a> = &'a (dyn Fn(Error) -> Result + Sync);
 
 async fn visit_all(roots: Vec<Box<dyn Visit>>, in_order: bool, tolerate: Tolerate<'_>) -> Result {
     let mut ready: Vec<Job> = Job::stacked(roots, None).collect();
-    // The directories that wait for their children, each with the number of those that are not left yet.
+    // The directories that are waiting for their children, each with its number of unfinished children.
     let (mut parents, mut last_key) = (HashMap::<u64, (Job, usize)>::new(), 0);
     let mut running = JoinSet::new();
     let mut refused = false;
@@ -202,7 +203,7 @@ mod tests {
         visit_all(boxed(&visitor, vec![root]), V::IN_ORDER, &tolerate).await.map_err(|error| error.kind())
     }
 
-    /// Nodes are "depth/width" trees named by their path; what happens is written down.
+    /// A visitor over a small binary tree whose nodes are named by their paths. It logs every call.
     #[derive(Default)]
     struct Recorder {
         log: Mutex<Vec<String>>,
@@ -273,7 +274,7 @@ mod tests {
         assert!(!recorder.log.lock().iter().any(|line| line.starts_with("leave r ")));
     }
 
-    /// A directory in each directory, as deep as it says.
+    /// A visitor over a chain of nested directories of the given depth.
     struct Deep(usize);
 
     impl Visitor for Deep {

@@ -1,8 +1,10 @@
-//! Reports the changes of a tree in batches: `diff` in a loop. Servers keep nothing for a watcher.
+//! Reports the changes of a tree in batches, by running `diff` in a loop. Servers keep no state for a
+//! watcher.
 //!
-//! A batch has net changes, so a longer one cannot stand in for it: a file that was added in the first would
-//! be missing from the second if it is removed by then. So the end of a batch is saved before the batch is
-//! handed out, and the same batch comes again until it is committed.
+//! A batch contains net changes, so a batch over a longer period cannot replace it. For example, a file that
+//! the first batch reports as added would be missing from the longer one if it has been removed by then. The
+//! end of a batch is therefore saved before the batch is returned, and the same batch is repeated until it is
+//! committed.
 
 mod cursor;
 
@@ -22,14 +24,14 @@ use crate::{ClusterPath, Differences, Error, ErrorKind, Event, Hint, Result, Tre
 use cursor::{Cursor, CursorFile};
 
 options! {
-    /// Options of [`Trees::watch`]. Without any, the watch begins now and saves nothing.
+    /// Options of [`Trees::watch`]. By default, the watch begins now and does not save its cursor.
     pub struct WatchOptions {
-        /// Begins at this instant, unless the cursor file has one. An unset time is now.
+        /// Begins at this instant, unless the cursor file contains a cursor. An unset time means now.
         from: Time,
-        /// The time between looks. Default: [`WatchOptions::EVERY`].
+        /// The polling interval. Default: [`WatchOptions::EVERY`].
         every: Option<Duration>,
-        /// A local file that keeps the cursor, so that a later watch continues there. One watch at a time can
-        /// use it.
+        /// A local file that stores the cursor, so that a later watch can resume from it. Only one watch at a
+        /// time can use it.
         cursor_file: Option<PathBuf>,
     }
 }
@@ -38,12 +40,13 @@ impl WatchOptions {
     pub const EVERY: Duration = Duration::from_secs(2);
 }
 
-/// The changes between two instants. The observer has got each as [`Event::Differs`].
+/// The changes between two instants. Each has been reported to the observer as [`Event::Differs`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Batch {
     pub from: Time,
-    /// [`Client::at`](eggs_client::Client::at) reads the tree as the batch leaves it.
+    /// The end of the batch. Pass it to [`Client::at`](eggs_client::Client::at) to read the tree as of this
+    /// batch.
     pub to: Time,
     pub differences: Differences,
 }
@@ -59,8 +62,8 @@ pub struct Watch {
 }
 
 impl Trees {
-    /// Begins to watch a path. If what has the path is moved or removed, a batch reports all of it as
-    /// removed, and the watch stays with the path.
+    /// Starts watching a path. If the entry at the path is moved or removed, a batch reports all of it as
+    /// removed, and the watch keeps following the path.
     ///
     /// ```no_run
     /// # async fn example(client: eggs_client::Client) -> eggs_trees::Result {
@@ -71,15 +74,15 @@ impl Trees {
     /// let mut watch = trees.watch(&"/data".parse()?, &options).await?;
     /// loop {
     ///     let batch = watch.next_batch().await?;
-    ///     println!("that was all until {:?}", batch.to);
+    ///     println!("caught up to {:?}", batch.to);
     ///     watch.commit().await?;
     /// }
     /// # }
     /// ```
     ///
     /// # Errors
-    /// If the cursor file is in use, or is that of another path or cluster. Without a saved cursor, the path
-    /// must exist now or at [`WatchOptions::from`].
+    /// Fails if the cursor file is in use, or belongs to another path or cluster. If there is no saved
+    /// cursor, the path must exist now or at [`WatchOptions::from`].
     pub fn watch<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -117,19 +120,19 @@ impl Trees {
 }
 
 impl Watch {
-    /// The instant up to which all changes are committed.
+    /// Returns the instant up to which all changes are committed.
     pub fn cursor(&self) -> Time {
         self.cursor.at
     }
 
-    /// Waits for changes, and reports each as [`Event::Differs`]. The same batch comes again until it is
+    /// Waits for changes, and reports each as [`Event::Differs`]. The same batch is repeated until it is
     /// [committed](Watch::commit).
     ///
-    /// While the cluster does not answer, this reports [`Event::Retrying`] and goes on. The differences that
-    /// were reported since the last batch are void then.
+    /// While the cluster is unreachable, this reports [`Event::Retrying`] and keeps trying. After that event,
+    /// the differences reported since the last batch must be discarded.
     ///
     /// # Errors
-    /// With [`Hint::WatchAfresh`]: some of the history since the cursor was purged or collected.
+    /// Fails with [`Hint::WatchAfresh`] if some of the history since the cursor was purged or collected.
     pub fn next_batch(&mut self) -> BoxFuture<'_, Result<Batch>> {
         Box::pin(async move {
             let run = Run::new(&self.trees);
@@ -147,7 +150,7 @@ impl Watch {
         })
     }
 
-    /// Moves the cursor behind the last batch. It returns when the cursor file is on the disk.
+    /// Advances the cursor past the last batch. Returns once the cursor file has been synced to disk.
     pub fn commit(&mut self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             let Some(at) = self.cursor.next else { return Ok(()) };
@@ -155,7 +158,7 @@ impl Watch {
         })
     }
 
-    /// `None`: nothing differs.
+    /// Waits for the next poll and compares the tree. Returns `None` if nothing differs.
     async fn compare(&mut self, run: &Run) -> Result<Option<Batch>> {
         let from = self.cursor.at;
         match self.cursor.next {
@@ -172,7 +175,8 @@ impl Watch {
         };
         self.lookout.note_comparison(began.elapsed());
         if differences == Differences::default() {
-            // The cursor of an idle tree must not fall behind its retention.
+            // Advance the cursor anyway, so that it does not fall out of the retention period while the tree
+            // is idle.
             self.move_cursor(Cursor { at: to, next: None }).await?;
             return Ok(None);
         }
@@ -180,7 +184,7 @@ impl Watch {
         Ok(Some(Batch { from, to, differences }))
     }
 
-    /// Whether the path leads to something at one of the instants.
+    /// Returns whether the path exists at either of the instants.
     async fn exists(&self, instants: [Time; 2]) -> Result<bool> {
         for at in instants {
             if find_behind_links(&self.trees.client.at(at), &self.path).await?.is_some() {

@@ -1,6 +1,7 @@
 //! The extended attributes that copies keep. [`eggs_proto::properties`] decides which they are.
 //!
-//! They have their stored names and values everywhere but on a local disk, which gets [aliases](xattr_alias).
+//! Attributes use their stored names and values everywhere except on a local disk, which gets
+//! [aliases](xattr_alias).
 
 use std::fs::File;
 use std::path::Path;
@@ -15,22 +16,22 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// Names and values, in the order of the names.
+/// Attribute names and values, sorted by name.
 pub(crate) type Xattrs = Vec<(Bytes, Bytes)>;
 
-/// The most bytes that the names of one file have together in Linux.
+/// Maximum total size of one file's attribute names on Linux.
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
-/// Which attributes an existing copy loses if its original lacks them. It keeps the others, such as ratings
-/// that people gave it.
+/// The attributes that are removed from an existing copy if its original lacks them. The copy keeps all
+/// others, such as ratings that users added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Mirrored {
-    /// The original is on a disk that may not store the rest.
+    /// Only ACLs, because the original is on a disk that may not store the other attributes.
     #[default]
     Acls,
-    /// Also headers, metadata, tags and checksums.
+    /// ACLs, plus object headers, metadata, tags and checksums.
     Objects,
-    /// For a rollback.
+    /// All attributes. Used for rollbacks.
     All,
 }
 
@@ -48,30 +49,30 @@ fn is_of_user(name: &[u8]) -> bool {
     name.starts_with(properties::USER.as_bytes()) || xattr_alias::alias_of(name).is_some()
 }
 
-/// Whether the attribute neither enters nor leaves the cluster: the label that SELinux gives every file, and
-/// the cluster's own notes.
+/// Returns whether the attribute is never copied into or out of the cluster. This applies to the label that
+/// SELinux gives every file, and to the cluster's internal attributes.
 pub(crate) fn is_of_location(name: &[u8]) -> bool {
     matches!(Property::of_xattr(name), Property::Label | Property::Internal)
 }
 
-/// Whether this user may take the attribute into the cluster.
+/// Returns whether this user may copy the attribute into the cluster.
 pub(crate) fn is_kept(name: &[u8]) -> bool {
     !is_of_location(name) && (is_of_user(name) || acl::is_acl(name) || rustix::process::geteuid().is_root())
 }
 
-/// The attributes that exact copies of a file in the cluster keep.
+/// Returns the attributes that exact copies of a file in the cluster keep.
 pub(crate) fn of(metadata: &Metadata) -> Xattrs {
     let kept =
         metadata.xattrs.iter().filter(|(name, _)| Property::of_xattr(name).is_copied(Copying::Preserving));
     kept.map(|(name, value)| (name.clone(), acl::current(name, value, metadata.mode))).collect()
 }
 
-/// Whether a copy that is a new file of this user gets the attribute.
+/// Returns whether a plain copy, which is a new file owned by this user, gets the attribute.
 pub(crate) fn is_of_plain_copy(name: &[u8]) -> bool {
     Property::of_xattr(name).is_copied(Copying::Plain) && is_of_user(name)
 }
 
-/// The mode for a copy that does not get the ACL among `xattrs`.
+/// Returns the mode for a copy that does not get the ACL in `xattrs`.
 pub(crate) fn mode_without_acl(xattrs: &[(Bytes, Bytes)], mode: u32) -> u32 {
     xattrs
         .iter()
@@ -79,7 +80,7 @@ pub(crate) fn mode_without_acl(xattrs: &[(Bytes, Bytes)], mode: u32) -> u32 {
         .map_or(mode, |(_, value)| acl::mode_without(value, mode))
 }
 
-/// What gives `found` these attributes. `None`: it has them.
+/// Returns the changes needed to give `found` these attributes, or `None` if it already has them.
 pub(crate) fn changes(
     found: &Metadata,
     attributes: NewAttributes,
@@ -107,7 +108,7 @@ pub(crate) fn changes(
     (!has_access || !has_xattrs || changes.mtime.is_some()).then_some(changes)
 }
 
-/// The names that a call such as listxattr(2) gives, in order.
+/// Returns the sorted attribute names from a call such as listxattr(2).
 fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Vec<Bytes> {
     let mut few = [0; 1 << 10];
     let mut many = Vec::<u8>::new();
@@ -127,14 +128,14 @@ fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Vec<Bytes> {
     names
 }
 
-/// The attributes that copies of a local file keep; links are not followed. The second value is false if the
-/// file has others, too.
+/// Reads the attributes that copies of a local file keep, without following links. The second value is false
+/// if the file also has other attributes.
 pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
     let names = local_names(|names| llistxattr(path, names));
     let mut kept = Xattrs::new();
     let mut bytes = 0;
     let mut value = Vec::<u8>::new();
-    // ACLs sort before the attributes of users, so they find room.
+    // ACLs sort before user attributes, so they get priority within the size limit.
     for name in names.iter().filter(|name| is_kept(name)) {
         value.resize(XATTR_BYTES_MAX, 0);
         let length = lgetxattr(path, &name[..], &mut value).ok();
@@ -153,13 +154,13 @@ pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
     (kept, has_all)
 }
 
-/// For a new file in the cluster.
+/// Wraps the attributes for creating a new file in the cluster.
 pub(crate) fn more(xattrs: &Xattrs) -> MoreAttributes {
     MoreAttributes { xattrs: xattrs.clone(), ..MoreAttributes::default() }
 }
 
-/// Sets them on a local file or directory, which keeps others as [`Mirrored::Objects`] says. Returns those
-/// that cannot be set here. `mtime` is that of a file.
+/// Sets the attributes on a local file or directory, and keeps or removes its other attributes according to
+/// [`Mirrored::Objects`]. Returns the attributes that could not be set. `mtime` is given only for a file.
 pub(crate) fn give(file: &File, xattrs: &Xattrs, mtime: Option<Time>) -> Xattrs {
     let mut refused = Xattrs::new();
     for shown in local_names(|names| flistxattr(file, names)) {
@@ -170,7 +171,7 @@ pub(crate) fn give(file: &File, xattrs: &Xattrs, mtime: Option<Time>) -> Xattrs 
             refused.push((name, Bytes::new()));
         }
     }
-    // An ACL comes last, since it may take away the permission that the others need.
+    // Set ACLs last, because they may revoke the permission needed to set the other attributes.
     let (acls, others): (Vec<_>, Vec<_>) = xattrs.iter().partition(|(name, _)| acl::is_acl(name));
     for (name, value) in others.into_iter().chain(acls).filter(|(name, _)| !is_of_location(name)) {
         let shown = xattr_alias::alias_of(name).unwrap_or(name);
@@ -182,9 +183,9 @@ pub(crate) fn give(file: &File, xattrs: &Xattrs, mtime: Option<Time>) -> Xattrs 
     refused
 }
 
-/// As [`give`], for a new pipe, socket or device.
+/// Like [`give`], but for a new pipe, socket or device.
 pub(crate) fn give_to_special(path: &Path, mut xattrs: Xattrs) -> Xattrs {
-    // Mostly it has inherited none.
+    // Remove any inherited ACL. Usually there is none, so errors are ignored.
     let _ = removexattr(path, acl::ACCESS);
     xattrs.retain(|(name, value)| {
         !is_of_location(name) && setxattr(path, &name[..], value, XattrFlags::empty()).is_err()

@@ -1,4 +1,4 @@
-//! Which requests the coordinator's host takes in, whatever its state is.
+//! Admission checks that the coordinator's host applies to every request, regardless of its state.
 
 use bytes::Bytes;
 use eggs_proto::access::Caller;
@@ -6,20 +6,20 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{ClusterId, CrossdirError, GroupId, ServiceError, Time, pb};
 
-/// A request that was taken in.
+/// A request that passed the admission checks.
 #[derive(Debug)]
 pub struct Admitted {
     pub header: pb::RequestHeader,
     pub op: Op,
-    /// What the shard of the parent has said of new directories.
+    /// The placement policy for new directories, as reported by the parent's shard.
     pub placing: pb::Placing,
 }
 
-/// Checks a request of `caller`. `cluster` is that of the host, once it has joined one. `observe` takes in
-/// the caller's time, and returns false if that is too far ahead to be believed.
+/// Checks a request from `caller`. `cluster` is the host's cluster, once the host has joined one. `observe`
+/// feeds the caller's time into the host's clock, and returns false if that time is implausibly far ahead.
 ///
 /// # Errors
-/// The answer to a request that is refused.
+/// Returns the error to send to the caller if the request is refused.
 pub fn admit(
     request: pb::CrossdirRequest,
     cluster: Option<ClusterId>,
@@ -39,14 +39,15 @@ pub fn admit(
     if header.cluster_id != cluster.0[..] {
         return Err(CrossdirError::WrongCluster.with(format_args!("this is cluster {cluster}")));
     }
-    // What the store proposes after a read of its log must be later than the reader's cut (BK-1).
+    // Anything the store proposes after a log read must have a later time than the reader's cut (BK-1).
     let cut = if let Some(Op::ReadLog(op)) = &request.op { op.cut } else { 0 };
     if !observe(Time(header.time.max(cut))) {
         return Err(CrossdirError::ClockAhead.bare());
     }
     let op = request.op.ok_or_else(|| CrossdirError::Malformed.with("a request without operation"))?;
     let needs = op.needs();
-    // The list of transactions and the log have names of all directories.
+    // A grant is not enough for the transaction list or the log, because both contain names from all
+    // directories.
     let may_by_grant =
         caller.has_grant(needs.role) && !matches!(op, Op::ListTransactions(_) | Op::ReadLog(_));
     if !caller.may(needs, false) && !may_by_grant && !is_secret(&header.secret) {
@@ -58,7 +59,7 @@ pub fn admit(
     Ok(Admitted { header, op, placing })
 }
 
-/// The name of an operation, for metrics and the audit log.
+/// Returns the name of an operation, for metrics and the audit log.
 pub fn operation(op: &Op) -> &'static str {
     match op {
         Op::Mkdir(_) => "mkdir",

@@ -1,14 +1,14 @@
-//! What areas mean for a transaction (ADR 0055).
+//! Area permission checks for transactions (ADR 0055).
 //!
-//! In a closed cluster, the lists of its directories are read before it is logged. Its steps carry the list,
-//! and a shard refuses them if the directory was marked meanwhile. So neither the driver nor a replica
-//! decides a permission (WI-9).
+//! In a closed cluster, the area lists of a transaction's directories are read before the transaction is
+//! logged. Each step carries the list, and a shard refuses the step if the directory has been marked as an
+//! area since then. Neither the driver nor a replica therefore has to decide a permission (WI-9).
 
 use eggs_proto::access::Caller;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, pb};
 
-/// The directories whose names a request changes.
+/// Returns the directories whose entries a request changes.
 pub fn directories(op: &Op) -> Vec<InodeId> {
     let (one, other) = match op {
         Op::Mkdir(pb::Mkdir { parent, .. })
@@ -25,7 +25,8 @@ pub fn directories(op: &Op) -> Vec<InodeId> {
     directories
 }
 
-/// A directory that the transaction would lock before it has seen that one of its [`directories`] owns it.
+/// Returns the directory, if any, that the transaction would lock before verifying that one of its
+/// [`directories`] owns it.
 pub fn target(op: &Op) -> Option<InodeId> {
     let target = match op {
         Op::Rmdir(pb::Rmdir { target, .. })
@@ -37,10 +38,10 @@ pub fn target(op: &Op) -> Option<InodeId> {
     target.is_directory().then_some(target)
 }
 
-/// Refuses a caller that lacks the role for `op` in a directory with this list.
+/// Refuses a caller that lacks the role for `op` in a directory whose area list is `areas`.
 ///
 /// # Errors
-/// As [`agreed`].
+/// See [`agreed`].
 pub fn check_role(op: &Op, caller: &Caller, areas: &[u64]) -> Result<(), pb::Error> {
     let role = op.needs().role;
     if caller.role_in(areas) >= role {
@@ -50,14 +51,14 @@ pub fn check_role(op: &Op, caller: &Caller, areas: &[u64]) -> Result<(), pb::Err
     }
 }
 
-/// The list for the transaction. `lists` has those of its [`directories`], or `None` for one that does not
-/// exist.
+/// Returns the area list for the transaction. `lists` holds the area list of each of its [`directories`], or
+/// `None` for a directory that does not exist.
 ///
 /// # Errors
-/// The answer to a request that is new. One that is repeated gets its first answer.
+/// Returns the error to send if the request is new. A repeated request gets its original reply instead.
 pub fn agreed(op: &Op, caller: &Caller, lists: Vec<Option<Vec<u64>>>) -> Result<Vec<u64>, pb::Error> {
     lists.iter().flatten().try_for_each(|areas| check_role(op, caller, areas))?;
-    // A missing directory is refused, because it could be made in any area before the steps run.
+    // A missing directory is refused, because it could be created in any area before the steps run.
     let mut lists: Vec<Vec<u64>> = lists.into_iter().collect::<Option<_>>().ok_or(CrossdirError::NotFound)?;
     lists.dedup();
     if lists.len() > 1 {

@@ -1,11 +1,11 @@
-//! The callers that wait for the driver.
+//! Tracks the callers that are waiting for the driver.
 //!
-//! The shell hands over each caller with [`Callers::wait`], and shows each step of the driver to
+//! The shell registers each caller with [`Callers::wait`], and passes the outputs of each driver step to
 //! [`Callers::answers`]. When the shell drops its driver, it also [dismisses](Callers::dismiss) the callers.
-//! They ask again, and the next driver finds their transactions (XD-2).
+//! They then retry, and the next driver finds their transactions (XD-2).
 //!
-//! A caller is whatever the shell needs to send an answer. Clocks stay in the shell: it ends each wait after
-//! [`WAIT_MAX`].
+//! A caller is whatever value the shell needs to send a reply. The shell owns the clock, and ends each wait
+//! after [`WAIT_MAX`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use eggs_proto::{CrossdirError, ServiceError, TransactionId, pb};
 use crate::driver::{Driver, Output};
 use crate::machine::Answer;
 
-/// How long a caller waits. Then it gets [`Awaited::in_progress`] and must ask again.
+/// Maximum time that a caller waits. After that it gets [`Awaited::in_progress`] and must retry.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// What a caller waits for. Moves come first, so that [`Callers::answers`] finds them without looking at the
-/// rest.
+/// The result that a caller is waiting for. Moves sort first, so that [`Callers::answers`] finds them without
+/// scanning the other entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
     /// The result of a move, for a reader that found a name locked by it.
@@ -30,7 +30,8 @@ pub enum Awaited {
 }
 
 impl Awaited {
-    /// `None` if it is not certain yet, or if the driver does not know the transaction.
+    /// Returns the reply, or `None` if the outcome is not certain yet or the driver does not know the
+    /// transaction.
     fn reply(self, driver: &Driver) -> Option<Reply> {
         match self {
             Awaited::Move(transaction) => driver.resolve(transaction).reply().map(Reply::ResolveMove),
@@ -38,7 +39,7 @@ impl Awaited {
         }
     }
 
-    /// The answer to a caller that has waited for [`WAIT_MAX`].
+    /// Returns the error for a caller that has waited for [`WAIT_MAX`].
     pub fn in_progress(self) -> pb::Error {
         match self {
             Awaited::Move(TransactionId(id)) => CrossdirError::InProgress
@@ -51,12 +52,12 @@ impl Awaited {
 }
 
 impl Answer {
-    /// The answer to a caller whose transaction the driver does not know.
+    /// Returns the reply for a caller whose transaction the driver does not know.
     pub fn reply(self) -> Reply {
         match self {
             Answer::Done(_, reply) => result_of(reply),
             Answer::Stale => Reply::Error(CrossdirError::StaleSession.bare()),
-            // A new driver is being made.
+            // A new driver is being created.
             Answer::InProgress(_) | Answer::Unknown => Reply::Error(CrossdirError::InProgress.bare()),
         }
     }
@@ -66,13 +67,13 @@ fn result_of(reply: pb::CrossdirReply) -> Reply {
     reply.result.unwrap_or_else(|| Reply::Error(CrossdirError::Internal.with("an answer without result")))
 }
 
-/// How a wait begins.
+/// Result of registering a caller.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Wait<C> {
-    /// It is over: this is the answer.
+    /// The reply is already available, so the caller does not have to wait.
     Over(C, Reply),
-    /// The driver does not know the transaction, or not any more. [`answer`](crate::answer) finds what was
-    /// recorded.
+    /// The driver does not know the transaction, or no longer does. [`answer`](crate::answer) looks up the
+    /// recorded result.
     Unknown(C),
     /// A later step of the driver answers the caller.
     Begun,
@@ -91,7 +92,7 @@ impl<C> Default for Callers<C> {
 }
 
 impl<C> Callers<C> {
-    /// Takes in a caller. If its call is a repetition, the earlier one keeps waiting, and both are answered.
+    /// Registers a caller. If the call is a retry, the earlier call keeps waiting and both are answered.
     pub fn wait(&mut self, driver: &Driver, awaited: Awaited, caller: C) -> Wait<C> {
         if let Some(reply) = awaited.reply(driver) {
             return Wait::Over(caller, reply);
@@ -105,7 +106,8 @@ impl<C> Callers<C> {
         }
     }
 
-    /// Returns the callers that are answered after a step of the driver. `outputs` are those of the step.
+    /// Returns the callers that can be answered after a driver step, with their replies. `outputs` are the
+    /// outputs of that step.
     pub fn answers(&mut self, driver: &Driver, outputs: &[Output]) -> Vec<(C, Reply)> {
         let mut answers = Vec::new();
         // Another driver may have decided more by now.
@@ -152,7 +154,7 @@ mod tests {
     const OWN: Awaited = Awaited::Answer(ID);
     const MOVE: Awaited = Awaited::Move(ID);
 
-    /// A driver that moves a file.
+    /// Test fixture with a driver that is moving a file.
     struct Rig {
         driver: Driver,
         callers: Callers<u32>,
@@ -188,7 +190,7 @@ mod tests {
             outputs
         }
 
-        /// The shard answers the latest step.
+        /// Delivers the shard's reply to the latest step.
         fn received(&mut self, result: pb::write_result::Result) -> Vec<Output> {
             let received = Received::Answer(pb::WriteResult { result: Some(result), time: 77 });
             self.step(Input::Write { tag: self.tag, received })

@@ -1,14 +1,14 @@
-//! Runs transactions: takes their locks, sends their steps to the shards, repeats steps that got no outcome,
-//! answers the callers, and has finished transactions recorded and forgotten in batches.
+//! Runs transactions: takes their locks, sends their steps to the shards, retries steps whose outcome is
+//! unknown, replies to the callers, and records and forgets finished transactions in batches.
 //!
-//! The driver keeps its state in memory only, and it is deterministic: `step(input, now) -> outputs`. Its
-//! shell
+//! The driver keeps its state in memory only, and it is deterministic: `step(input, now) -> outputs`. The
+//! shell around the driver:
 //! 1. logs [`Driver::take_over`] when its host becomes leader of the coordinator's group, then creates the
-//!    driver with [`Driver::taken_over`], and drops it when the host is no longer leader;
-//! 2. passes it the machine's effects in the order they were applied (effects older than the view the driver
-//!    was made from do no harm), the shards' answers by tag, and [`Input::Tick`] at
+//!    driver with [`Driver::taken_over`], and drops the driver when the host is no longer leader;
+//! 2. passes the driver the state machine's effects in the order they were applied (effects older than the
+//!    view the driver was created from are harmless), the shards' replies by tag, and [`Input::Tick`] at
 //!    [`Driver::next_deadline`];
-//! 3. performs its outputs. Any output may be lost: the driver repeats it after a timeout.
+//! 3. performs the driver's outputs. Any output may be lost, because the driver repeats it after a timeout.
 
 mod clearing;
 mod ending;
@@ -25,33 +25,34 @@ use crate::machine::{self, Effect, Pending};
 use crate::moves::Moves;
 use crate::transaction::{Moved, Next, Outcome, Request, Steps, steps_of, waits};
 
-/// Most transactions that may wait for one lock. Others are refused as busy, so that one stuck directory does
-/// not fill the coordinator.
+/// Maximum number of transactions that may wait for one lock. Further ones are refused as busy, so that one
+/// stuck directory does not fill the coordinator.
 pub const QUEUE_MAX: usize = 1024;
-/// Most moves of directories that may wait for other moves. The end of each move checks all of them.
+/// Maximum number of directory moves that may wait for other moves. All of them are checked whenever a move
+/// ends.
 pub const WAITING_MOVES_MAX: usize = 128;
-/// Most unfinished transactions in all.
+/// Maximum total number of unfinished transactions.
 pub const RUNNING_MAX: usize = 16_384;
-/// Most finished transactions that the shards still remember: enough for a minute of a fast stream while one
-/// stuck transaction keeps the floor from rising.
+/// Maximum number of finished transactions that the shards still remember. This is enough for a minute of
+/// heavy traffic while one stuck transaction keeps the floor from rising.
 pub const ENDED_MAX: usize = 262_144;
-/// Finished transactions in one log entry.
+/// Maximum number of finished transactions in one log entry.
 pub const RECORD_BATCH: usize = 128;
 /// How long the first finished transaction of a batch waits for others.
 pub const RECORD_DELAY: Duration = Duration::from_millis(5);
-/// A proposal that is not applied after this time is made again.
+/// Timeout after which a proposal that has not been applied is proposed again.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// A step that is not answered after this time is sent again.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// First pause before a step is repeated; it doubles …
+/// Initial delay before a step is retried. The delay doubles with each attempt.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(5);
-/// … up to this.
+/// Maximum delay before a step is retried.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// What came back for a request. The tag says which request it was.
+/// Result of sending a request to a shard. The accompanying tag identifies the request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Received<R> {
-    /// The shard's machine answered. A refusal in a write result is also such an answer.
+    /// The shard's state machine replied. This includes a refusal inside a write result.
     Answer(R),
     /// The shard's host refused the whole request, so the outcome of the step is unknown.
     Refused(pb::Error),
@@ -60,7 +61,7 @@ pub enum Received<R> {
 }
 
 impl Received<pb::shard_reply::Result> {
-    /// The result of the one operation that was sent.
+    /// Extracts the result of the single operation that was sent.
     pub fn write(self) -> Received<pb::WriteResult> {
         self.and_then(|answer| match answer {
             pb::shard_reply::Result::Write(mut reply) if reply.results.len() == 1 => reply.results.pop(),
@@ -91,7 +92,7 @@ pub enum Input {
     Effect(Effect),
     /// Answers [`Output::SendWrite`] with the result of its one operation.
     Write { tag: u64, received: Received<pb::WriteResult> },
-    /// Answers [`Output::SendStat`]. Here a refusal can be an answer (NotFound).
+    /// Answers [`Output::SendStat`]. For a stat, a refusal (`NotFound`) can be a valid outcome.
     Stat { tag: u64, received: Received<pb::StatReply> },
     /// Time has passed.
     Tick,
@@ -121,17 +122,17 @@ pub enum Output {
     Replaced,
 }
 
-/// What has become of a move.
+/// The current state of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveState {
-    /// The transaction has no name locked any more, or never had one.
+    /// The transaction no longer has a name locked, or never had one.
     Over,
     NotMade,
     /// Both names changed at this time.
     Made(Time),
     /// The deciding step has been sent, or an earlier driver may have sent it.
     Undecided,
-    /// Since this time the locked name leads to this inode.
+    /// The locked name has pointed to the given inode since the given time.
     Exchanged(Time, InodeId),
 }
 
@@ -149,19 +150,19 @@ impl MoveState {
     }
 }
 
-/// The half of the coordinator that is kept in memory only.
+/// The in-memory part of the coordinator.
 #[derive(Debug)]
 pub struct Driver {
     /// The driver's number. Each driver that takes over gets a higher one (XD-8).
     id: u64,
     locks: Locks,
     moves: Moves,
-    /// Moves of directories that are clear, but not yet proposed to the log as such.
+    /// Directory moves that may proceed, but whose clearance has not been proposed to the log yet.
     to_clear: Vec<TransactionId>,
     /// The unfinished transactions.
     running: BTreeMap<TransactionId, Running>,
     newest: TransactionId,
-    /// Which transaction or shard each unanswered request belongs to.
+    /// The transaction or shard that each unanswered request belongs to, by tag.
     tags: BTreeMap<u64, Asked>,
     next_tag: u64,
     timers: BTreeSet<(Time, Timer)>,
@@ -178,9 +179,9 @@ pub struct Driver {
 #[derive(Debug)]
 struct Running {
     steps: Box<dyn Steps + Send>,
-    /// The login of its caller.
+    /// The login of the transaction's caller.
     by: String,
-    /// Those of its directories.
+    /// The area list of the transaction's directories.
     areas: Vec<u64>,
     started_at: Time,
     shards: BTreeSet<ShardId>,
@@ -190,17 +191,17 @@ struct Running {
     /// Whether the log has cleared this move of a directory.
     cleared: bool,
     phase: Phase,
-    /// Begun by an earlier driver, which may already have sent steps to the shards.
+    /// Whether an earlier driver began the transaction, and so may already have sent steps to the shards.
     recovered: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "there is one for each transaction that is under way")]
 #[derive(Debug)]
 enum Phase {
-    /// Waits for its locks.
+    /// Waiting for the transaction's locks.
     Queued,
     Asking(Asking),
-    /// Waits for other moves of directories.
+    /// Waiting for conflicting directory moves.
     InTheWay,
     /// Waits until the log has recorded that the move may continue. `proposed_at` is when that was proposed.
     Clearing {
@@ -243,24 +244,25 @@ enum Timer {
     RetireProposal(TransactionId),
 }
 
-/// The pause before attempt `attempts + 1`.
+/// Returns the delay before attempt `attempts + 1`.
 fn backoff(attempts: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempts.saturating_sub(1).min(16)).min(BACKOFF_MAX)
 }
 
 impl Driver {
-    /// The command to log, without a session, before a driver is made. Once it is applied, the log ignores
-    /// the decisions of all earlier drivers (XD-8). Its reply contains the number of the new driver.
+    /// Returns the command that must be logged, without a session, before a driver is created. Once it is
+    /// applied, the log ignores the decisions of all earlier drivers (XD-8). The reply contains the number of
+    /// the new driver.
     pub fn take_over() -> pb::CrossdirCommand {
         pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::TakeOver(pb::TakeOver {})) }
     }
 
-    /// Makes the driver with this number, which the host has got for its [`take_over`](Driver::take_over),
-    /// and returns its first requests. Returns `None` if there was a later driver: then the host must take
-    /// over again.
+    /// Creates the driver with the number that the host received for its [`take_over`](Driver::take_over),
+    /// and returns it with its first requests. Returns `None` if a later driver has taken over, in which case
+    /// the host must take over again.
     ///
     /// # Errors
-    /// As [`Driver::recover`].
+    /// See [`Driver::recover`].
     pub fn taken_over<T: Table + ?Sized>(
         view: &T,
         number: u64,
@@ -273,13 +275,14 @@ impl Driver {
         Driver::recover(view, now).map(Some)
     }
 
-    /// Makes a driver for the transactions that `view` has not retired, and returns its first requests.
+    /// Creates a driver for the transactions that are not retired in `view`, and returns it with its first
+    /// requests.
     ///
-    /// `now` must be later than the `now` of every earlier driver of this host: tags are counted from there,
-    /// so that a late answer to an earlier driver is not taken for an answer to this one.
+    /// `now` must be later than the `now` of every earlier driver on this host. Tags are counted from `now`,
+    /// so that a late reply to an earlier driver is not mistaken for a reply to this one.
     ///
     /// # Errors
-    /// If the table fails or a row cannot be decoded.
+    /// Fails if the table fails or a row cannot be decoded.
     pub fn recover<T: Table + ?Sized>(view: &T, now: Time) -> Result<(Driver, Vec<Output>), TableError> {
         let view: &dyn Table = &ByRef(view);
         let meta = crate::schema::meta(view)?;
@@ -317,10 +320,11 @@ impl Driver {
         Ok((driver, out))
     }
 
-    /// Checks whether one more transaction like `begin` may be logged. Call it before logging.
+    /// Checks whether one more transaction like `begin` may be logged. Call this before logging.
     ///
     /// # Errors
-    /// Busy, if too many transactions wait for the same directory or are unfinished in all.
+    /// Returns `Busy` if too many transactions are waiting for the same directory, or too many are unfinished
+    /// in total.
     pub fn admit(&self, begin: &pb::BeginTransaction) -> Result<(), pb::Error> {
         if self.running.len() >= RUNNING_MAX || self.ended.len() >= ENDED_MAX {
             return Err(CrossdirError::Busy.with("too many directory operations are on their way"));
@@ -337,7 +341,7 @@ impl Driver {
         let mut out = Vec::new();
         match input {
             Input::Effect(Effect::Begun { transaction, begin, started_at }) => {
-                // Older transactions were in the view that this driver was made from.
+                // Older transactions were already in the view that this driver was created from.
                 if transaction > self.newest {
                     self.newest = transaction;
                     let pending = Pending { transaction, begin, started_at, cleared: false };
@@ -362,12 +366,13 @@ impl Driver {
         self.id
     }
 
-    /// When the next [`Input::Tick`] is due.
+    /// Returns when the next [`Input::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Time> {
         self.timers.first().map(|&(at, _)| at)
     }
 
-    /// The answer to a transaction, if it is certain. The driver keeps it until the transaction is retired.
+    /// Returns the reply to a transaction, if it is certain. The driver keeps the reply until the transaction
+    /// is retired.
     pub fn reply(&self, transaction: TransactionId) -> Option<&pb::CrossdirReply> {
         match self.running.get(&transaction) {
             Some(running) => running.answer.as_ref(),
@@ -380,8 +385,8 @@ impl Driver {
         self.running.contains_key(&transaction)
     }
 
-    /// What became of a move, for a reader that found a name locked by it. The result is true for any time at
-    /// which the caller knows that no newer driver existed.
+    /// Returns the state of a move, for a reader that found a name locked by it. The result is valid for any
+    /// time at which the caller knows that no newer driver existed.
     pub fn resolve(&self, transaction: TransactionId) -> MoveState {
         let Some(running) = self.running.get(&transaction) else { return MoveState::Over };
         let over = matches!(running.phase, Phase::Over { .. });
@@ -573,7 +578,7 @@ impl Driver {
         }
     }
 
-    /// Ends a transaction whose steps are all done: has its end recorded and passes its locks on.
+    /// Ends a transaction whose steps are all done: queues its end for recording and releases its locks.
     fn over(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         let Some(running) = self.running.get_mut(&transaction) else { return };
         running.phase = Phase::Over { proposed_at: None };
@@ -657,7 +662,7 @@ fn send(request: &Request, tag: u64) -> Output {
     }
 }
 
-/// The outcome of a step, or `Err` if the result contains none and the step must be sent again.
+/// Returns the outcome of a step, or `Err` if the result contains none and the step must be sent again.
 fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
     use pb::write_result::Result as Wire;
     let time = Time(result.time);

@@ -1,22 +1,24 @@
-//! Decides which transactions may run: locks on edges and directories, strictly first come, first served.
+//! Decides which transactions may run, using strictly first-come, first-served locks on edges and
+//! directories.
 //!
-//! A transaction asks for all its locks at once, when it is begun, and joins the queue of each. It runs when
-//! all of them are granted. A queue grants only from its front: an exclusive lock when nothing is held,
-//! shared locks together. All queues see the transactions in the same order, so a transaction waits only for
-//! earlier ones. So there is no deadlock, and the earliest unfinished transaction always runs (no
-//! starvation). XD-6, XD-7.
+//! A transaction requests all its locks together when it is begun, and joins the queue of each. It runs when
+//! all of them are granted. A queue grants only from its front: an exclusive lock when nothing is held, and
+//! consecutive shared locks together. All queues see the transactions in the same order, so a transaction
+//! waits only for earlier ones. As a result there is no deadlock, and the earliest unfinished transaction
+//! always runs, so there is no starvation (XD-6, XD-7).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use eggs_proto::{InodeId, TransactionId};
 
-/// What can be locked.
+/// A resource that can be locked.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
-    /// Shared: the directory must continue to exist. Exclusive: it is removed or brought back.
+    /// A directory. A shared lock means that it must continue to exist. An exclusive lock means that it is
+    /// being removed or restored.
     Directory(InodeId),
-    /// What a name in a directory leads to.
+    /// A directory entry, identified by its directory and name.
     Edge(InodeId, Bytes),
 }
 
@@ -26,7 +28,7 @@ pub enum Mode {
     Exclusive,
 }
 
-/// The locks of one transaction. If it asks for one resource twice, the stronger mode counts.
+/// The locks of one transaction. If a resource is requested twice, the stronger mode applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LockSet(BTreeMap<Resource, Mode>);
 
@@ -38,7 +40,8 @@ impl LockSet {
         self
     }
 
-    /// Adds what a change of a name needs: its edge exclusive, and its directory shared.
+    /// Adds the locks needed to change a name: an exclusive lock on its edge and a shared lock on its
+    /// directory.
     #[must_use]
     pub fn with_name(self, directory: InodeId, name: &Bytes) -> LockSet {
         self.with(Resource::Edge(directory, name.clone()), Mode::Exclusive)
@@ -92,8 +95,8 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// Joins the queues, and returns whether all locks were granted at once. A transaction that is already in
-    /// the queues keeps its place.
+    /// Adds the transaction to the lock queues, and returns whether all its locks were granted immediately. A
+    /// transaction that is already queued keeps its place.
     pub fn acquire(&mut self, transaction: TransactionId, locks: LockSet) -> bool {
         if let Some(holder) = self.holders.get(&transaction) {
             return holder.missing == 0;
@@ -153,7 +156,7 @@ impl Locks {
         self.holders.get(&transaction).is_some_and(|holder| holder.missing == 0)
     }
 
-    /// How many transactions wait in the longest queue that `locks` would join.
+    /// Returns the number of transactions waiting in the longest queue that `locks` would join.
     pub fn longest_queue(&self, locks: &LockSet) -> usize {
         let lengths = locks.iter().filter_map(|(resource, _)| self.queues.get(resource));
         lengths.map(|queue| queue.waiting.len()).max().unwrap_or(0)

@@ -1,7 +1,7 @@
-//! The replicated memory of transactions: what was asked for, by which session, and the answer.
+//! The replicated record of transactions: each request, its session and its reply.
 //!
-//! The machine knows nothing of locks and steps. A [`Driver`](crate::Driver) runs the transactions, and can
-//! be made again from these rows at any time.
+//! The state machine is unaware of locks and steps. A [`Driver`](crate::Driver) runs the transactions, and
+//! can be rebuilt from these rows at any time.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use eggs_proto::{CrossdirError, Message, ServiceError, SessionId, Time, Transact
 use crate::schema;
 
 /// The coordinator's replicated state machine. It replies to `BeginTransaction` and `TakeOver` with an
-/// encoded [`pb::TransactionAccepted`], and to other commands with nothing.
+/// encoded [`pb::TransactionAccepted`], and to other commands with an empty reply.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CrossdirMachine;
 
-/// What the driver must learn, in the order the entries were applied.
+/// A notification for the driver. Effects must be delivered in the order the entries were applied.
 #[expect(clippy::large_enum_variant, reason = "nearly every effect is `Begun`, and it is taken at once")]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
@@ -27,13 +27,13 @@ pub enum Effect {
     Finished(Vec<TransactionId>),
     /// The rows of these transactions are deleted.
     Retired(Vec<TransactionId>),
-    /// A new driver has taken over. This is its number.
+    /// A new driver with the given number has taken over.
     TakenOver(u64),
     /// These moves of directories may continue.
     Cleared(Vec<TransactionId>),
 }
 
-/// What the machine knows of a call.
+/// The recorded state of a call.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     /// No such call was accepted, or it was too long ago.
@@ -45,7 +45,7 @@ pub enum Answer {
     Done(TransactionId, pb::CrossdirReply),
 }
 
-/// How many sessions each new session checks for their age.
+/// Number of existing sessions that are checked for expiry each time a new session is created.
 const SWEEP_ROWS: usize = 4;
 
 impl Machine for CrossdirMachine {
@@ -126,8 +126,9 @@ fn take_over(tx: &mut Tx<'_>) -> Result<Outcome<Effect>, TableError> {
     Ok(Outcome { reply: reply.encode_to_vec().into(), effects: vec![Effect::TakenOver(meta.driver)] })
 }
 
-/// Leaves a gap in the numbers. Used when the coordinator continues with the only copy that is left: the
-/// shards may know transactions and drivers that this copy does not. A restore leaves one, too (BK-4).
+/// Leaves a gap in the transaction and driver numbers. This is used when the coordinator continues from its
+/// only surviving copy, because the shards may know transactions and drivers that this copy does not. A
+/// restore also leaves a gap (BK-4).
 fn skip_numbers(tx: &mut Tx<'_>, skip: pb::SkipNumbers) -> Result<Outcome<Effect>, TableError> {
     let mut meta = schema::meta(tx)?;
     meta.next_transaction = meta.next_transaction.saturating_add(skip.count());
@@ -152,7 +153,7 @@ fn clear_moves(tx: &mut Tx<'_>, clear: pb::ClearMoves) -> Result<Outcome<Effect>
     Ok(Outcome { reply: Bytes::new(), effects: vec![Effect::Cleared(cleared)] })
 }
 
-/// The outcome of a command that is ignored, because its driver has been replaced (XD-8).
+/// Returns the outcome of a command that is ignored because its driver has been replaced (XD-8).
 fn nothing() -> Outcome<Effect> {
     Outcome { reply: Bytes::new(), effects: Vec::new() }
 }
@@ -246,10 +247,10 @@ fn refused(error: CrossdirError) -> Outcome<Effect> {
     Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() }
 }
 
-/// What the machine knows of the call `sequence` of `session`.
+/// Returns the recorded state of call `sequence` of `session`.
 ///
 /// # Errors
-/// If the table fails.
+/// Fails if the table fails.
 pub fn answer<T: Table + ?Sized>(view: &T, session: SessionId, sequence: u64) -> Result<Answer, TableError> {
     let view: &dyn Table = &ByRef(view);
     let row = if session.0 == 0 { None } else { schema::session(view, session)? };
@@ -265,10 +266,10 @@ pub fn answer<T: Table + ?Sized>(view: &T, session: SessionId, sequence: u64) ->
     Ok(reply.map_or(Answer::InProgress(transaction), |reply| Answer::Done(transaction, reply)))
 }
 
-/// The recorded answer of a transaction, or `None` if it is unfinished or retired.
+/// Returns the recorded reply of a transaction, or `None` if it is unfinished or retired.
 ///
 /// # Errors
-/// If the table fails.
+/// Fails if the table fails.
 pub fn reply_of<T: Table + ?Sized>(
     view: &T,
     transaction: TransactionId,
@@ -287,19 +288,19 @@ pub struct Pending {
     pub cleared: bool,
 }
 
-/// The transactions without an answer, in the order they were begun.
+/// Returns the transactions that have no reply yet, in the order they were begun.
 ///
 /// # Errors
-/// If the table fails or a row cannot be decoded.
+/// Fails if the table fails or a row cannot be decoded.
 pub fn unfinished<T: Table + ?Sized>(view: &T) -> Result<Vec<Pending>, TableError> {
     let view: &dyn Table = &ByRef(view);
     Ok(pending(view)?.into_iter().filter(|(_, reply)| reply.is_none()).map(|(pending, _)| pending).collect())
 }
 
-/// The transactions that have an answer but that shards may still remember.
+/// Returns the transactions that have a reply but that shards may still remember.
 ///
 /// # Errors
-/// If the table fails or a row cannot be decoded.
+/// Fails if the table fails or a row cannot be decoded.
 pub fn finished_not_retired<T: Table + ?Sized>(
     view: &T,
 ) -> Result<BTreeMap<TransactionId, (Pending, pb::CrossdirReply)>, TableError> {

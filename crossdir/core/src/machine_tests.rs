@@ -1,4 +1,4 @@
-//! Rows (golden bytes), repeated calls, and the order in which a transaction may end.
+//! Tests of the row encoding (golden bytes), retried calls, and the order of a transaction's final stages.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn retire(transactions: Vec<u64>) -> Command {
     Command::Retire(pb::RetireTransactions { transactions })
 }
 
-/// BK-4.
+/// Checks invariant BK-4.
 #[test]
 fn transactions_and_drivers_skip_numbers() {
     for (restores, skipped) in [(0, 1 << 40), (1, 1 << 42), (3, 3 << 42), (u32::MAX, 1 << 52)] {
@@ -108,7 +108,7 @@ fn a_repeated_call_gets_the_same_transaction() {
     assert_eq!(begun(&mut table, 3, 6, 1), Ok(2));
     assert_eq!(begun(&mut table, 4, 5, 3), Ok(3));
     assert_eq!(begun(&mut table, 5, 5, 2), Err(CrossdirError::StaleSession.code()));
-    // Without a session every call is a new one.
+    // A call that has no session always starts a new transaction.
     assert_eq!((begun(&mut table, 6, 0, 0), begun(&mut table, 7, 0, 0)), (Ok(4), Ok(5)));
     let order: Vec<u64> = unfinished(&table).unwrap().iter().map(|pending| pending.transaction.0).collect();
     assert_eq!(order, [1, 2, 3, 4, 5], "XD-5");
@@ -165,7 +165,7 @@ fn the_end_comes_in_order_and_once() {
     assert_eq!(unfinished(&table).unwrap().len(), 1, "XD-4");
     let outcome = apply(&mut table, 3, finish(1, 5));
     assert_eq!(outcome.effects, [Effect::Finished(vec![TransactionId(1)])]);
-    // If it is proposed twice, it is also reported twice, so that a waiting driver learns of it.
+    // A finish that is proposed twice is also reported twice, so that a waiting driver learns of it.
     let before = table.clone();
     let outcome = apply(&mut table, 4, finish(1, 6));
     assert_eq!(outcome.effects, [Effect::Finished(vec![TransactionId(1)])]);

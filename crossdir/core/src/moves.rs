@@ -1,10 +1,10 @@
-//! Decides which moves of directories may run at the same time (XD-8).
+//! Decides which directory moves may run at the same time (XD-8).
 //!
-//! A move gives its target directory another owner, and must not make a loop: the target must not be among
-//! the ancestors of its new parent. The move reads these ancestors one by one, while other moves run. Then it
-//! is *clear* to continue if
+//! A move gives its target directory a new owner, and must not create a loop: the target must not be among
+//! the ancestors of its new parent. The move reads these ancestors one by one while other moves run. It is
+//! then *clear* to continue if:
 //! - none of the ancestors is the target of another move that is clear and unfinished,
-//! - none of them was the target of a clear move that ended since the reading began,
+//! - none of them was the target of a clear move that has ended since the read began, and
 //! - no other clear and unfinished move has the same target. (Once a move has linked the new name, other
 //!   operations can change that name. A second move could find the directory there, and must not set its
 //!   owner before the first has done so.)
@@ -12,16 +12,16 @@
 //! An exchange of two directories is one move with two targets and two new parents. Neither target may be
 //! among the ancestors of either parent.
 //!
-//! Why this is enough: suppose there were a loop. Take, of the moves that made a part of it, the move M that
-//! was cleared last. The ancestors that M had read led to the root, and none of its targets was among them.
-//! So, on the way from its new parent round to its target, one of these ancestors must have got another owner
-//! later, by another move N of the loop. N was not cleared after M, so it was clear and unfinished when M was
-//! cleared, and its target was one of M's ancestors. But then M was not clear. (Each target has one clear
-//! move at a time, so owners are set in the order in which the moves are cleared.)
+//! To see that this is sufficient, suppose there were a loop. Among the moves that contributed to it, let M
+//! be the one that was cleared last. The ancestors that M read led to the root, and none of M's targets was
+//! among them. So, on the path from M's new parent to M's target, one of these ancestors must have been given
+//! a new owner later, by another move N of the loop. N was not cleared after M, so N was clear and unfinished
+//! when M was cleared, and N's target was one of M's ancestors. This contradicts M being clear. (Each target
+//! has one clear move at a time, so owners are set in the order in which the moves are cleared.)
 //!
-//! Removals do not count as changes. A directory is removed only when it is empty, and the new parent does
-//! not come back before the move is over (XD-13). So if the new parent is there when the move links its name,
-//! all that was read above it was there too.
+//! Removals do not count as changes. A directory is removed only when it is empty, and a removed new parent
+//! cannot reappear before the move ends (XD-13). So if the new parent exists when the move links its name,
+//! all the ancestors that were read existed too.
 //!
 //! A waiting move keeps its place: a later move that would change one of its ancestors waits behind it. Moves
 //! wait only for clear moves and for earlier ones, so every wait ends.
@@ -30,21 +30,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::{InodeId, TransactionId};
 
-/// What a move changes, and what it relies on.
+/// The directories that a move changes, and the ancestors that it relies on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Claim {
     /// The directories that are moved: one, or two for an exchange.
     pub(crate) targets: Vec<InodeId>,
-    /// The new parent, its owner, and so on, up to the root or to where the reading ended. For an exchange,
-    /// those of both new parents.
+    /// The new parent, its owner, and so on, up to the root or to where the read ended. For an exchange, this
+    /// holds the ancestors of both new parents.
     pub(crate) ancestors: Vec<InodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leave {
-    /// What the move has read is true.
+    /// The ancestors that the move has read are still current.
     Clear,
-    /// The move must wait. [`Moves::over`] of another one returns it when it should read again.
+    /// The move must wait. When another move ends, [`Moves::over`] returns this one if it should read its
+    /// ancestors again.
     Wait,
     /// The ancestors may have changed while they were read.
     ReadAgain,
@@ -56,7 +57,8 @@ pub(crate) struct Moves {
     clear: BTreeMap<TransactionId, Vec<InodeId>>,
     /// The waiting moves, with the ancestors that they last read.
     waiting: BTreeMap<TransactionId, Claim>,
-    /// The moves that are reading, with the directories that got another owner since they began.
+    /// The moves that are reading their ancestors, each with the directories whose owner has changed since
+    /// the read began.
     reading: BTreeMap<TransactionId, BTreeSet<InodeId>>,
 }
 
@@ -71,8 +73,8 @@ impl Moves {
         self.clear.insert(transaction, targets);
     }
 
-    /// Asks whether a move that has read its ancestors may continue. From [`Leave::Clear`] on, other moves
-    /// wait for it.
+    /// Decides whether a move that has read its ancestors may continue. Once this returns [`Leave::Clear`],
+    /// conflicting moves wait for it.
     pub(crate) fn go_on(&mut self, transaction: TransactionId, claim: Claim) -> Leave {
         let behind = self.waits_behind(transaction, &claim.targets);
         let targets = claim.targets.clone();
@@ -84,7 +86,7 @@ impl Moves {
         leave
     }
 
-    /// Asks whether a move that should be refused, because of what it has read, may be refused now.
+    /// Decides whether a move that looks impossible, given the ancestors it has read, may be refused now.
     pub(crate) fn refuse(&mut self, transaction: TransactionId, claim: Claim) -> Leave {
         self.settle(transaction, claim, false)
     }
@@ -96,7 +98,7 @@ impl Moves {
             return Leave::Wait;
         }
         if claim.ancestors.iter().any(|ancestor| changed.contains(ancestor)) {
-            // It keeps its place, so that later moves cannot change its ancestors again and again.
+            // The move keeps its place, so that later moves cannot keep changing its ancestors.
             self.waiting.insert(transaction, claim);
             self.read(transaction);
             return Leave::ReadAgain;
@@ -114,8 +116,8 @@ impl Moves {
         self.waiting.range(..transaction).any(|(_, earlier)| relies(earlier))
     }
 
-    /// Notes that a move is over, so that no other move waits for it. Returns the moves that must read again
-    /// now, oldest first. They already count as reading.
+    /// Records that a move has ended, so that no other move waits for it. Returns the moves that must now
+    /// read their ancestors again, oldest first. They are already marked as reading.
     pub(crate) fn over(&mut self, transaction: TransactionId) -> Vec<TransactionId> {
         self.reading.remove(&transaction);
         let waited = self.waiting.remove(&transaction).is_some();

@@ -1,12 +1,12 @@
-//! No directory takes locked versions from their keys (ADR 0081). The registry decides that, before the
-//! transaction is logged.
+//! Prevents directory operations from detaching locked object versions from their keys (ADR 0081). The
+//! registry makes this decision before the transaction is logged.
 
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{InodeId, pb};
 
-/// The questions for the directories that a request would remove or replace. Only those with the policy
-/// `object-lock` of their own need them.
+/// Returns the registry queries for the directories that a request would remove or replace. Only directories
+/// that set the `object-lock` policy themselves need a query.
 pub fn removals(op: &Op) -> Vec<pb::AllowMove> {
     let targets = match op {
         Op::Rmdir(op) => vec![op.target],
@@ -18,7 +18,7 @@ pub fn removals(op: &Op) -> Vec<pb::AllowMove> {
     directories.map(|target| pb::AllowMove { target, ..Default::default() }).collect()
 }
 
-/// One question for each directory that a request would give another name.
+/// Returns one registry query for each directory that a request would rename.
 pub fn questions(op: &Op) -> Vec<pb::AllowMove> {
     let leaves =
         |target, (directory, name): (u64, &Bytes), (new_directory, new_name): (u64, &Bytes)| pb::AllowMove {
@@ -50,7 +50,7 @@ pub fn questions(op: &Op) -> Vec<pb::AllowMove> {
         | Op::ResolveMove(_)
         | Op::ReadLog(_) => Vec::new(),
     };
-    // What is wrong with other ids is said by `prepare`.
+    // Other invalid IDs are reported by `prepare`.
     questions.retain(|op| {
         [op.target, op.directory, op.new_directory].iter().all(|&id| InodeId(id).is_directory())
     });

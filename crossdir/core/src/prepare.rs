@@ -1,7 +1,8 @@
-//! Turns a request into a command: checks it, and chooses the shard of a new directory, before anything is
-//! logged.
+//! Turns a request into a command. The request is validated, and the shard of a new directory is chosen,
+//! before anything is logged.
 //!
-//! The choice is in the command, so a transaction that is run again makes its directory on the same shard.
+//! The chosen shard is stored in the command, so a transaction that is run again creates its directory on the
+//! same shard.
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table};
@@ -17,8 +18,8 @@ use pb::crossdir_request::Op;
 
 use crate::machine::{self, Answer};
 
-/// The shard on which a request makes its directories, if it makes any and one can take them. They count in
-/// the balance from then on. `turn` is another from call to call.
+/// Chooses the shard for the directories that a request creates, and counts them in `balance`. Returns `None`
+/// if the request creates no directories or no shard can take them. `turn` must differ from call to call.
 pub fn place(op: &Op, placing: pb::Placing, balance: &mut Balance, turn: u64) -> Option<ShardId> {
     let (parent, directories) = match op {
         Op::Mkdir(op) => (op.parent, 1),
@@ -32,12 +33,12 @@ pub fn place(op: &Op, placing: pb::Placing, balance: &mut Balance, turn: u64) ->
 
 /// Returns the command that begins the requested transaction.
 ///
-/// `level` is the protocol level that the cluster has switched to. `shard` is where new directories go:
-/// [`place`].
+/// `level` is the protocol level that the cluster has switched to. `shard` is the shard for new directories,
+/// as chosen by [`place`].
 ///
 /// # Errors
-/// The error for the caller, in which case nothing may be logged. A request that was accepted before is not
-/// an error: it also gives a command, and the machine replies with the transaction that the request became.
+/// Returns the error for the caller, in which case nothing may be logged. A request that was accepted before
+/// is not an error: it also yields a command, and the state machine replies with the existing transaction.
 pub fn prepare<T: Table + ?Sized>(
     view: &T,
     op: &Op,
@@ -95,19 +96,20 @@ pub fn prepare<T: Table + ?Sized>(
     Ok(pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) })
 }
 
-/// The rows of older replicas cannot hold the flags of level 4, which mean nothing before it.
+/// Returns the purge as it must be logged at `level`. Older replicas cannot store the flags added in level 4,
+/// and those flags have no meaning below that level.
 fn purge_as_at(level: u32, op: &pb::PurgeInode) -> pb::PurgeInode {
     let mut op = op.clone();
     if let Some(removal) = op.removal.as_mut().filter(|_| level < LEVEL_NEEDS) {
         removal.breaks_locks = false;
         removal.knows_versions = false;
     }
-    // It is only about entries that own nothing, and those take no transaction.
+    // This flag only concerns entries that own nothing, and purging those needs no transaction.
     op.removal.iter_mut().for_each(|removal| removal.knows_moved_versions = false);
     op
 }
 
-/// Refuses what the rows of older replicas cannot hold.
+/// Refuses requests that older replicas cannot store in their rows.
 fn check_level(op: &Intent, level: u32) -> Result<(), pb::Error> {
     match op {
         Intent::Move(op) if op.replaced_directory != 0 && level < LEVEL_PLACEHOLDERS => {
@@ -123,14 +125,14 @@ fn check_level(op: &Intent, level: u32) -> Result<(), pb::Error> {
     }
 }
 
-/// The request with each extended attribute only once. The driver keeps unfinished requests in memory, so
-/// attributes are limited here, by the rules of the shards.
+/// Validates a mkdir and returns it with duplicate extended attributes removed. The driver keeps unfinished
+/// requests in memory, so the shards' attribute limits are enforced here too.
 fn checked_mkdir(op: &pb::Mkdir) -> Result<pb::Mkdir, pb::Error> {
     check_directory(op.parent, "parent")?;
     check_name(&op.name)?;
     let mut op = op.clone();
     if let Some(more) = &mut op.more {
-        // It is only for files, and replicas of 0.3.0 would not store it.
+        // This field applies only to files, and 0.3.0 replicas would not store it.
         more.inheritance = 0;
         more.xattrs = xattrs::of_new(&more.xattrs).map_err(|error| match error {
             XattrError::Name => CrossdirError::InvalidName.with(error),
@@ -166,7 +168,7 @@ fn check_exchange(op: &pb::ExchangeAcross) -> Result<(), pb::Error> {
     check_name(&op.other_name)?;
     check_target(op.target)?;
     check_target(op.other_target)?;
-    // The shard does that alone, faster.
+    // The shard handles this case faster, without a transaction.
     if op.directory == op.other_directory {
         return Err(CrossdirError::Malformed.with("both names are in one directory"));
     }
@@ -216,7 +218,7 @@ fn check_move(op: &pb::Move) -> Result<(), pb::Error> {
             return Err(CrossdirError::Malformed.with("a directory does not replace itself"));
         }
     } else if op.old_directory == op.new_directory {
-        // The shard does that alone, faster.
+        // The shard handles this case faster, without a transaction.
         return Err(CrossdirError::Malformed.with("both names are in one directory"));
     }
     if op.target == op.new_directory {
@@ -235,7 +237,7 @@ fn check_undelete(op: &pb::UndeleteInode) -> Result<(), pb::Error> {
     if op.target == op.new_directory {
         return Err(CrossdirError::Loop.with(InodeId(op.target)));
     }
-    // The shard does that alone, faster.
+    // The shard handles this case faster, without a transaction.
     if op.directory == op.new_directory && !InodeId(op.target).is_directory() {
         return Err(CrossdirError::Malformed.with("both names are in one directory"));
     }
@@ -246,11 +248,12 @@ fn check_purge(op: &pb::PurgeInode) -> Result<(), pb::Error> {
     check_dead(op.directory, &op.name, op.died_at, op.target)?;
     let directory = InodeId(op.directory);
     let target = InodeId(op.target);
-    // The shard does that alone, faster.
+    // The shard handles this case faster, without a transaction.
     if !target.is_directory() && directory.shard() == target.shard() {
         return Err(CrossdirError::Malformed.with("the file is of its directory's shard"));
     }
-    // The driver keeps unfinished requests in memory, and the shard would refuse it.
+    // Limit the number of snapshots here, because the driver keeps unfinished requests in memory and the
+    // shard would refuse more anyway.
     let snapshots = op.removal.as_ref().map_or(0, |removal| removal.pinned.len());
     if snapshots > PINS_MAX {
         return Err(CrossdirError::Malformed.with(format_args!("{snapshots} snapshots")));
@@ -428,7 +431,7 @@ mod tests {
         run(purge(dir(2), dir(1), 1)).unwrap();
     }
 
-    /// A driver of 0.2.0 would not unlock the replaced directory.
+    /// A 0.2.0 driver would not unlock the replaced directory.
     #[test]
     fn a_directory_replaces_only_another_one_and_only_when_all_replicas_know_how() {
         let begin = |target, replaced_directory, level| {
@@ -504,7 +507,7 @@ mod tests {
         let mut balance = Balance::from_map(&pb::ClusterMapReply { groups, ..Default::default() });
         let mut place_next = |op| place(&op, pb::Placing::Unknown, &mut balance, 0);
         assert_eq!(place_next(mkdir_path(ROOT, vec![name(b"n"); 2])), Some(ShardId(5)));
-        // The other one is lighter until it has as many.
+        // Shard 9 is the less loaded one until it has as many directories as shard 5.
         for _ in 0..2 {
             assert_eq!(place_next(mkdir(ROOT, b"n")), Some(ShardId(9)));
         }

@@ -1,23 +1,24 @@
-//! Purges that the registry checks before they begin: those of users with grants (GC-13), and for locked
-//! snapshots those of all logins (BK-7).
+//! Purges that the registry checks before they begin. Purges by users with grants are checked (GC-13), and
+//! purges by any login are checked against locked snapshots (BK-7).
 
 use eggs_proto::{CrossdirError, ServiceError, pb};
 
-/// What the registry is asked about.
+/// Returns the dead entry that the registry is asked to check.
 pub fn entry(op: &pb::PurgeInode) -> pb::DeadEntry {
     pb::DeadEntry { directory: op.directory, name: op.name.clone(), died_at: op.died_at, target: op.target }
 }
 
-/// Takes in the registry's answer. The purge then keeps the instants of all snapshots readable, whichever its
-/// sender has named.
+/// Applies the registry's reply to the purge. The purge then keeps the instants of all snapshots readable,
+/// regardless of which ones its sender listed.
 ///
 /// # Errors
-/// The answer to a request that is new: its entry is still needed, or does not exist.
+/// Returns the error to send for a new request if its entry is still needed or does not exist.
 pub fn guard(op: &mut pb::PurgeInode, checked: pb::PurgeCheck) -> Result<(), pb::Error> {
     let pb::PurgeCheck { mut spared, pinned, .. } = checked;
-    // An answer about locks has no instants while nothing is locked.
+    // The reply to a check for locked snapshots contains no instants if nothing is locked.
     if !pinned.is_empty() {
-        // The order of a janitor of 0.3.0 must not become a purge, which takes versions.
+        // A removal request from a 0.3.0 janitor must not be turned into a purge, because a purge removes
+        // object versions.
         if op.removal.as_ref().is_some_and(|order| order.pins_read_at != 0 && !order.knows_versions) {
             return Err(CrossdirError::UnsupportedVersion.with("the janitor needs the new version"));
         }

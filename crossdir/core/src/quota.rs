@@ -1,26 +1,26 @@
-//! What a transaction brings into directories, for the quotas above these (QU-1, ADR 0076).
+//! Computes what a transaction adds to directories, for checking the quotas above them (QU-1, ADR 0076).
 
 use bytes::Bytes;
 use eggs_proto::pb::Amount;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{InodeId, pb};
 
-/// What gets a name.
+/// The content that a new name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrival {
-    /// So many empty directories. The transaction fails if the name is taken.
+    /// The given number of empty directories. The transaction fails if the name is taken.
     Directories(u64),
-    /// An inode with all below it. It replaces what has the name.
+    /// An inode and everything below it. The inode replaces any existing entry with that name.
     Inode(InodeId),
 }
 
-/// A name that a transaction gives.
+/// A name that a transaction adds to a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub directory: InodeId,
     pub name: Bytes,
     pub arrival: Arrival,
-    /// The directory in which it counts until then.
+    /// The directory in which the inode is counted before the transaction.
     pub from: Option<InodeId>,
 }
 
@@ -46,7 +46,7 @@ pub fn entries(op: &Op) -> Vec<Entry> {
             moved(op.directory, op.other_directory, &op.other_name, op.target),
             moved(op.other_directory, op.directory, &op.name, op.other_target),
         ],
-        // A directory comes back empty.
+        // An undeleted directory is restored empty.
         Op::UndeleteInode(op) if InodeId(op.target).is_directory() => {
             vec![new(op.new_directory, &op.new_name, Arrival::Directories(1))]
         }
@@ -57,7 +57,7 @@ pub fn entries(op: &Op) -> Vec<Entry> {
             Vec::new()
         }
     };
-    // `prepare` refuses what is malformed.
+    // Malformed entries are skipped here, because `prepare` refuses them.
     entries.retain(|entry| {
         entry.directory.is_directory() && !entry.name.is_empty() && entry.from != Some(entry.directory)
     });
@@ -65,7 +65,8 @@ pub fn entries(op: &Op) -> Vec<Entry> {
 }
 
 impl Entry {
-    /// What the directory gains if the arrival has `amount`, and the name had `replaced`.
+    /// Returns how much the directory grows if the arrival uses `amount` and the entry that it replaces used
+    /// `replaced`.
     pub fn growth(&self, amount: Amount, replaced: Amount) -> Amount {
         match self.arrival {
             Arrival::Directories(_) if replaced != Amount::ZERO => Amount::ZERO,
@@ -74,7 +75,7 @@ impl Entry {
     }
 }
 
-/// The credit for `growth` under the quotas of `to` that are not among those of `from`.
+/// Returns the credit needed for `growth` under each quota in `to` that is not also in `from`.
 pub fn wanted(from: &[pb::Quota], to: &[pb::Quota], growth: Amount) -> Vec<pb::WantedCredit> {
     let entered = to.iter().filter(|quota| from.iter().all(|left| left.directory != quota.directory));
     let wanted = |quota: &pb::Quota| pb::WantedCredit {

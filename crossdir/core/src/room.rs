@@ -1,7 +1,7 @@
-//! What the coordinator refuses while a disk with metadata is almost full.
+//! Refuses requests that add metadata while a metadata disk is almost full.
 //!
-//! The shards do not refuse the steps of a transaction for lack of room. So a transaction that adds something
-//! must not begin.
+//! The shards do not refuse the steps of a transaction for lack of space, so a transaction that adds
+//! something must be refused before it begins.
 
 use eggs_machine::{ByRef, Table};
 use eggs_proto::pb::crossdir_request::Op;
@@ -10,7 +10,7 @@ use eggs_proto::{CrossdirError, InodeId, ServiceError, SessionId, ShardId, pb};
 
 use crate::machine::{self, Answer};
 
-/// Whether there is room for what a request adds.
+/// Whether there is free space for the metadata that a request adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Room {
     /// The host whose disk is almost full.
@@ -18,8 +18,8 @@ pub struct Room {
 }
 
 impl Room {
-    /// `shard`: where the request's directories go ([`place`](crate::place)). `is_full_here`: the
-    /// coordinator's own disk is almost full.
+    /// Determines whether there is space for `op`. `shard` is the shard chosen for the request's directories
+    /// ([`place`](crate::place)). `is_full_here` is true if the coordinator's own disk is almost full.
     pub fn of(op: &Op, shard: Option<ShardId>, hosts: &FullHosts, is_full_here: bool) -> Room {
         let parent = match op {
             Op::Mkdir(op) => op.parent,
@@ -32,10 +32,11 @@ impl Room {
         Room { full: full.map(str::to_owned) }
     }
 
-    /// A repeated request that was accepted while there was room passes, because it has its transaction.
+    /// Refuses a new request if a disk is almost full. A retry of a request that was accepted earlier passes,
+    /// because its transaction already exists.
     ///
     /// # Errors
-    /// [`CrossdirError::NoSpace`], with the name of the host.
+    /// Returns [`CrossdirError::NoSpace`], with the name of the host.
     pub fn check<T: Table + ?Sized>(
         &self,
         view: &T,

@@ -30,7 +30,7 @@ pub(crate) fn session_key(session: SessionId) -> Vec<u8> {
     [SESSIONS, &session.0.to_be_bytes()].concat()
 }
 
-/// The transaction that a key of `T` names.
+/// Parses the transaction ID from a `T` key.
 fn transaction_of(key: &[u8]) -> Result<TransactionId, TableError> {
     key.get(1..)
         .and_then(|id| id.try_into().ok())
@@ -38,7 +38,7 @@ fn transaction_of(key: &[u8]) -> Result<TransactionId, TableError> {
         .ok_or_else(|| TableError("the key of a transaction row is not 9 bytes".to_owned()))
 }
 
-/// The meta row. Its `next_transaction` is at least 1.
+/// Reads the meta row. The returned `next_transaction` is at least 1.
 pub(crate) fn meta(table: &dyn Table) -> Result<pb::CrossdirMetaRow, TableError> {
     let row = table.get(META)?.map(|bytes| decode(&bytes, "meta row")).transpose()?;
     let row: pb::CrossdirMetaRow = row.unwrap_or_default();

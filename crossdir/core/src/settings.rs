@@ -1,5 +1,5 @@
-//! A directory is removed or replaced only by a caller who may end what is set on it (SE-2). That is checked
-//! before the transaction is logged, as its [areas](crate::areas) are.
+//! Ensures that a directory is removed or replaced only by a caller who may remove the settings on it (SE-2).
+//! This is checked before the transaction is logged, like the transaction's [areas](crate::areas).
 
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -7,7 +7,7 @@ use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::settings::check_may_end;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, pb};
 
-/// The directory that a request would remove, if it must be read for [`check`].
+/// Returns the directory that a request would remove, if it must be read for [`check`].
 pub fn to_check(op: &Op, caller: &Caller, level: u32) -> Option<InodeId> {
     let (Op::Rmdir(pb::Rmdir { target, .. }) | Op::Move(pb::Move { replaced_directory: target, .. })) = op
     else {
@@ -20,7 +20,7 @@ pub fn to_check(op: &Op, caller: &Caller, level: u32) -> Option<InodeId> {
 /// Refuses a caller who may not remove this directory.
 ///
 /// # Errors
-/// The answer to a request that is new.
+/// Returns the error to send if the request is new.
 pub fn check(directory: &pb::Attributes, caller: &Caller) -> Result<(), pb::Error> {
     let pb::Attributes { policies: Some(own), areas, successor: 0, parent: Some(1..), .. } = directory else {
         return Ok(());

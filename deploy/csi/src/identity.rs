@@ -7,13 +7,13 @@ use crate::pb;
 use crate::pb::plugin_capability::{self, service, volume_expansion};
 
 pub const DRIVER_NAME: &str = "csi.eggsfs";
-/// The limit of CSI.
+/// The CSI limit on the length of a driver name.
 const DRIVER_NAME_BYTES_MAX: usize = 63;
 
 /// The flag that names the driver.
 #[derive(Debug, Clone, clap::Args)]
 pub struct DriverArgs {
-    /// The name of the driver in Kubernetes. Each cluster of EggsFS needs its own
+    /// The name of the driver in Kubernetes. Each EggsFS cluster needs its own
     #[arg(long, value_name = "NAME", default_value = DRIVER_NAME, value_parser = driver_name)]
     pub driver_name: String,
 }
@@ -28,7 +28,8 @@ fn driver_name(text: &str) -> Result<String, String> {
     Err(format!("use up to {DRIVER_NAME_BYTES_MAX} small letters and digits, with . and - between them"))
 }
 
-/// The calls of the service. A probe always succeeds: a restart of the driver would not bring a cluster back.
+/// Returns the routes of the identity service. A probe always succeeds, because restarting the driver would
+/// not fix a cluster outage.
 pub fn routes(driver: &DriverArgs) -> Routes {
     let name = Arc::new(driver.driver_name.clone());
     Routes::default()
@@ -46,7 +47,8 @@ pub fn routes(driver: &DriverArgs) -> Routes {
         })
 }
 
-/// CSI demands the same answer from every process of a driver, whichever services it has.
+/// Returns the plugin capabilities. CSI requires the same reply from every process of a driver, whichever
+/// services it provides.
 fn capabilities() -> pb::GetPluginCapabilitiesResponse {
     let controller = plugin_capability::Service { r#type: service::Type::ControllerService.into() };
     let expansion = plugin_capability::VolumeExpansion { r#type: volume_expansion::Type::Online.into() };

@@ -11,15 +11,15 @@ use eggs_daemon::{descriptors, signal};
 #[global_allocator]
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
 
-/// The CSI driver of EggsFS: a claim of Kubernetes is a directory with a quota and a login of its own
+/// The EggsFS CSI driver: each Kubernetes volume claim is a directory with its own quota and login
 #[derive(Debug, Parser)]
 #[command(name = "eggs-csi", version)]
 struct CommandLine {
-    /// What to log: error, warn, info, debug or trace, or per module as in `info,eggs_csi=debug`
+    /// Log level: error, warn, info, debug or trace, or per module as in `info,eggs_csi=debug`
     #[arg(long, global = true, env = "EGGS_LOG", value_name = "FILTER", default_value = USUAL_LEVEL)]
     log: String,
 
-    /// The form of log lines
+    /// The format of log lines
     #[arg(long, global = true, env = "EGGS_LOG_FORMAT", value_enum, default_value_t, value_name = "FORMAT")]
     log_format: Format,
 
@@ -29,9 +29,9 @@ struct CommandLine {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make, expand and delete volumes and snapshots for the sidecars of Kubernetes
+    /// Create, expand and delete volumes and snapshots for the Kubernetes sidecars
     Controller(controller::Args),
-    /// Answer the kubelet of this machine
+    /// Serve this machine's kubelet
     Node(node::Args),
     /// Run the mounts of this machine
     Mounter(mounter::Args),

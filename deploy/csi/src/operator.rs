@@ -1,5 +1,5 @@
-//! Commands that call a running controller, as its sidecars do: for operators, and for clusters without those
-//! sidecars.
+//! Commands that call a running controller the way its sidecars do. They are meant for operators, and for
+//! clusters without those sidecars.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -19,28 +19,28 @@ use crate::volume::{SECRET, capability};
 
 /// Where the controller listens in its pod.
 pub const SOCKET: &str = "/csi/csi.sock";
-/// A call that is not done yet is repeated after this time, for as long as the operator waits.
+/// Delay before an unfinished call is retried. Retries continue for as long as the operator waits.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A PersistentVolume must have a size, also if its directory has no quota.
+/// The size reported for a directory without a quota, because a PersistentVolume must have a size.
 const NO_QUOTA: &str = "1Ei";
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
-    /// Ask a controller for volumes, without the sidecars of Kubernetes
+    /// Manage volumes through a controller, without the Kubernetes sidecars
     Volume {
         #[command(subcommand)]
         command: VolumeCommand,
         #[command(flatten)]
         socket: Socket,
     },
-    /// Ask a controller for snapshots, without the sidecars of Kubernetes
+    /// Manage snapshots through a controller, without the Kubernetes sidecars
     Snapshot {
         #[command(subcommand)]
         command: SnapshotCommand,
         #[command(flatten)]
         socket: Socket,
     },
-    /// Check that a controller or a node plugin answers
+    /// Check that a controller or node plugin responds
     Probe(Socket),
 }
 
@@ -53,13 +53,13 @@ pub struct Socket {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum VolumeCommand {
-    /// Make a volume, and print its PersistentVolume for `kubectl apply -f -`
+    /// Create a volume, and print its PersistentVolume for `kubectl apply -f -`
     ///
-    /// For a volume that exists, this also brings back a Secret that was deleted.
+    /// For an existing volume, this also restores its Secret if that was deleted.
     Create(NewVolume),
     /// Raise the quota of a volume
     Expand {
-        /// As in volume:NAME
+        /// The volume ID, such as volume:NAME
         id: String,
         /// The new size, as in 2G
         #[arg(long, value_parser = size)]
@@ -67,7 +67,7 @@ pub enum VolumeCommand {
     },
     /// Delete a volume with its files, login and Secret
     Delete {
-        /// As in volume:NAME
+        /// The volume ID, such as volume:NAME
         id: String,
     },
     /// List the volumes that are ready
@@ -78,32 +78,32 @@ pub enum VolumeCommand {
 pub struct NewVolume {
     /// The name of the PersistentVolume
     name: String,
-    /// The quota, as in 10G [default: that of the source, or none]
+    /// The quota, such as 10G [default: the source's quota, or none]
     #[arg(long, value_parser = size)]
     size: Option<i64>,
-    /// Fill it from a snapshot, as in snapshot:NAME
+    /// Fill the volume from a snapshot, such as snapshot:NAME
     #[arg(long, value_name = "ID", conflicts_with = "from_volume")]
     from_snapshot: Option<String>,
-    /// Fill it from a volume, as in volume:NAME, or from the directory with this path
+    /// Fill the volume from another one, such as volume:NAME, or from the directory with this path
     #[arg(long, value_name = "ID")]
     from_volume: Option<String>,
-    /// ReadOnlyMany instead of ReadWriteMany. A snapshot is then mounted, and not copied
+    /// Use ReadOnlyMany instead of ReadWriteMany. A snapshot is then mounted instead of copied
     #[arg(long)]
     read_only: bool,
     /// A parameter as in a StorageClass: mode, uid, gid or files
     #[arg(long, value_name = "KEY=VALUE", value_parser = |text: &str| pair(text, '='))]
     parameter: Vec<(String, String)>,
-    /// Reserve it for this claim
+    /// Reserve the volume for this claim
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = |text: &str| pair(text, '/'))]
     claim: Option<(String, String)>,
-    /// The StorageClass that its claim names
+    /// The StorageClass named by the volume's claim
     #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SnapshotCommand {
-    /// Make a snapshot of a volume
+    /// Create a snapshot of a volume
     Create {
         /// The name of the snapshot
         name: String,
@@ -113,7 +113,7 @@ pub enum SnapshotCommand {
     },
     /// Delete a snapshot, as soon as no volume reads it
     Delete {
-        /// As in snapshot:NAME
+        /// The snapshot ID, such as snapshot:NAME
         id: String,
     },
     /// List the snapshots
@@ -155,7 +155,7 @@ impl Socket {
                 Ok(reply) => return Ok(reply),
                 Err(status) => status,
             };
-            // The copy for a large clone goes on after its call has timed out.
+            // The copy for a large clone continues after its call has timed out.
             let goes_on = status.code() == Code::DeadlineExceeded && path == call::CREATE_VOLUME;
             if status.code() != Code::Aborted && !goes_on {
                 return Err(anyhow!("{}", status.message()));
@@ -213,7 +213,8 @@ impl VolumeCommand {
     }
 }
 
-/// The controller must answer the deletion of an unknown id with success, which would hide a typing error.
+/// Checks the prefix of an ID. The controller must report success for deleting an unknown ID, which would
+/// hide a typo.
 fn check_id(id: &str, prefix: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
         id.starts_with(prefix),
@@ -244,7 +245,8 @@ impl NewVolume {
         }
     }
 
-    /// Its policy is `Retain`: no provisioner has made it, so none would delete it.
+    /// Builds the PersistentVolume. Its reclaim policy is `Retain`, because no provisioner created it and so
+    /// none would delete it.
     fn persistent_volume(&self, driver: &str, volume: &pb::Volume) -> anyhow::Result<Value> {
         let secret = volume.volume_context.get(SECRET).and_then(|place| place.split_once('/'));
         let (namespace, secret) = secret.context("the controller has named no Secret")?;

@@ -1,5 +1,5 @@
-//! What the controller and the nodes agree on: the context of a volume, its stage Secret, and the ways to use
-//! it.
+//! Definitions shared by the controller and the nodes: a volume's context, its stage Secret, and its access
+//! modes.
 
 use std::collections::HashMap;
 
@@ -9,33 +9,32 @@ use crate::pb;
 use crate::pb::volume_capability::access_mode::Mode;
 use crate::pb::volume_capability::{AccessMode, AccessType};
 
-/// In the context: the directory in the cluster.
+/// Context key for the volume's directory in the cluster.
 pub const PATH: &str = "path";
-/// In the context: an instant or the name of a snapshot, as `eggsctl mount --at` takes it.
+/// Context key for an instant or a snapshot name, in the form that `eggsctl mount --at` takes.
 pub const AT: &str = "at";
-/// In the context: the namespace and name of the stage Secret, with a slash between them. It is for people,
-/// and nodes ignore it.
+/// Context key for the stage Secret, as `namespace/name`. The value is informational, and nodes ignore it.
 pub const SECRET: &str = "secret";
-/// In the context: the claim has an access mode that writes, although the first one does not. The kubelet
-/// passes only that.
+/// Context key that is set if the claim's first access mode is read-only but another one writes. The kubelet
+/// passes only the first mode.
 pub const WRITABLE: &str = "writable";
-/// In the stage Secret: the text of a login.
+/// Key in the stage Secret for the text of a login.
 pub const LOGIN: &str = "login";
 
 /// The type of file system that a claim may name.
 const FILE_SYSTEM: &str = "eggsfs";
 
-/// What a node mounts for a volume.
+/// The directory, and optionally the point in time, that a node mounts for a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// It begins with a slash.
+    /// The absolute path of the directory in the cluster.
     pub path: String,
     pub at: Option<String>,
 }
 
 impl Source {
-    /// Reads a volume's context. A volume that somebody wrote by hand may have its path as its id instead.
-    /// Kubernetes adds keys of its own, so unknown ones are no error.
+    /// Parses a volume's context. A hand-written volume may use its path as its ID instead. Unknown keys are
+    /// ignored, because Kubernetes adds its own.
     pub fn of(volume_id: &str, context: &HashMap<String, String>) -> Result<Source, Status> {
         let path = context.get(PATH).map_or(volume_id, String::as_str);
         if !is_plain_path(path) {
@@ -48,7 +47,7 @@ impl Source {
     }
 }
 
-/// Whether a path is absolute, and leads only downwards.
+/// Returns whether a path is absolute and contains no `.`, `..` or control characters.
 pub fn is_plain_path(path: &str) -> bool {
     let leads_down = path.split('/').all(|name| name != "." && name != "..");
     path.starts_with('/') && leads_down && !path.contains(char::is_control)
@@ -62,7 +61,7 @@ pub struct Usage<'a> {
 }
 
 impl Usage<'_> {
-    /// Every access mode is possible, but no block device.
+    /// Parses a volume capability. Every access mode is supported, but block devices are not.
     pub fn of(capability: &pb::VolumeCapability) -> Result<Usage<'_>, Status> {
         let mount = match &capability.access_type {
             Some(AccessType::Mount(mount)) => mount,

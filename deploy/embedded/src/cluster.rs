@@ -29,91 +29,94 @@ use crate::{copies, loss, mend, mishaps, plan};
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two checks for readiness. A whole start takes about a tenth of a second.
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
-/// A registry that does not answer by then does not hold up a start or a stop.
+/// Timeout for optional registry requests, so that they cannot delay a start or a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);
-/// Tries at as many free ports in a row as there are hosts.
+/// Number of attempts to find one consecutive free port for each host.
 const PORT_TRIES: usize = 100;
 
-/// What to start.
+/// Configuration of the cluster to start.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster's directory; made when absent.
+    /// The cluster's data directory. It is created if it is missing.
     pub data: PathBuf,
-    /// The one port of everything, of the first host; the others have the ports after it. Port 0 picks free
-    /// ones.
+    /// The address on which the first host serves all its services. The other hosts use the following ports.
+    /// Port 0 picks free ports.
     pub listen: SocketAddr,
-    /// Unset: what the cluster has; for a new one 8, or 3 (2) for each of 3 (5) hosts. More than it has: new
-    /// ones are added.
+    /// The number of disks. If unset, an existing cluster keeps its disks, and a new one gets 8, or 3 per
+    /// host with 3 hosts, or 2 per host with 5 hosts. If it is more than the cluster has, new disks are
+    /// added.
     pub disks: Option<usize>,
-    /// Of everything, and hosts for them: 1, 3 or 5. Unset: what the cluster has, 1 for a new one.
+    /// The number of replicas, which is also the number of hosts: 1, 3 or 5. If unset, an existing cluster
+    /// keeps its number, and a new one gets 1.
     pub replicas: Option<u32>,
-    /// Answer reads on the word of a lease.
+    /// Whether leaders serve reads based on a lease.
     pub read_lease: bool,
-    /// How the janitor works; none: there is none.
+    /// The janitor's settings, or `None` to run without a janitor.
     pub janitor: Option<eggs_janitor::Settings>,
 }
 
-/// Settings that came after 0.2.0. Programs build [`Config`] field by field, so that cannot grow.
+/// Settings added after 0.2.0. Programs build [`Config`] field by field, so it cannot gain fields.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct More {
-    /// Every host serves them beside its disks.
+    /// Buckets that every host serves in addition to its disks.
     pub buckets: Vec<eggs_cloud::Bucket>,
-    /// A new cluster is closed, also if other machines can reach it.
+    /// Whether a new cluster is closed even if other machines can reach it.
     pub closed: bool,
-    /// The name or address at which clients and the hosts themselves reach it, and the first host's port if
-    /// it is another one there.
+    /// The name or address at which clients and the hosts themselves reach the cluster, and the first host's
+    /// external port if it differs from the listening port.
     pub advertise: Option<(String, Option<u16>)>,
     /// The certificate that the dashboards show to browsers.
     pub certificate: eggs_dashboard::DashboardArgs,
     /// The URL of the S3 gateway that runs beside the cluster. The dashboards show it with new access keys.
     pub s3_endpoint: Option<String>,
-    /// Disks anywhere, in place of [`Config::disks`]. They are added to those that the cluster has, and
-    /// remembered.
+    /// Disks at arbitrary paths, used instead of [`Config::disks`]. They are added to the cluster's existing
+    /// disks, and remembered.
     pub disks: Vec<DiskPath>,
-    /// Such disks that are dead: a new one is made in the place of each, if that is empty and mounted.
+    /// Dead disks from `disks` to replace. A new disk is created at the path of each, if that path is empty
+    /// and mounted.
     pub replaced: Vec<BlockServiceId>,
-    /// Bytes of memory for the rows of the shards, which the hosts share. It holds for all clusters that this
-    /// process starts later, too.
+    /// Bytes of memory for the shards' rows, shared by all hosts. The value also applies to all clusters that
+    /// this process starts later.
     pub metadata_memory: Option<u64>,
     /// The memory for the indexes of all disks.
     pub index: eggs_blockd::args::IndexArgs,
-    /// The start returns while shards are still being checked. Requests wait for their shards, and
-    /// [`Cluster::ready`] for all.
+    /// Whether the start returns while shards are still being checked. Requests then wait for their shards,
+    /// and [`Cluster::ready`] waits for all of them.
     pub returns_unchecked: bool,
 }
 
-/// A running cluster. Stop it with [`Cluster::stop`]; dropped, it ends as in a crash (nothing
-/// acknowledged is lost).
+/// A running cluster. Stop it with [`Cluster::stop`]. Dropping it is equivalent to a crash, which loses no
+/// acknowledged writes.
 #[derive(Debug)]
 pub struct Cluster {
     id: ClusterId,
     is_new: bool,
     is_ready: bool,
-    /// As [`Cluster::awaited`].
+    /// See [`Cluster::awaited`].
     awaited: Option<String>,
     took: Duration,
     common: Hosts,
-    /// `None`: stopped by [`Cluster::stop_host`].
+    /// The hosts. An entry is `None` if the host was stopped by [`Cluster::stop_host`].
     hosts: Vec<Option<RunningHost>>,
     stop: CancellationToken,
-    // Last: given up when everything in it is closed.
+    // This field is last, so that the directory is released only after everything in it is closed.
     _directory: DataDirectory,
 }
 
 impl Cluster {
-    /// Starts everything; ready to serve when it returns.
+    /// Starts the cluster, and returns once it is ready to serve.
     ///
     /// # Errors
-    /// One line for people. What could not be used is not changed.
+    /// Returns a one-line, human-readable error. Anything that could not be used is left unchanged.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Cluster, StartError>> {
         Cluster::start_with(config, More::default())
     }
 
-    /// The same with more settings.
+    /// Starts the cluster like `start`, with additional settings.
     ///
     /// # Errors
-    /// As [`Cluster::start`], and if a bucket that is new to the cluster cannot be used.
+    /// Fails like [`Cluster::start`], and also if a bucket that is new to the cluster cannot be used.
     pub fn start_with(config: Config, more: More) -> BoxFuture<'static, Result<Cluster, StartError>> {
         Box::pin(async move {
             let started = Instant::now();
@@ -123,7 +126,7 @@ impl Cluster {
             let data = plan::absolute(&config.data);
             loss::check(&data, &plan::absolute_paths(&more))?;
             mend::mend(&data)?;
-            // Whichever can refuse without leaving a trace goes first.
+            // Run the steps that can fail without leaving anything on disk first.
             let (directory, listeners, layout) = if data.join("FORMAT").exists() {
                 let directory = DataDirectory::open(&data, "embedded")?;
                 let layout = Layout::plan(&data, directory.cluster(), &config, &more)?;
@@ -171,9 +174,9 @@ impl Cluster {
         })
     }
 
-    /// Opens every host. Of a new cluster the first one's registry is opened first: it founds the cluster,
-    /// and the others are told which it is. Those of a complete one are opened side by side: one that is
-    /// damaged asks the others.
+    /// Opens every host. For a new cluster, the first host's registry is opened first, because it founds the
+    /// cluster and the others need its ID. The registries of a complete cluster are opened concurrently,
+    /// because a damaged one has to contact the others.
     async fn open(
         common: Hosts,
         listeners: Vec<TcpListener>,
@@ -264,16 +267,17 @@ impl Cluster {
         tokio::time::timeout(limit, map).await.ok().flatten()
     }
 
-    /// Writes down what the next start needs.
+    /// Saves the state that the next start needs.
     async fn take_notes(&self) {
-        // One that never was ready may have no manifest yet, and its registry may not know all disks.
+        // A cluster that never became ready may not have a manifest yet, and its registry may not know all
+        // disks.
         if self.is_ready {
             self.note_free_places().await;
             copies::refresh(&self.common.layout);
         }
     }
 
-    /// Remembers for the next start which disks are gone for good: it may make new ones in their places.
+    /// Records which disks are permanently gone, so that the next start may create new ones in their places.
     async fn note_free_places(&self) {
         let layout = &self.common.layout;
         let vacant = layout.vacant();
@@ -295,17 +299,17 @@ impl Cluster {
         self.id
     }
 
-    /// Whether this start has created it.
+    /// Returns whether this start created the cluster.
     pub fn is_new(&self) -> bool {
         self.is_new
     }
 
-    /// Where all of it listens; of several hosts, the first.
+    /// Returns the address that the cluster listens on. With several hosts, this is the first host's address.
     pub fn address(&self) -> SocketAddr {
         self.common.addresses[0]
     }
 
-    /// Where each host listens: the addresses of shuckle.
+    /// Returns the address of each host. These are also the addresses of shuckle.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.common.addresses
     }
@@ -315,9 +319,9 @@ impl Cluster {
         (0..).map(Layout::name).zip(self.common.addresses.iter().copied())
     }
 
-    /// Whether it answers everybody who reaches it.
+    /// Returns whether the cluster serves everyone who can reach it.
     pub fn is_open(&self) -> bool {
-        // The hosts note beside the secret that the cluster is closed.
+        // The hosts record that the cluster is closed in a file next to the secret.
         Secret::load(&self.data().join("secret")).is_ok_and(|secret| !secret.gate().is_closed())
     }
 
@@ -326,7 +330,7 @@ impl Cluster {
     pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
         let uid = rustix::process::geteuid();
         let gid = rustix::process::getegid();
-        // With the secret, it does not matter what login this user has.
+        // The client uses the cluster secret, so this user's login does not matter.
         let builder = self.client().timeout(NOTE_MAX);
         Box::pin(async move {
             if uid.is_root() {
@@ -352,12 +356,12 @@ impl Cluster {
             .secret(ClusterSecret::new(self.common.secret.to_bytes()))
     }
 
-    /// Of everything, each on a host of its own.
+    /// Returns the number of replicas, each of which is on its own host.
     pub fn replicas(&self) -> u32 {
         self.common.layout.hosts
     }
 
-    /// How many disks it has, lost ones too.
+    /// Returns the number of disks, including lost ones.
     pub fn disks(&self) -> usize {
         let layout = &self.common.layout;
         (0..layout.disks).filter(|&n| !layout.is_retired(n)).count()
@@ -368,7 +372,7 @@ impl Cluster {
         !self.common.layout.named.is_empty()
     }
 
-    /// One line for people about each of those that was missing at the start.
+    /// Returns a human-readable line for each named disk that was missing at the start.
     pub fn missing_disks(&self) -> Vec<String> {
         let line = |named: &Named| match &named.state {
             State::Missing(why) => {
@@ -379,7 +383,8 @@ impl Cluster {
         self.common.layout.named.values().filter_map(line).collect()
     }
 
-    /// One line for people about each reason why it destroys nothing until an admin has looked.
+    /// Returns a human-readable line for each reason why the cluster has suspended deleting data until an
+    /// admin checks it.
     pub async fn doubts(&self) -> Vec<String> {
         let found = self.map(NOTE_MAX).await.map(|map| findings::of(&map)).unwrap_or_default();
         let doubts = found
@@ -388,7 +393,7 @@ impl Cluster {
         doubts.map(|finding| finding.text).collect()
     }
 
-    /// The web dashboard.
+    /// Returns the URL of the web dashboard.
     pub fn dashboard_url(&self) -> String {
         format!("http://{}/", self.address())
     }
@@ -398,12 +403,13 @@ impl Cluster {
         self.took
     }
 
-    /// Its directory.
+    /// Returns the cluster's data directory.
     pub fn data(&self) -> &Path {
         &self.common.layout.data
     }
 
-    /// Waits until a part of the cluster ends by itself, and says why: then the rest should be stopped.
+    /// Waits until a part of the cluster stops unexpectedly, and returns the reason. The caller should then
+    /// stop the rest.
     pub fn failed(&mut self) -> BoxFuture<'_, StartError> {
         Box::pin(async move {
             let hosts = self.hosts.iter_mut().flatten().map(|host| Box::pin(host.failed()));
@@ -415,17 +421,18 @@ impl Cluster {
         })
     }
 
-    /// Stops one host, from 0, in order; the others go on. Nothing when it is stopped already.
+    /// Cleanly stops one host, numbered from 0, while the others keep running. Does nothing if the host is
+    /// already stopped.
     pub async fn stop_host(&mut self, host: usize) {
         if let Some(host) = self.hosts.get_mut(host).and_then(Option::take) {
             host.stop(true).await;
         }
     }
 
-    /// Starts a host that was stopped, at the port it had. Nothing when it runs.
+    /// Restarts a stopped host on its previous port. Does nothing if the host is running.
     ///
     /// # Errors
-    /// As [`Cluster::start`].
+    /// See [`Cluster::start`].
     pub async fn start_host(&mut self, host: usize) -> Result<(), StartError> {
         let (Some(place), Some(&address)) = (self.hosts.get_mut(host), self.common.addresses.get(host))
         else {
@@ -441,11 +448,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes no new requests, finishes those in flight, makes everything durable.
+    /// Stops accepting requests, finishes those in flight, and makes everything durable.
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.take_notes().await;
-            // The first host to stop may take the registry's majority with it.
+            // Report first, because the registry may lose its majority as soon as the first host stops.
             join_all(self.hosts.iter().flatten().map(RunningHost::report_last_changes)).await;
             self.stop.cancel();
             let others_go_on = is_grown(self.data());
@@ -473,7 +480,7 @@ fn check(config: &Config, more: &More) -> Result<(), StartError> {
     Ok(())
 }
 
-/// A port for each host, in a row.
+/// Binds consecutive ports, one for each host.
 async fn bind(first: SocketAddr, hosts: u32) -> Result<Vec<TcpListener>, StartError> {
     for _ in 0..PORT_TRIES {
         let listener = server::bind(first).await?;

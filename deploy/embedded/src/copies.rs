@@ -1,7 +1,7 @@
-//! With several hosts, each has copies of the files at the top of the data directory, so that the loss of
-//! none of them stops the cluster.
+//! Backup copies of the files at the top of the data directory. With several hosts, each host keeps copies,
+//! so that losing any of these files does not stop the cluster.
 //!
-//! A file at the top that is whole always wins: that is how people replace the secret.
+//! An intact file at the top always takes precedence over its copies. This is how users replace the secret.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use crate::layout::Layout;
 use crate::manifest::{self, Manifest};
 
-/// In the folder of a host. Directly in that, the copies would make it look like a data directory.
+/// The subfolder of a host's folder that holds the copies. Placing them directly in the host's folder would
+/// make it look like a data directory.
 const FOLDER: &str = "copies";
-/// More than a `cluster.toml` of the most disks with the longest paths.
+/// Maximum file size. It exceeds a `cluster.toml` with the maximum number of disks and the longest paths.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A file that has copies.
@@ -26,7 +27,8 @@ pub(crate) struct Kept {
 const FORMAT: Kept =
     Kept { name: "FORMAT", is_whole: |bytes| !eggs_daemon::directory::is_damaged_format(bytes) };
 const MANIFEST: Kept = Kept { name: manifest::FILE, is_whole: |bytes| !Manifest::is_damaged(bytes) };
-/// `FORMAT` is written last, because it says which cluster the others are of.
+/// All files that have copies. `FORMAT` is written last, because it identifies the cluster that the others
+/// belong to.
 const ALL: [Kept; 5] = [
     Kept { name: "secret.closed", is_whole: |_| true },
     Kept { name: "secret.upgraded", is_whole: |_| true },
@@ -36,7 +38,7 @@ const ALL: [Kept; 5] = [
 ];
 
 impl Kept {
-    /// `None` if it is missing or damaged in this folder.
+    /// Reads the file from this folder. Returns `None` if it is missing or damaged.
     fn read(self, folder: &Path) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         File::open(folder.join(self.name)).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
@@ -48,16 +50,16 @@ impl Kept {
         !opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) && self.read(data).is_none()
     }
 
-    /// What most of these folders have.
+    /// Returns the contents that most of these folders have for the file.
     fn most_common(self, folders: &[PathBuf]) -> Option<Vec<u8>> {
         let all = folders.iter().filter_map(|folder| self.read(folder)).collect::<Vec<_>>();
         all.iter().max_by_key(|one| all.iter().filter(|other| other == one).count()).cloned()
     }
 
-    /// Replaces it as a whole, durably.
+    /// Replaces the file atomically and durably.
     pub fn write(self, folder: &Path, bytes: &[u8]) -> io::Result<()> {
         let new = folder.join(format!("{}.new", self.name));
-        // One that a crash has left may have another mode.
+        // A temporary file left by a crash may have a different mode.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         file.write_all(bytes)?;
@@ -74,7 +76,7 @@ pub(crate) fn lost(data: &Path) -> Vec<(Kept, Vec<u8>)> {
     lost.filter_map(|file| Some((file, file.most_common(&folders)?))).collect()
 }
 
-/// The `cluster.toml` at the top, or else its copy.
+/// Reads the `cluster.toml` at the top, or its copy if that file is lost.
 pub(crate) fn manifest(data: &Path) -> Option<Manifest> {
     let copy = || MANIFEST.is_lost(data).then(|| MANIFEST.most_common(&folders(data))).flatten();
     match copy() {
@@ -83,7 +85,7 @@ pub(crate) fn manifest(data: &Path) -> Option<Manifest> {
     }
 }
 
-/// Brings the copies of all hosts up to date. A host without room does not keep the cluster from running.
+/// Updates the copies on all hosts. A host that is out of space does not prevent the cluster from running.
 pub(crate) fn refresh(layout: &Layout) {
     if layout.hosts == 1 {
         return;
@@ -112,7 +114,7 @@ pub(crate) fn remove(data: &Path) -> io::Result<()> {
     folders.filter(|folder| folder.exists()).try_for_each(fs::remove_dir_all)
 }
 
-/// The folders with copies of this directory's files, and not of another cluster's.
+/// Returns the folders whose copies belong to this directory's cluster.
 fn folders(data: &Path) -> Vec<PathBuf> {
     let all = Layout::host_folders(data).map(|host| host.join(FOLDER)).collect::<Vec<_>>();
     let Some(format) = FORMAT.read(data).or_else(|| FORMAT.most_common(&all)) else { return Vec::new() };

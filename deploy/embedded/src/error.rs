@@ -1,4 +1,4 @@
-//! Why a cluster in one process does not start, or goes down.
+//! Errors for starting and running a single-process cluster.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use eggs_daemon::server;
 use crate::cluster::READY_MAX;
 use crate::manifest::DISKS_MAX;
 
-/// Why a cluster cannot start, or went down. One line each.
+/// The reason why a cluster cannot start, or went down. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -66,7 +66,8 @@ pub enum StartError {
     Ended(String),
 }
 
-/// Says why a path cannot be used. Programs match [`StartError`] exhaustively, so that cannot grow.
+/// Builds an error that explains why a path cannot be used. Programs match [`StartError`] exhaustively, so it
+/// cannot gain variants.
 pub(crate) fn refused(path: &Path, why: impl Into<String>) -> StartError {
     StartError::Io { path: path.to_owned(), error: io::Error::other(why.into()) }
 }

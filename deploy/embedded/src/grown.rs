@@ -1,8 +1,8 @@
-//! `grown.toml`: what a cluster in one process remembers once other hosts have joined it.
+//! `grown.toml`: the state that a single-process cluster saves once other hosts have joined it.
 //!
-//! From then on the process is one host of several. It must come back at an address that the others reach,
-//! and find them even if its own registry has no replica any more. `cluster.toml` cannot have this, because
-//! released programs refuse unknown keys there.
+//! The process is then one host among several. It must restart at an address that the others can reach, and
+//! find them even if its own registry no longer has a replica. This cannot be stored in `cluster.toml`,
+//! because released versions refuse unknown keys there.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -19,9 +19,9 @@ use crate::layout::Layout;
 
 const FILE: &str = "grown.toml";
 const TEXT: &str = "# Other hosts have joined this cluster. `eggsctl up` keeps this file current.\n";
-/// The pause between two looks at the hosts, which are in memory.
+/// Interval for polling the list of hosts, which is kept in memory.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Any one registry that answers names the leader.
+/// Maximum number of other registries to record. Any one that replies can name the leader.
 const OTHERS_MAX: usize = 8;
 
 /// The addresses of a cluster that other hosts have joined, as of its last run.
@@ -35,13 +35,13 @@ pub struct Grown {
 }
 
 impl Grown {
-    /// `None`: the cluster in this directory has no other hosts.
+    /// Reads the file. Returns `None` if the cluster in this directory has no other hosts.
     ///
     /// # Errors
-    /// If the file is damaged.
+    /// Fails if the file is damaged.
     pub fn read(data: &Path) -> Result<Option<Grown>, StartError> {
         let path = data.join(FILE);
-        // The start says what is wrong with the directory itself.
+        // Problems with the directory itself are reported when the cluster starts.
         if !path.exists() {
             return Ok(None);
         }
@@ -67,7 +67,7 @@ impl Grown {
         Err(refused(data, why))
     }
 
-    /// Keeps the file current, and tells the registry when it is not alone. Does not end.
+    /// Keeps the file up to date, and notifies the registry when there are other hosts. Never returns.
     pub(crate) async fn follow(mut self, data: PathBuf, shuckle: &eggs_shuckle::Service) {
         let mut stored = None;
         loop {
@@ -116,7 +116,7 @@ pub(crate) fn remove(data: &Path) -> io::Result<()> {
     }
 }
 
-/// Hosts that are being drained come last.
+/// Returns the addresses of the other hosts' registries. Hosts that are being drained come last.
 fn others(stores: &[pb::StoreInfo]) -> Vec<String> {
     let own = Layout::name(0);
     let mut others = stores

@@ -19,15 +19,15 @@ use crate::error::StartError;
 use crate::grown::Grown;
 use crate::readyz::Judge;
 
-/// How long requests in flight have for their answers once all hosts are told to stop: after it nobody is
-/// left who could agree to a write.
+/// How long in-flight requests get to finish once all hosts are told to stop. After that, no hosts are left
+/// to commit a write.
 const GRACE: Duration = Duration::from_millis(300);
 
-/// What one host runs.
+/// The configuration of one host's services.
 #[derive(Debug, Clone)]
 pub(crate) struct Parts {
     pub name: String,
-    /// It has the folders `shuckle`, `shard` and `crossdir`.
+    /// The folder that contains the `shuckle`, `shard` and `crossdir` folders.
     pub folder: PathBuf,
     pub advertised: String,
     pub shuckles: Vec<String>,
@@ -39,7 +39,7 @@ pub(crate) struct Parts {
     pub janitor: Option<eggs_janitor::Settings>,
 }
 
-/// A host that runs.
+/// A running host.
 #[derive(Debug)]
 pub(crate) struct RunningHost {
     name: String,
@@ -75,7 +75,7 @@ impl Parts {
 }
 
 impl RunningHost {
-    /// Opens the rest of a host, and serves.
+    /// Opens the host's remaining services and starts serving.
     pub async fn start(
         parts: &Parts,
         cluster: ClusterId,
@@ -93,7 +93,7 @@ impl RunningHost {
             .merge(crossdir.router())
             .merge(blockd.router_with(&parts.secret))
             .merge(metrics::router(health(&shuckle, &shard, &crossdir, &blockd)))
-            // The probe is made in any case, because the first one starts the judge.
+            // Always run the probe, because the first probe starts the readiness checker (`Judge`).
             .merge(metrics::ready_router(move || is_well().and(probe())));
         let close = CancellationToken::new();
         let routes = Routes::from(router).with(peer_streams(vec![
@@ -170,7 +170,7 @@ impl RunningHost {
                 why = service.run_buckets(&registry, &secret) => Err(StartError::Io { path: "bucket".into(), error: std::io::Error::other(why) }),
             }
         });
-        // Every host has one, and they share the work.
+        // Every host runs a janitor, and the janitors share the work.
         let Some(settings) = parts.janitor.clone() else { return };
         let janitor = eggs_janitor::Service::new(eggs_janitor::Config {
             shuckle: parts.shuckles.clone(),
@@ -184,7 +184,7 @@ impl RunningHost {
         self.tasks.spawn(async move { Ok(janitor.run(stop).await?) });
     }
 
-    /// How many of its replicas of shards are still being checked after its start.
+    /// Returns how many of the host's shard replicas are still being checked after its start.
     pub fn unchecked(&self) -> usize {
         self.shard.store().handle().unchecked()
     }
@@ -196,7 +196,7 @@ impl RunningHost {
         self.shard.shards_below_level().await
     }
 
-    /// How many disks it has that are well, or were since its start.
+    /// Returns how many of the host's disks are healthy, or have been since it started.
     pub fn disks(&self) -> usize {
         // Disks that wait to be taken over are opened and registered together, or refused.
         if self.blockd.is_waiting() {
@@ -210,7 +210,7 @@ impl RunningHost {
             .count()
     }
 
-    /// Waits until a part of it ends by itself, and says why.
+    /// Waits until a part of the host stops unexpectedly, and returns the reason.
     pub async fn failed(&mut self) -> StartError {
         let RunningHost { name, tasks, served, .. } = self;
         let Some(served) = served else { return StartError::Ended(format!("{name}: its port is closed")) };
@@ -233,20 +233,20 @@ impl RunningHost {
         self.blockd.report_last_changes().await;
     }
 
-    /// Takes no new requests, finishes those in flight, makes everything durable.
+    /// Stops accepting requests, finishes those in flight, and makes everything durable.
     pub async fn stop(mut self, others_go_on: bool) {
         self.report_last_changes().await;
         if others_go_on {
             self.stop.cancel();
             while self.tasks.join_next().await.is_some() {}
         } else {
-            // There is nobody to hand anything over to.
+            // All hosts are stopping, so skip the handover.
             self.tasks.shutdown().await;
         }
         self.close.cancel();
         let mut served = self.served.take();
         if let Some(served) = &mut served {
-            // A write that waits for other hosts, which have gone, ends only with the consensus.
+            // A write that is waiting for stopped hosts ends only when consensus stops, so limit the wait.
             let _ = tokio::time::timeout(GRACE, served).await;
         }
         self.blockd.stop().await;
@@ -275,7 +275,7 @@ impl RunningHost {
     }
 }
 
-/// For `/healthz`: well when every part is.
+/// Builds the `/healthz` check, which passes when every service is healthy.
 fn health(
     shuckle: &Arc<eggs_shuckle::Service>,
     shard: &Arc<eggs_shard::Service>,

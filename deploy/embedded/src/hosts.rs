@@ -1,4 +1,4 @@
-//! What the hosts of a cluster in one process have in common, and what each of them runs.
+//! The settings shared by the hosts of a single-process cluster, and the services that each host runs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    /// Where each host is reached, those of this process first.
+    /// Returns the advertised address of each host, starting with those in this process.
     pub fn shuckles(&self) -> Vec<String> {
         let advertised = |(n, address): (u16, &SocketAddr)| match &self.more.advertise {
             Some((host, port)) => {
@@ -57,7 +57,7 @@ impl Hosts {
         }
     }
 
-    /// Opens the rest of a host, and serves.
+    /// Opens the host's remaining services and starts serving.
     pub async fn start(
         &self,
         host: u32,
@@ -75,8 +75,8 @@ impl Hosts {
         Ok(running)
     }
 
-    /// Whether the cluster is closed without being told to: only programs of this machine can reach it, and
-    /// the kernel says which of them belong to the user who runs it.
+    /// Returns whether a new cluster is closed by default. That is the case if only programs on this machine
+    /// can reach it, and the kernel can identify which of them belong to the user running the cluster.
     fn founds_closed(&self) -> bool {
         let is_local = self.addresses.iter().all(|address| is_loopback(address.ip()));
         let is_closed = is_local && peer_user::is_known();
@@ -88,13 +88,15 @@ impl Hosts {
         is_closed
     }
 
-    /// Opens the registry's store of a host. `founds`: it begins the cluster alone, the others join it.
+    /// Opens a host's registry store. If `founds` is set, this registry founds the cluster alone and the
+    /// others join it.
     pub async fn open_shuckle(&self, host: u32, founds: bool) -> Result<eggs_shuckle::Service, StartError> {
         let config = eggs_shuckle::Config {
             peers: if founds { Vec::new() } else { self.shuckles() },
             // A restored cluster has one host, whatever number it was created with.
             replicas: if self.layout.is_restored { 0 } else { self.layout.hosts },
-            // If all hosts are in this process, a silent one has stopped. It may come back on another port.
+            // If all hosts are in this process, an unresponsive one has stopped. It may come back on another
+            // port.
             patience: if self.others.is_empty() { Duration::ZERO } else { eggs_shuckle::Config::PATIENCE },
             closed: founds && (self.more.closed || self.founds_closed()),
             ..self.parts(host).shuckle()

@@ -1,5 +1,5 @@
-//! A host that is left of a cluster whose other hosts are gone for good: what it has of the metadata, and
-//! going on with that alone. Nothing may run in its folder.
+//! Recovery of a surviving host whose cluster has permanently lost its other hosts. This module inspects the
+//! host's metadata and lets the host continue with it alone. No services may be running in the host's folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -19,7 +19,7 @@ use crate::layout::PARTS;
 /// How long a host may take to answer before it counts as gone.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Why a host's data cannot be read or changed. One line each.
+/// The reason why a host's data cannot be read or changed. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum LastHostError {
     #[error("there is no shuckle, shard or crossdir directory here: the data of one host is expected")]
@@ -47,7 +47,7 @@ pub enum LastHostError {
 #[derive(Debug)]
 pub struct LastHost {
     stores: Vec<Store>,
-    /// What the registry last knew of each store.
+    /// The registry's last known information about each store.
     known: BTreeMap<StoreId, pb::StoreInfo>,
 }
 
@@ -70,28 +70,28 @@ impl Store {
     }
 }
 
-/// What becomes of the host's groups when some hosts are lost.
+/// The outcome for the host's groups if some hosts are lost.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Fates {
-    /// They have a majority all the same.
+    /// The number of groups that still have a majority.
     pub live: usize,
-    /// Only this host has them.
+    /// The number of groups that only this host still has.
     pub alone: usize,
-    /// They have no majority, and `others` have them too.
+    /// The number of groups without a majority that also survive on the hosts in `others`.
     pub elsewhere: usize,
     pub others: BTreeSet<String>,
-    /// They have no majority, and this host has no vote in them, or only a part of what they had.
+    /// The number of groups without a majority in which this host has no vote, or has only part of the data.
     pub no_vote: usize,
 }
 
 impl LastHost {
-    /// Reads `folder`, which has `shuckle`, `shard` and `crossdir` or some of them. Must be called within a
-    /// tokio runtime.
+    /// Reads `folder`, which contains some or all of `shuckle`, `shard` and `crossdir`. Must be called within
+    /// a tokio runtime.
     ///
     /// # Errors
-    /// When it is no such folder, is in use, belongs to another user, or cannot be read.
+    /// Fails if the folder is not a host's folder, is in use, belongs to another user, or cannot be read.
     pub async fn open(folder: &Path) -> Result<LastHost, LastHostError> {
-        // The services could not open files that another user makes here.
+        // The services would be unable to open files that another user creates here.
         let owner = folder.metadata()?.uid();
         if owner != rustix::process::geteuid().as_raw() {
             return Err(LastHostError::OtherOwner(owner));
@@ -99,7 +99,7 @@ impl LastHost {
         let mut stores = Vec::new();
         for name in PARTS {
             let path = folder.join(name);
-            // A folder that is no store must not become one.
+            // Skip folders that are not stores, because opening one would turn it into a store.
             if DataDirectory::peek_store(&path, name)?.is_none() {
                 continue;
             }
@@ -122,12 +122,12 @@ impl LastHost {
         Ok(LastHost { stores, known: known.into_iter().map(|info| (StoreId(info.id), info)).collect() })
     }
 
-    /// The host of a store, or the store's id when the registry is elsewhere.
+    /// Returns the name of a store's host, or the store's ID if this host has no registry.
     fn name(&self, store: StoreId) -> String {
         self.known.get(&store).map_or_else(|| store.to_string(), |known| known.host.clone())
     }
 
-    /// In how many of the groups here each host has a vote; this one as `None`.
+    /// Returns the number of this host's groups in which each host has a vote. This host's key is `None`.
     pub fn votes(&self) -> BTreeMap<Option<String>, usize> {
         let mut votes = BTreeMap::new();
         for store in &self.stores {
@@ -139,7 +139,8 @@ impl LastHost {
         votes
     }
 
-    /// Entries in all logs together: of two hosts that are left, the one with more has heard more.
+    /// Returns the total number of entries in all logs. When two hosts survive, the one with more entries is
+    /// more up to date.
     pub fn entries(&self) -> u64 {
         self.stores.iter().flat_map(|store| &store.survivors).map(|survivor| survivor.index).sum()
     }
@@ -156,7 +157,7 @@ impl LastHost {
             .map_or(Ok(()), |(host, address)| Err(LastHostError::NotLost { host, address }))
     }
 
-    /// A host that is said to be lost, and the address where it answers all the same.
+    /// Returns a supposedly lost host that still responds, with its address.
     pub async fn answering(&self, lost: &BTreeSet<String>) -> Option<(String, String)> {
         let known = self.lost_stores(lost).into_iter().filter_map(|store| self.known.get(&store));
         let asked = known.map(|pb::StoreInfo { host, address, .. }| async move {
@@ -166,7 +167,7 @@ impl LastHost {
         futures_util::future::join_all(asked).await.into_iter().flatten().next()
     }
 
-    /// `lost`: hosts as [`LastHost::votes`] names them.
+    /// Returns the stores on the hosts in `lost`, which are named as in [`LastHost::votes`].
     fn lost_stores(&self, lost: &BTreeSet<String>) -> BTreeSet<StoreId> {
         let survivors = self.stores.iter().flat_map(|store| &store.survivors);
         let members = survivors.flat_map(|survivor| survivor.membership.members());
@@ -193,11 +194,11 @@ impl LastHost {
         fates
     }
 
-    /// Makes the groups that only this host has go on without the lost hosts, durably. When it fails midway,
-    /// it can be called again.
+    /// Durably reconfigures the groups that only this host has to continue without the lost hosts. If this
+    /// fails midway, it can be called again.
     ///
     /// # Errors
-    /// When something cannot be written.
+    /// Fails if something cannot be written.
     pub fn go_on_alone(self, lost: &BTreeSet<String>) -> Result<(), LastHostError> {
         let lost = self.lost_stores(lost);
         for store in &self.stores {
@@ -208,7 +209,8 @@ impl LastHost {
     }
 }
 
-/// Others may know ids that a group has given out and does not know any more.
+/// Returns the first command for a recovered group, which skips IDs. Others may know IDs that the group
+/// issued but has lost.
 fn first_command(group: GroupId) -> Option<Bytes> {
     if group == GroupId::SHUCKLE { Some(eggs_shuckle_core::skip_command(0)) } else { skip_command(group, 0) }
 }

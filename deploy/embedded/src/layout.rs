@@ -1,4 +1,4 @@
-//! Where the parts of each host are, and whether what is there may be used.
+//! The locations of each host's stores and disks, and checks that what is found there may be used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,28 +20,28 @@ use crate::survey::survey;
 /// The parts of a host that hold replicas.
 pub(crate) const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
 
-/// What a cluster is made of.
+/// The hosts and disks that make up a cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     pub data: PathBuf,
     pub hosts: u32,
     pub disks: usize,
-    /// By their numbers. The others are in the default folders.
+    /// The named disks, by number. All other disks are in the default folders.
     pub named: BTreeMap<usize, Named>,
-    /// Disks that were there before.
+    /// The number of disks that the cluster had before this start.
     held: usize,
-    /// Of those the places whose disk is gone for good.
+    /// The numbers of the existing disk slots whose disk is permanently gone.
     free: BTreeSet<usize>,
-    /// It was complete once.
+    /// Whether the cluster's creation was ever completed.
     pub complete: bool,
-    /// `eggsctl restore` has made it.
+    /// Whether the cluster was created by `eggsctl restore`.
     pub is_restored: bool,
-    /// As in [`Manifest`].
+    /// Whether the cluster comes from a read-only restore. See [`Manifest`].
     pub is_read_only: bool,
 }
 
 impl Layout {
-    /// Of a directory that was never complete; it has no disks yet.
+    /// Creates the layout of a directory whose cluster was never completed. The layout has no disks yet.
     pub fn new(data: &Path, hosts: u32) -> Layout {
         Layout {
             data: data.to_owned(),
@@ -56,7 +56,7 @@ impl Layout {
         }
     }
 
-    /// What the directory has.
+    /// Creates the layout recorded in the directory's manifest.
     pub fn remembered(data: &Path, manifest: &Manifest) -> Layout {
         let named = |row: &NamedRow| Named {
             path: data.join(&row.path),
@@ -77,14 +77,15 @@ impl Layout {
         }
     }
 
-    /// What the next start should know. `free`: as from [`Layout::free`].
+    /// Builds the manifest for the next start. `free` is the result of [`Layout::free`].
     pub fn manifest(&self, mut free: BTreeSet<usize>) -> Manifest {
         let row = |(&number, named): (&usize, &Named)| NamedRow {
             number,
             class: named.class,
             id: named.id.to_string(),
             mount: named.mount.clone(),
-            // The data directory may be moved with the disks in it.
+            // Store a relative path if possible, because the data directory may be moved together with the
+            // disks in it.
             path: named.path.strip_prefix(&self.data).unwrap_or(&named.path).to_owned(),
         };
         free.extend((0..self.disks).filter(|&n| self.is_retired(n)));
@@ -94,13 +95,13 @@ impl Layout {
         Manifest { read_only: self.is_read_only, ..manifest }
     }
 
-    /// Where the hosts are if there are several, however many.
+    /// Returns every possible host folder of a multi-host cluster.
     pub fn host_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
         let most = REPLICAS.iter().copied().max().unwrap_or(1);
         (0..most).map(move |host| data.join(Layout::name(host)))
     }
 
-    /// As a host is called.
+    /// Returns the name of a host.
     pub fn name(host: u32) -> String {
         format!("host-{}", host + 1)
     }
@@ -134,7 +135,8 @@ impl Layout {
         }
     }
 
-    /// In one process nothing can fail alone but a disk; with several hosts, it is they that are stopped.
+    /// Returns the failure domain of a disk. With one host, only disks can fail independently. With several
+    /// hosts, whole hosts can be stopped.
     pub fn domain(&self, n: usize) -> String {
         if self.hosts == 1 { format!("disk-{n:02}") } else { Layout::name(self.host_of(n)) }
     }
@@ -143,7 +145,7 @@ impl Layout {
         (n % self.hosts as usize) as u32
     }
 
-    /// Whether a disk may be made in this place.
+    /// Returns whether a new disk may be created in this slot.
     fn is_new(&self, n: usize) -> bool {
         match self.named.get(&n) {
             Some(named) => named.state == State::New,
@@ -151,7 +153,7 @@ impl Layout {
         }
     }
 
-    /// Whether the disk of this place was gone for good when the cluster last ran.
+    /// Returns whether the disk in this slot was permanently gone when the cluster last ran.
     pub fn is_free(&self, n: usize) -> bool {
         self.free.contains(&n)
     }
@@ -160,8 +162,8 @@ impl Layout {
         self.named.get(&n).is_some_and(|named| named.state == State::Retired)
     }
 
-    /// A restore without disks plans the default folders. Named disks take their place, as in a new cluster,
-    /// unless one was made already.
+    /// Drops the default disk folders that a restore without disks has planned, unless one of them was
+    /// already created. Named disks then take their place, as in a new cluster.
     pub fn drop_unmade_folders(&mut self) {
         let is_unmade = |n| self.is_free(n) && is_vacant(&self.place(n));
         if self.is_restored && self.named.is_empty() && (0..self.disks).all(is_unmade) {
@@ -176,8 +178,8 @@ impl Layout {
         (0..self.disks).filter(|n| !self.named.contains_key(n) && is_vacant(&self.place(*n))).collect()
     }
 
-    /// Of the places without a disk those whose disk is not missed: it was forgotten, or given up and nothing
-    /// is on it any more.
+    /// Returns the empty slots whose disk is no longer needed, because it was forgotten, or was written off
+    /// and holds no more data.
     pub fn free(&self, map: &pb::ClusterMapReply) -> BTreeSet<usize> {
         let gone = |info: &&pb::BlockServiceInfo| info.flags & (STALE | LOST) != 0;
         let empty: BTreeSet<u64> = emptying(map)
@@ -199,11 +201,12 @@ impl Layout {
         let unneeded = self.named.iter().filter(|(_, named)| !is_needed(named.id.0));
         let (numbers, places): (Vec<usize>, Vec<PathBuf>) =
             unneeded.map(|(&n, named)| (n, named.path.clone())).unzip();
-        // A disk that was made a moment ago is not in the map yet.
+        // A disk that was just created is not in the map yet.
         let left = numbers.into_iter().zip(survey(&places)).filter(|(_, site)| site.disk().is_none());
         let mut free: BTreeSet<usize> = left.map(|(n, _)| n).collect();
         let paths: Vec<String> = (0..self.disks).map(|n| self.place(n).display().to_string()).collect();
-        // Of a disk that was elsewhere nobody knows which place it had.
+        // If a missing disk had a different path, its slot is unknown, so no default folder can be treated as
+        // free.
         if map.listening || missed.iter().any(|missed| !paths.iter().any(|path| path == missed)) {
             return free;
         }
@@ -211,9 +214,9 @@ impl Layout {
         free
     }
 
-    /// Refuses parts that are missing or not of this cluster while none has been opened: opening changes
-    /// them. Of replicated parts a minority may be missing: empty, they are others' replicas and are filled
-    /// again.
+    /// Refuses stores that are missing or belong to another cluster. This runs before any store is opened,
+    /// because opening modifies them. A minority of a replicated store's copies may be missing, because they
+    /// are rebuilt from the other replicas.
     pub fn check(&self, cluster: Option<ClusterId>) -> Result<(), StartError> {
         for part in PARTS {
             let mut missing = Vec::new();
@@ -236,11 +239,11 @@ impl Layout {
                 if !path.exists() {
                     missing.push(path);
                 } else if !path.join("FORMAT").exists() {
-                    // Empty: it would come up with nothing in it.
+                    // The folder is empty, so the store would start without any data.
                     missing.push(path.join("FORMAT"));
                 }
             }
-            // A first start that was cut short had made only some of them.
+            // An interrupted first start may have created only some of the stores.
             if self.complete && 2 * missing.len() >= self.hosts as usize {
                 return Err(StartError::PartMissing(missing.swap_remove(0)));
             }
@@ -254,7 +257,7 @@ impl Layout {
     }
 }
 
-/// Missing or empty: there is nothing that could be a disk.
+/// Returns whether a folder is missing or empty, and so cannot be a disk.
 fn is_vacant(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.next().is_none(),
@@ -334,7 +337,8 @@ mod tests {
         for hosts in [1, 3, 5] {
             let all: usize = (0..hosts).map(|host| layout(hosts, 10).disks_of(host).len()).sum();
             assert_eq!(all, 10);
-            // RS(4,2) finds six disks even when one of several hosts is away, and no host has three of six.
+            // RS(4,2) still finds six disks when one of several hosts is offline, and no host has three of
+            // the six.
             let each = disks_default(hosts) / hosts as usize;
             assert!(hosts == 1 || disks_default(hosts) - each >= 6);
         }

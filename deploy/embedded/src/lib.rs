@@ -1,32 +1,32 @@
-//! A whole cluster in one process: for `eggsctl up`, tests and benches.
+//! A whole cluster in one process, for `eggsctl up`, tests and benchmarks.
 //!
-//! The same services as the separate daemons, with the same state machines, wire protocol (over loopback) and
-//! formats on disk; only the process, and on each host the port, is shared.
+//! The services are the same as in the separate daemons, with the same state machines, wire protocol (over
+//! loopback) and on-disk formats. They share only the process and, on each host, the port.
 //!
-//! With replicas there are as many *hosts*: each has a port of its own (the first one's plus 0, 1, 2, …) and
-//! runs all services, with data of its own. What is between them is what is between machines.
+//! A cluster has one *host* per replica. Each host has its own port (the first host's plus 0, 1, 2, …) and
+//! runs all services with its own data. Hosts communicate just as separate machines do.
 //!
 //! ```text
-//! DIR/FORMAT LOCK     what it is, and who has it open
-//! DIR/cluster.toml    how many hosts and disks it has; written once all of it exists
-//! DIR/grown.toml      its address and those of other hosts, once such have joined
-//! DIR/eggsctl.pid     the process that runs it, if that has made a `PidFile`
+//! DIR/FORMAT LOCK     the kind of directory, and the process that has it open
+//! DIR/cluster.toml    the number of hosts and disks; written once all of them exist
+//! DIR/grown.toml      the addresses of this host and the others, once any have joined
+//! DIR/eggsctl.pid     the process that runs the cluster, if it has created a `PidFile`
 //! DIR/secret          the cluster secret
 //!
 //! one host:                             several:
 //! DIR/shuckle/ shard/ crossdir/         DIR/host-1/shuckle/ shard/ crossdir/     DIR/host-2/ …
 //! DIR/disks/00 01 …                     DIR/host-1/disks/00 03 …                 disk n is on host n modulo hosts
-//!                                       DIR/host-1/copies/                       of the files at the top
+//!                                       DIR/host-1/copies/                       copies of the top-level files
 //! ```
 //!
-//! Disks may also be anywhere else ([`More::disks`]). A start first looks for lost metadata (`loss`), then
-//! mends what it can (`mend`), and then decides which disk is where (`plan`, `named`).
+//! Disks may also be anywhere else ([`More::disks`]). A start first checks for lost metadata (`loss`), then
+//! repairs what it can (`mend`), and then decides which disk is where (`plan`, `named`).
 //!
-//! A disk is a failure domain where there is one host; else the host is.
+//! With one host, each disk is a failure domain. With several, each host is.
 //!
-//! `eggs-host` ([`HostSettings`]) runs one such host of a cluster whose others are elsewhere.
+//! `eggs-host` ([`HostSettings`]) runs one such host of a cluster whose other hosts are elsewhere.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod cluster;
 mod copies;

@@ -11,15 +11,17 @@ use eggs_proto::{ClusterId, pb};
 
 use crate::survey::at_once;
 
-/// From a disk's folder up to the data directory, with hosts of their own in between.
+/// Maximum number of levels from a disk's folder up to the data directory, allowing for a host folder in
+/// between.
 const LEVELS_MAX: usize = 4;
 /// A file in a named disk, with the path of the data directory.
 const NOTE: &str = "data-directory";
 
-/// The data directory of the cluster that has this map; `None`: it does not run here, or not in one process.
+/// Returns the data directory of the cluster with this map, or `None` if it is not a single-process cluster
+/// on this machine.
 pub fn data_of(cluster: ClusterId, map: &pb::ClusterMapReply) -> Option<PathBuf> {
     let mut disks = Vec::from_iter(&map.block_services);
-    // A disk that is lost may hang.
+    // Try readable disks first, because accessing a lost disk may hang.
     disks.sort_by_key(|disk| !eggs_proto::flags::readable(disk.flags));
     disks.into_iter().find_map(|disk| data_of_disk(Path::new(&disk.path), cluster))
 }
@@ -35,8 +37,8 @@ pub(crate) fn data_of_disk(disk: &Path, cluster: ClusterId) -> Option<PathBuf> {
     above.chain(noted).find(is_data)
 }
 
-/// Notes in each of these disks where the data directory is. Without that, commands only need `--data` or
-/// `--secret-file`.
+/// Records the location of the data directory on each of these disks. If that fails, the only consequence is
+/// that commands need `--data` or `--secret-file`.
 pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
     let text = data.as_os_str().as_encoded_bytes().to_vec();
     at_once(disks, move |disk| {
@@ -49,8 +51,8 @@ pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
     });
 }
 
-/// The data directory of this user, so that a cluster is found from any working directory. Without a home it
-/// is `eggs-data`.
+/// Returns this user's default data directory, so that a cluster is found from any working directory. Falls
+/// back to `eggs-data` if the user has no home directory.
 pub fn default_data() -> PathBuf {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     match (set("XDG_DATA_HOME").filter(|path| path.is_absolute()), set("HOME")) {
@@ -60,8 +62,8 @@ pub fn default_data() -> PathBuf {
     }
 }
 
-/// Reads the secret of a cluster, such as `secret` in its data directory, with what the host has noted beside
-/// it. A client that has it may do everything.
+/// Reads a cluster secret, such as `secret` in the data directory, together with the flags that the host
+/// stored next to it. A client with the secret has full access.
 pub fn load_secret(path: &Path) -> Result<ClusterSecret, SecretError> {
     let secret = Secret::load(path)?;
     Ok(ClusterSecret::new(secret.to_bytes())

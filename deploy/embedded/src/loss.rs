@@ -1,4 +1,5 @@
-//! Refuses to start where the metadata is lost, and says how to get it back. Nothing here changes a file.
+//! Refuses to start when the metadata is lost, and explains how to recover it. This module does not modify
+//! any files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,7 @@ pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     let cluster = DataDirectory::peek(data, "embedded").ok().flatten();
     let is_unused =
         |disk: &Disk| Some(disk.owner.cluster) == cluster && !disk.has_backup && !disk.has_segments;
-    // A first start that was cut short has made some disks and not all stores.
+    // An interrupted first start may have created some disks but not all stores.
     let is_new = manifest.is_none() && sites.iter().filter_map(Site::disk).all(is_unused);
     if sites.is_empty() || is_new {
         return Ok(());
@@ -60,7 +61,7 @@ pub(crate) fn check_founding(data: &Path, disks: &[PathBuf]) -> Result<(), Start
     Err(without_metadata(data, &lost, &sites))
 }
 
-/// Adds the way back to an error that says that the only replica of some metadata is damaged.
+/// Adds recovery instructions to an error which reports that the only replica of some metadata is damaged.
 pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
     use eggs_shard::StartError::Damaged;
     use eggs_shuckle::OpenError;
@@ -88,7 +89,8 @@ pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
     without_metadata(&layout.data, &Lost { what, left }, &sites)
 }
 
-/// Refuses a cluster from whose disks a later one was restored. `sites`: what is in the places of `layout`.
+/// Refuses a cluster whose disks were taken over by a later, restored cluster. `sites` describes what is in
+/// each disk slot of `layout`.
 pub(crate) fn refuse_taken_over(
     layout: &Layout,
     cluster: ClusterId,
@@ -115,7 +117,8 @@ pub(crate) fn refuse_taken_over(
     Err(refused(&layout.data, why))
 }
 
-/// The disks that are given, that the directory remembers, or that are in its folders; each once.
+/// Returns the disks that are given, remembered by the directory, or found in its folders, without
+/// duplicates.
 fn disks(data: &Path, given: &[PathBuf]) -> Vec<Site> {
     let mut paths = given.to_vec();
     if let Some(manifest) = copies::manifest(data) {
@@ -129,7 +132,7 @@ fn disks(data: &Path, given: &[PathBuf]) -> Vec<Site> {
     survey(&paths).into_iter().filter(|site| site.id().is_some_and(|id| seen.insert(id))).collect()
 }
 
-/// The refusal for disks whose cluster has another data directory.
+/// Returns the error for disks whose cluster has a different data directory, if that is the case.
 fn elsewhere(data: &Path, sites: &[Site]) -> Option<StartError> {
     let (_, here) = resolve(data);
     sites.iter().find_map(|site| {
@@ -144,7 +147,7 @@ fn elsewhere(data: &Path, sites: &[Site]) -> Option<StartError> {
     })
 }
 
-/// `sites` is not empty, and has only disks.
+/// Builds the error for disks whose metadata is missing. `sites` must be non-empty and contain only disks.
 fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     let of_others = if grown::is_grown(data) {
         " If the other hosts have it, run `eggsctl host replace host-1` here (docs/operate/grow.md)."
@@ -169,7 +172,7 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     refused(data, why)
 }
 
-/// For a shell.
+/// Quotes a path for a shell.
 pub(crate) fn word(path: &Path) -> String {
     quoted(path.as_os_str().as_encoded_bytes())
 }

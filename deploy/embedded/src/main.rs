@@ -8,7 +8,7 @@ use eggs_embedded::HostSettings;
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
 
 fn main() -> ExitCode {
-    // The messages have their causes already.
+    // Drop the error chain, because the messages already include their causes.
     let serve = async |settings: HostSettings, stop| {
         settings.serve(stop).await.map_err(|error| anyhow::anyhow!("{error}"))
     };

@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE: &str = "cluster.toml";
 const TEXT: &str = "# An EggsFS cluster in one process, made by `eggsctl up`. Its parts are in the directories beside this file.\n";
-/// Version of this file, which all releases read …
+/// The default format version of this file, which all releases can read.
 const FORMAT: u32 = 2;
-/// … unless it has named disks, or is of a restored cluster.
+/// The format version used if the cluster has named disks or was restored.
 const FORMAT_NAMED: u32 = 3;
 
-/// Disks of a new cluster: one host has two to spare for RS(4,2), several find six when one of them is away.
+/// Returns the number of disks for a new cluster. A single host has two more than RS(4,2) needs. Several
+/// hosts still have six when one of them is offline.
 pub(crate) const fn disks_default(hosts: u32) -> usize {
     match hosts {
         1 => 8,
@@ -24,31 +25,34 @@ pub(crate) const fn disks_default(hosts: u32) -> usize {
         hosts => 2 * hosts as usize,
     }
 }
-/// Two digits name a disk's directory.
+/// Maximum number of disks. A disk's directory name has two digits.
 pub const DISKS_MAX: usize = 100;
 
-/// What the file says.
+/// The contents of `cluster.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
     pub(crate) format: u32,
-    /// Each runs all services; more than one have folders `host-1` up to this many.
+    /// The number of hosts, each of which runs all services. With more than one, they use the folders
+    /// `host-1` and up.
     pub(crate) hosts: u32,
-    /// Of everything.
+    /// The number of replicas of each replicated group.
     pub(crate) replicas: u32,
-    /// Of all hosts together. Those that are not named are the folders `disks/00`, `disks/01`, ….
+    /// The total number of disks on all hosts. Disks that are not named use the folders `disks/00`,
+    /// `disks/01`, ….
     pub(crate) disks: usize,
-    /// Places whose disk is gone for good, and empty: the next start may make a new one there.
+    /// Empty disk slots whose disk is permanently gone. The next start may create a new disk there.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) free: BTreeSet<usize>,
-    /// `eggsctl restore` has made the cluster, so disks of an earlier one may be its own.
+    /// Whether `eggsctl restore` created the cluster, in which case it may own disks of an earlier cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) restored: bool,
     /// The restore was read-only, so the named disks belong to another cluster. Programs before 0.5.0 refuse
     /// this key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) read_only: bool,
-    /// How many rows follow, so that a file that was cut short is noticed. Only in [`FORMAT_NAMED`].
+    /// The number of rows that follow, so that a truncated file is detected. Present only in
+    /// [`FORMAT_NAMED`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) named: Option<usize>,
     #[serde(default, rename = "disk", skip_serializing_if = "Vec::is_empty")]
@@ -61,11 +65,11 @@ pub(crate) struct Manifest {
 pub(crate) struct NamedRow {
     pub number: usize,
     pub class: u8,
-    /// As `eggsctl disk ls` prints it: the numbers of TOML have only 63 bits.
+    /// The disk's ID, as `eggsctl disk ls` prints it. It is a string because TOML integers have only 63 bits.
     pub id: String,
-    /// Where its file system was mounted.
+    /// The mount point of the disk's file system.
     pub mount: String,
-    /// Absolute, or from the data directory.
+    /// The disk's path, either absolute or relative to the data directory.
     pub path: PathBuf,
 }
 
@@ -105,7 +109,7 @@ impl Manifest {
         Manifest { free, ..self }
     }
 
-    /// `None`: the cluster was never completed.
+    /// Reads the manifest. Returns `None` if the cluster was never completed.
     pub(crate) fn read(directory: &Path) -> io::Result<Option<Manifest>> {
         let bytes = match fs::read(directory.join(FILE)) {
             Ok(bytes) => bytes,
@@ -123,7 +127,7 @@ impl Manifest {
         Manifest::parse(&bytes).map(Some).map_err(wrong)
     }
 
-    /// The error is for people.
+    /// Parses a manifest. The error is a human-readable message.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Manifest, String> {
         if let Some(format) = newer_format(bytes) {
             return Err(format!("format {format} is newer than this build knows ({FORMAT_NAMED})"));
@@ -142,8 +146,8 @@ impl Manifest {
         }
     }
 
-    /// Whether these bytes are no whole file of any version. Without the end of its last line, a number may
-    /// lack a digit.
+    /// Returns whether these bytes are not a complete file of any version. A file without its final newline
+    /// counts as damaged, because a number may have lost a digit.
     pub(crate) fn is_damaged(bytes: &[u8]) -> bool {
         newer_format(bytes).is_none() && !(bytes.ends_with(b"\n") && Manifest::parse(bytes).is_ok())
     }
@@ -157,7 +161,7 @@ impl Manifest {
 
     pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
         let text = TEXT.to_owned() + &toml::to_string(self).map_err(io::Error::other)?;
-        // A start on a full disk has no room for it.
+        // Skip the write if nothing changed, because it would fail when starting on a full disk.
         if fs::read_to_string(directory.join(FILE)).is_ok_and(|there| there == text) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Before a start, mends what a data directory has lost and can do without.
+//! Repairs a data directory before a start, if what it has lost can be recovered or rebuilt.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -12,10 +12,11 @@ use crate::error::{StartError, refused};
 use crate::layout::Layout;
 use crate::{copies, stores};
 
-/// Of a longer file, this much shows that it is not the secret.
+/// Maximum number of bytes read from the secret file. This is enough to show that a longer file is not the
+/// secret.
 const SECRET_BYTES_MAX: u64 = 4096;
 
-/// Changes nothing unless the directory has a cluster with a majority of its stores.
+/// Repairs the data directory. Changes nothing unless it contains a cluster with a majority of its stores.
 pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
     let Some(manifest) = copies::manifest(data) else { return Ok(()) };
     let layout = Layout::remembered(data, &manifest);
@@ -44,8 +45,8 @@ pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
     unlabelled.iter().try_for_each(|store| put_aside(store))
 }
 
-/// Refuses a file that is no remnant of the old secret. People may have tried to replace one that has leaked,
-/// so that must not come back.
+/// Refuses an invalid secret file that is not a remnant of the old secret. The user may have been trying to
+/// replace a leaked secret, so the old one must not be restored.
 fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
     let mut found = Vec::new();
     let is_read =
@@ -60,7 +61,8 @@ fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
     Err(refused(path, why))
 }
 
-/// The cluster of the stores, if the `FORMAT` at the top is missing. It says nothing else.
+/// Returns the stores' cluster ID if the top-level `FORMAT` file is missing. The ID is all that is needed to
+/// recreate that file.
 fn missing_label(layout: &Layout) -> Result<Option<ClusterId>, StartError> {
     let of_host = |host| DataDirectory::peek(&layout.folder(host).join("shuckle"), "shuckle").ok().flatten();
     match DataDirectory::peek(&layout.data, "embedded").map_err(|error| error.problem) {
@@ -73,7 +75,8 @@ fn missing_label(layout: &Layout) -> Result<Option<ClusterId>, StartError> {
     }
 }
 
-/// Makes room for a new store, which the other hosts fill. A log without its id must never vote again (DA-6).
+/// Moves a store aside to make way for a new one, which is rebuilt from the other hosts. A log that has lost
+/// its ID must never vote again (DA-6).
 fn put_aside(store: &Path) -> Result<(), StartError> {
     let name = |n: u32| store.with_extension(format!("damaged-{n}"));
     let aside: PathBuf = (1..=u32::MAX).map(name).find(|aside| !aside.exists()).unwrap_or_else(|| name(0));

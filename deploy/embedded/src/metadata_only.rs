@@ -1,7 +1,7 @@
-//! The stores of one host alone, on loopback: the copy in which the drill of a backup runs fsck.
+//! Runs only the metadata stores of one host, on loopback. A backup drill runs fsck on this copy.
 //!
-//! It has no disks, buckets or janitor, and a secret of its own. So it has no part that asks another host,
-//! and no other host would let it in.
+//! The copy has no disks, buckets or janitor, and has its own secret. None of its services contacts another
+//! host, and no other host would accept it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use eggs_daemon::{BoxFuture, Secret, server};
 use crate::error::StartError;
 use crate::host::{Parts, RunningHost};
 
-/// Stop it with [`MetadataOnly::stop`].
+/// A running metadata-only host. Stop it with [`MetadataOnly::stop`].
 #[derive(Debug)]
 pub struct MetadataOnly {
     host: RunningHost,
@@ -56,12 +56,12 @@ impl MetadataOnly {
         })
     }
 
-    /// A client with its secret.
+    /// Returns a client builder with this host's secret.
     pub fn client(&self) -> ClientBuilder {
         Client::builder().address(&self.address).secret(ClusterSecret::new(self.secret.to_bytes()))
     }
 
-    /// Waits until a part of it ends by itself, and says why.
+    /// Waits until a part of the host stops unexpectedly, and returns the reason.
     pub fn failed(&mut self) -> BoxFuture<'_, StartError> {
         Box::pin(self.host.failed())
     }

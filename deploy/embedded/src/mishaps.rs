@@ -20,12 +20,12 @@ use crate::named::Given;
 use crate::survey::{Found, Site, at_once, resolve};
 use crate::{copies, grown, locate};
 
-/// A longer log is read an extra time only if its store has clearly stopped before the backup. The janitor
-/// finds the other cases.
+/// A log longer than this gets the extra read only if its store clearly stopped before the backup. The
+/// janitor detects the other cases.
 const QUICK_LOG_BYTES: u64 = 16 << 20;
 
-/// Keeps a copy of a data directory from the disks of its original. Each such place in `sites` needs a
-/// `given` copy of its disk, and then counts as empty.
+/// Prevents a copy of a data directory from using the original's disks. For each such disk in `sites`, a copy
+/// must be in `given`, and the original's slot then counts as empty.
 pub(crate) fn leave_original(
     data: &Path,
     cluster: ClusterId,
@@ -56,7 +56,7 @@ fn original_of(site: &Site, data: &Path, cluster: ClusterId) -> Option<PathBuf> 
     (uses_it && !is_same_directory(&other, data)).then_some(other)
 }
 
-/// Also if it is mounted in two places.
+/// Returns whether two paths are the same directory, even if it is mounted in two places.
 fn is_same_directory(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| rustix::fs::stat(path).ok().map(|found| (found.st_dev, found.st_ino));
     id(one) == id(other)
@@ -72,8 +72,8 @@ fn shares_disk(data: &Path, disk: &Path, original: &Path) -> StartError {
     refused(data, why)
 }
 
-/// Refuses metadata that lacks changes of the backup on its disks. New blocks would get the ids of that
-/// backup's (BK-8).
+/// Refuses metadata that is missing changes contained in the backup on its disks. New blocks would reuse the
+/// IDs of that backup's blocks (BK-8).
 pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), StartError> {
     let disks =
         (0..layout.disks).filter(|&n| !layout.is_retired(n)).map(|n| layout.place(n)).collect::<Vec<_>>();

@@ -1,8 +1,8 @@
-//! Disks that people have named with `--disk`: which place each path is, and where a new disk may be made.
+//! Handles disks named with `--disk`: which slot each path belongs to, and where a new disk may be created.
 //!
-//! Every disk of a cluster has a number, which decides its host. A named one also has a path and an id. So it
-//! is recognised at another path, and an empty folder at its own path is taken for a mount point whose disk
-//! is missing (BL-6).
+//! Every disk of a cluster has a number, which determines its host. A named disk also has a path and an ID.
+//! It is therefore recognised at a different path, and an empty folder at its own path is treated as a mount
+//! point whose disk is missing (BL-6).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::survey::{Disk, Found, Site};
 #[non_exhaustive]
 pub struct DiskPath {
     pub path: PathBuf,
-    /// Unset: what the disk has, FLASH for a new one.
+    /// The storage class. If unset, an existing disk keeps its class and a new one gets FLASH.
     pub storage_class: Option<u8>,
 }
 
@@ -51,25 +51,25 @@ impl FromStr for DiskPath {
     }
 }
 
-/// As it is parsed.
+/// Formats the path in the syntax that is parsed.
 impl fmt::Display for DiskPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.storage_class {
             Some(class) => write!(f, "{}:{class}", self.path.display()),
-            // The slash keeps a colon in the name from being taken for that of a class.
+            // The trailing slash prevents a colon in the name from being read as the class separator.
             None => write!(f, "{}/", self.path.display()),
         }
     }
 }
 
-/// The place of a named disk.
+/// The slot of a named disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Named {
     pub path: PathBuf,
-    /// 0 until a new disk is made.
+    /// The disk's ID, or 0 until a new disk is created.
     pub id: BlockServiceId,
     pub class: u8,
-    /// As in [`Site`], when the disk was last there.
+    /// The mount point, as in [`Site`], from when the disk was last present.
     pub mount: String,
     pub state: State,
 }
@@ -77,18 +77,19 @@ pub(crate) struct Named {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
     Present,
-    /// This start makes it.
+    /// The disk is created by this start.
     New,
-    /// It is of another cluster. This one was restored, and takes it over if its backup lists it.
+    /// The disk belongs to another cluster. This cluster was restored, and takes the disk over if its backup
+    /// lists it.
     Foreign,
-    /// It is lost until it is back. For people: why, and what they can do.
+    /// The disk counts as lost until it returns. The string tells the user why, and what to do.
     Missing(String),
-    /// It is gone and not missed, so it is not served.
+    /// The disk is gone and no longer needed, so it is not served.
     Retired,
 }
 
 impl Named {
-    /// The disk that is at `site`.
+    /// Describes the disk found at `site`.
     pub fn found(site: &Site, disk: &Disk, state: State) -> Named {
         Named { path: site.path.clone(), id: disk.id, class: disk.class, mount: site.mount.clone(), state }
     }
@@ -100,7 +101,7 @@ impl Named {
     }
 }
 
-/// One `--disk`.
+/// One `--disk` argument.
 #[derive(Debug, Clone)]
 pub(crate) struct Given {
     pub site: Site,
@@ -110,11 +111,11 @@ pub(crate) struct Given {
 /// Fits the disks that were given into a layout. It reads and changes no files.
 pub(crate) struct Naming<'a> {
     pub layout: &'a mut Layout,
-    /// What is in each place of the layout.
+    /// The contents of each disk slot of the layout.
     pub sites: Vec<Site>,
     /// The data directory, without symlinks.
     pub data: PathBuf,
-    /// `None` for a new one.
+    /// The cluster's ID, or `None` for a new cluster.
     pub cluster: Option<ClusterId>,
     pub replaced: &'a [BlockServiceId],
 }
@@ -169,7 +170,7 @@ impl Naming<'_> {
         }
     }
 
-    /// If a disk of the layout is at this new path, makes that its place.
+    /// If a known disk is found at this new path, updates its slot to use the path.
     fn follow_move(&mut self, site: &Site) -> Result<(), StartError> {
         let Some(disk) = site.disk().filter(|_| self.place_of(site).is_none()) else { return Ok(()) };
         if let Some(original) = self.sites.iter().find(|place| place.id() == Some(disk.id)) {
@@ -188,7 +189,7 @@ impl Naming<'_> {
         Ok(())
     }
 
-    /// What becomes of a named place. `again`: it was given at this start, too.
+    /// Determines the new state of a named slot. `again` is set if its path was also given for this start.
     fn judge(&self, n: usize, again: Option<&Given>) -> Named {
         let named = &self.layout.named[&n];
         let site = &self.sites[n];
@@ -215,7 +216,8 @@ impl Naming<'_> {
         Named { state: State::Missing(why), ..named.clone() }
     }
 
-    /// Gives a path the next number. `mount`: a disk that has moved away was on this file system there.
+    /// Assigns the next disk number to a path. `mount` is the mount point recorded for a disk that used to be
+    /// at this path and has moved.
     fn add(&mut self, given: &Given, mount: Option<&String>, all: &[Given]) -> Result<(), StartError> {
         let site = &given.site;
         let refuse = |why: &str| Err(refused(&site.path, why));
@@ -244,7 +246,7 @@ impl Naming<'_> {
         Ok(())
     }
 
-    /// A disk has its folder to itself.
+    /// Checks that a disk's folder does not overlap another disk or contain the data directory.
     fn check_nesting(&self, site: &Site) -> Result<(), StartError> {
         if self.data.starts_with(&site.real) {
             let why = "the data directory must not be in a disk: give each a directory of its own";
@@ -260,7 +262,7 @@ impl Naming<'_> {
 
 const NOT_WRITABLE: &str = "this user cannot write there";
 
-/// Checks what needs no layout.
+/// Runs the checks that do not need a layout.
 fn check_given(given: &Given, earlier: &[Given]) -> Result<(), StartError> {
     let site = &given.site;
     if site.path.to_str().is_none_or(|path| path.contains(char::is_control)) {

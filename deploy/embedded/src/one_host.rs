@@ -1,5 +1,5 @@
-//! One whole host in a process of its own. Its directory is laid out as that of the five daemons, so a host
-//! can change between the two.
+//! One complete host in its own process. Its directory has the same layout as with the five separate daemons,
+//! so a host can switch between the two.
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
@@ -23,7 +23,7 @@ use crate::error::StartError;
 use crate::host::{Parts, RunningHost};
 use crate::loss;
 
-/// The pause between looks for the secret that the first host makes.
+/// Interval for polling for the secret that the first host creates.
 const SECRET_PAUSE: Duration = Duration::from_millis(200);
 
 /// A whole host of an EggsFS cluster in one process, on one port: registry, shards, coordinator, disks and
@@ -42,8 +42,8 @@ pub struct HostSettings {
     host: HostArgs,
     #[command(flatten)]
     replica: ReplicaArgs,
-    /// File with the cluster secret. The first of --peers makes it if it does not exist, and the others wait
-    /// for a copy [default: DIR/secret]
+    /// File with the cluster secret. The first of --peers creates it if it does not exist, and the others
+    /// wait for a copy [default: DIR/secret]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     #[command(flatten)]
@@ -55,18 +55,17 @@ pub struct HostSettings {
     /// the cluster remembers a disk there
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     disk: Vec<DiskSpec>,
-    /// What these disks can fail together with, such as a rack [default: the host's name]
+    /// The failure domain of these disks, such as a rack [default: the host's name]
     #[arg(long, value_name = "NAME", value_parser = eggs_blockd::args::domain)]
     failure_domain: Option<String>,
-    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be
-    /// repeated
+    /// The id of a permanently lost disk, so that a new one can take its place immediately. Can be repeated
     #[arg(long, value_name = "ID")]
     replaced: Vec<BlockServiceId>,
     #[command(flatten)]
     memory: MetadataArgs,
     #[command(flatten)]
     index: IndexArgs,
-    /// Also serve S3, on this address and port
+    /// Serve S3 as well, on this address and port
     #[arg(long, value_name = "ADDR:PORT", value_parser = eggs_daemon::args::listen_address, help_heading = "S3")]
     s3: Option<SocketAddr>,
     #[command(flatten, next_help_heading = "S3")]
@@ -76,10 +75,10 @@ pub struct HostSettings {
 }
 
 impl HostSettings {
-    /// Serves until `stop`, and hands its leaderships over.
+    /// Serves until `stop` is cancelled, then hands over the groups that this host leads.
     ///
     /// # Errors
-    /// Those that no retry solves.
+    /// Returns only errors that retrying cannot fix.
     pub async fn serve(self, stop: CancellationToken) -> anyhow::Result<()> {
         if let Some(bytes) = self.memory.metadata_memory {
             eggs_consensus::set_memory(bytes);
@@ -170,8 +169,8 @@ impl HostSettings {
     }
 }
 
-/// Runs a new registry alone until there is a cluster, which the disks need to know. `None`: it was stopped
-/// before.
+/// Runs a new registry on its own until a cluster exists, because the disks need the cluster's ID. Returns
+/// `None` if stopped before that.
 async fn find_cluster(
     shuckle: eggs_shuckle::Service,
     parts: &Parts,

@@ -1,4 +1,5 @@
-//! Makes the layout for a start, from what the directory remembers, what is asked, and what is on the disks.
+//! Plans the layout for a start, from the directory's manifest, the requested settings, and the contents of
+//! the disks.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,8 @@ use crate::survey::{resolve, survey};
 use crate::{locate, loss, mishaps};
 
 impl Layout {
-    /// Changes nothing. `cluster`: that of the directory, if it has one.
+    /// Plans the layout without changing anything on disk. `cluster` is the directory's cluster, if it has
+    /// one.
     pub fn plan(
         data: &Path,
         cluster: Option<ClusterId>,
@@ -73,13 +75,14 @@ impl Layout {
         Ok(())
     }
 
-    /// A store of shards learns its cluster only after the disks of its host were made.
+    /// Returns whether the cluster has run before without any default disk folders. A shard store learns its
+    /// cluster only after its host's disks were created.
     fn has_served_without_folders(&self) -> bool {
         let has_served = matches!(DataDirectory::peek(&self.folder(0).join("shard"), "shard"), Ok(Some(_)));
         has_served && !self.folder(0).join("disks").exists()
     }
 
-    /// Learns the ids of the disks that this start has made.
+    /// Reads the IDs of the disks that this start has created.
     pub fn learn_new_disks(&mut self) -> Result<(), StartError> {
         let new = self.named.values_mut().filter(|named| named.state == State::New).collect::<Vec<_>>();
         let sites = survey(&new.iter().map(|named| named.path.clone()).collect::<Vec<_>>());
@@ -105,7 +108,7 @@ impl Layout {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Lets each named disk say where its data directory is.
+    /// Records the location of the data directory on each named disk.
     pub fn leave_notes(&self) {
         if self.is_read_only {
             return;
@@ -116,12 +119,12 @@ impl Layout {
     }
 }
 
-/// The paths of `--disk`.
+/// Returns the absolute paths of the `--disk` arguments.
 pub(crate) fn absolute_paths(more: &More) -> Vec<PathBuf> {
     more.disks.iter().map(|disk| absolute(&disk.path)).collect()
 }
 
-/// Also without a slash at the end.
+/// Makes a path absolute, and removes any trailing slash.
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).as_deref().unwrap_or(path).components().collect()
 }

@@ -1,5 +1,5 @@
-//! The process that runs the cluster of a data directory: how it makes itself known, and how another process
-//! stops it.
+//! The pid file of the process that runs a data directory's cluster, and stopping that process from another
+//! one.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -10,10 +10,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PID_FILE: &str = "eggsctl.pid";
 const PID_FILE_NEW: &str = ".eggsctl.pid.new";
 
-/// Names the process that runs a cluster in a directory. `eggsctl.pid` there holds its id, and is locked with
-/// flock(2) until the process ends, in whatever way. The file gets its name only when both are done, so the
-/// id in a locked file is that of the process with the lock, never that of a later process with the same
-/// number.
+/// A pid file that identifies the process running the cluster in a directory. `eggsctl.pid` holds the process
+/// ID, and stays locked with flock(2) until the process exits for any reason. The file is renamed into place
+/// only after it is written and locked. The ID in a locked file therefore belongs to the lock holder, never
+/// to a later process that reuses the number.
 #[derive(Debug)]
 pub struct PidFile {
     path: PathBuf,
@@ -21,7 +21,7 @@ pub struct PidFile {
 }
 
 impl PidFile {
-    /// Names this process, which must have the data directory open.
+    /// Creates the pid file for this process, which must have the data directory open.
     pub fn create(data: &Path) -> io::Result<PidFile> {
         let new = data.join(PID_FILE_NEW);
         let path = data.join(PID_FILE);
@@ -63,7 +63,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// `None` when nothing runs in the directory.
+    /// Finds the process that runs the cluster in this directory, if any.
     pub fn find(data: &Path) -> io::Result<Option<Running>> {
         let mut file = match File::open(data.join(PID_FILE)) {
             Ok(file) => file,
@@ -78,7 +78,7 @@ impl Running {
         Ok(if running.is_gone()? { None } else { Some(running) })
     }
 
-    /// As [`Running::find`], but waits for at most `timeout` while the cluster is starting or stopping.
+    /// Like [`Running::find`], but waits up to `timeout` while the cluster is starting or stopping.
     pub async fn wait_for(data: &Path, timeout: Duration) -> Result<Running, StopError> {
         if !data.try_exists()? {
             return Err(StopError::NoDirectory);
@@ -89,8 +89,7 @@ impl Running {
                 return Ok(running);
             }
             let pid = Running::unnamed(data)?.ok_or(StopError::NotRunning)?;
-            // A cluster that starts gets its pid file soon. One that stops, or was killed, releases the
-            // directory.
+            // A starting cluster creates its pid file soon. A stopping or killed one releases the directory.
             if began.elapsed() > timeout {
                 return Err(StopError::NoPidFile { pid });
             }
@@ -117,7 +116,7 @@ impl Running {
         }
     }
 
-    /// Its lock is free: it has ended.
+    /// Returns whether the process has exited, as shown by its lock being free.
     fn is_gone(&self) -> io::Result<bool> {
         match self.file.try_lock_shared() {
             Ok(()) => {
@@ -129,7 +128,7 @@ impl Running {
         }
     }
 
-    /// Sends it SIGTERM, and waits for at most `timeout` until it has ended.
+    /// Sends the process SIGTERM, and waits up to `timeout` for it to exit.
     pub async fn stop(&self, timeout: Duration) -> Result<(), StopError> {
         let began = Instant::now();
         let pid =
@@ -146,8 +145,8 @@ impl Running {
     }
 }
 
-/// The lock is released a moment before the process is gone. A zombie, which its parent has not asked about
-/// yet, counts as gone.
+/// Waits briefly for the process to disappear, because its lock is released a moment earlier. A zombie that
+/// its parent has not reaped yet counts as gone.
 async fn wait_for_exit(pid: i32) {
     for _ in 0..50 {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

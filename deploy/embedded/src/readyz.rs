@@ -1,7 +1,8 @@
-//! `/readyz` of a host: whether it has caught up, so that the next host may stop. [`Readiness`] has the rule.
+//! A host's `/readyz` endpoint, which reports whether the host has caught up so that the next host may stop.
+//! [`Readiness`] implements the rule.
 //!
-//! A probe gets the last answer, so strangers cannot make the host ask the registry more often. The judging
-//! begins with the first probe, so a host that nobody probes asks for no maps.
+//! A probe gets the cached result, so outsiders cannot make the host query the registry more often. Checking
+//! starts with the first probe, so a host that is never probed requests no maps.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use eggs_report::stopping::{Obstacle, Readiness};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The pauses between two maps.
+/// Intervals between map requests, while the host is not ready and while it is.
 const WHILE_UNREADY: Duration = Duration::from_secs(1);
 const WHILE_READY: Duration = Duration::from_secs(3);
 
@@ -29,7 +30,7 @@ impl Judge {
         Judge { obstacle: watch::Sender::new(Some(Obstacle::OutOfTouch)), probed: CancellationToken::new() }
     }
 
-    /// What answers probes. It fails once the judge has ended.
+    /// Returns the function that answers probes. That function fails once the checker has stopped.
     pub fn probe(&self) -> impl Fn() -> Result<(), String> + Send + Sync + use<> {
         let obstacle = self.obstacle.subscribe();
         let probed = self.probed.clone();
@@ -40,7 +41,7 @@ impl Judge {
         }
     }
 
-    /// Ends only if the host cannot join its cluster.
+    /// Checks readiness in a loop. Returns only if the host cannot join its cluster.
     pub async fn run(
         self,
         host: &str,
@@ -63,16 +64,16 @@ impl Judge {
                 Some(why) if was_ready => tracing::warn!(host, %why, "/readyz fails"),
                 _ => {}
             }
-            // The time of the shards' counts, which an unready host waits for, does not change the version of
-            // a map.
+            // An unready host always fetches a full map. It is waiting for the timestamp of the shards'
+            // counts, which does not change a map's version.
             known = map.filter(|_| obstacle.is_none());
             tokio::time::sleep(if obstacle.is_none() { WHILE_READY } else { WHILE_UNREADY }).await;
         }
     }
 }
 
-/// The registry builds a map for each caller that knows none, and asks its replicas. Callers that know one
-/// share a recent map.
+/// Fetches the next map. The registry builds a new map, querying its replicas, for each caller without a
+/// known version. Callers that pass a known version share a recent map.
 async fn next_map(registry: &Registry, known: Option<pb::ClusterMapReply>) -> Option<pb::ClusterMapReply> {
     let Some(known) = known else { return registry.map(false).await.ok() };
     let op = Op::Map(pb::ClusterMap { known_version: known.version, ..Default::default() });

@@ -1,4 +1,4 @@
-//! Makes a directory into which a cluster was restored one that `eggsctl up` runs.
+//! Turns a directory into which a cluster was restored into one that `eggsctl up` can run.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,20 +13,20 @@ use crate::plan::absolute;
 use crate::survey::{resolve, survey};
 use crate::{copies, grown};
 
-/// Writes `cluster.toml` and, last, `FORMAT` for a cluster of one host whose stores and secret are in `data`.
-/// A start then serves `disks`, which may be anywhere. Without disks, the start makes the default folders.
-/// This call can be repeated, and takes no lock.
+/// Writes `cluster.toml` and then `FORMAT` for a single-host cluster whose stores and secret are in `data`.
+/// The next start serves `disks`, which may be anywhere. If `disks` is empty, the start creates the default
+/// folders. This call is idempotent, and takes no lock.
 ///
 /// # Errors
-/// If one of `disks` is no disk, if they are too many, or if `data` cannot be written.
+/// Fails if one of `disks` is not a disk, if there are too many, or if `data` cannot be written.
 pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
     write(Layout::new(&absolute(data), 1), cluster, disks)
 }
 
-/// The same for a cluster that only reads `disks`.
+/// Like `write_restored`, but for a cluster that only reads `disks`.
 ///
 /// # Errors
-/// As [`write_restored`].
+/// See [`write_restored`].
 pub fn write_read_only(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
     let mut layout = Layout::new(&absolute(data), 1);
     layout.is_read_only = true;
@@ -40,7 +40,7 @@ fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<()
     let mut others = Vec::new();
     for site in survey(&disks.iter().map(|disk| absolute(disk)).collect::<Vec<_>>()) {
         let disk = site.disk().ok_or_else(|| refused(&site.path, "it is not a disk of EggsFS"))?;
-        // A default folder keeps its number, and the next start finds the gaps as it finds any lost disk.
+        // A disk in a default folder keeps its number. The next start treats gaps like any other lost disk.
         match folders.iter().position(|folder| *folder == site.real) {
             Some(n) => layout.disks = layout.disks.max(n + 1),
             None => {
@@ -76,7 +76,7 @@ fn add_named(layout: &mut Layout, mut disks: Vec<(Option<usize>, Named)>) {
             unnumbered.push(named);
             continue;
         };
-        // A number without a row would be a default folder.
+        // Fill gaps with retired entries, because a number without a row would mean a default folder.
         for gap in layout.disks..number {
             let retired = Named {
                 path: layout.place(gap),

@@ -11,9 +11,10 @@ use crate::layout::{Layout, PARTS};
 /// A part of the metadata that has no majority of its stores.
 #[derive(Debug)]
 pub(crate) struct Lost {
-    /// For people.
+    /// A human-readable description of what is lost.
     pub what: String,
-    /// Its other stores. `eggsctl restore` refuses a directory in which every part has one that looks whole.
+    /// The part's remaining stores. `eggsctl restore` refuses a directory in which every part has a store
+    /// that looks intact.
     pub left: Vec<PathBuf>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) fn lost(layout: &Layout) -> Option<Lost> {
     })
 }
 
-/// The stores that have a log, and no `FORMAT` that says whose it is.
+/// Returns the stores that have a log but no `FORMAT` file identifying its owner.
 pub(crate) fn unlabelled(layout: &Layout) -> Vec<PathBuf> {
     let all = (0..layout.hosts).flat_map(|host| PARTS.map(|part| (layout.folder(host).join(part), part)));
     all.filter(|(path, part)| {
@@ -43,8 +44,8 @@ pub(crate) fn unlabelled(layout: &Layout) -> Vec<PathBuf> {
     .collect()
 }
 
-/// For people: what a store lacks. One that is of another kind or version, or of another user, is refused
-/// when it is opened.
+/// Returns a human-readable description of what a store is missing. A store of another kind or version, or
+/// one that belongs to another user, is not reported here, because it is refused when it is opened.
 fn loss(path: &Path, part: &str) -> Option<String> {
     let shown = path.display();
     match DataDirectory::peek_store(path, part).map_err(|error| error.problem) {

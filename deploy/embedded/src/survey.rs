@@ -1,4 +1,4 @@
-//! Looks at the places of disks, without waiting for one that hangs.
+//! Inspects disk locations without blocking on one that hangs.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ pub(crate) struct Site {
     pub path: PathBuf,
     /// The path without symlinks.
     pub real: PathBuf,
-    /// Where the file system is mounted that has it, or would get it.
+    /// The mount point of the file system that contains the path, or would contain it.
     pub mount: String,
     pub is_writable: bool,
     pub found: Found,
@@ -26,10 +26,10 @@ pub(crate) struct Site {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Found {
-    /// An empty folder, or none.
+    /// The folder is empty or missing.
     Vacant,
     Disk(Disk),
-    /// For people: why it is no disk, and cannot become one.
+    /// The path is not a disk and cannot become one. The string is the human-readable reason.
     Unusable(String),
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Disk {
     pub formatted_by: ClusterId,
     pub owner: DiskOwner,
     pub has_backup: bool,
-    /// It has had a block.
+    /// Whether the disk has ever stored a block.
     pub has_segments: bool,
 }
 
@@ -77,7 +77,7 @@ impl Site {
     }
 }
 
-/// What is at each of these absolute paths. Changes nothing.
+/// Inspects each of these absolute paths, without changing anything.
 pub(crate) fn survey(paths: &[PathBuf]) -> Vec<Site> {
     let sites = at_once(paths, Site::at).into_iter().zip(paths);
     sites.map(|(site, path)| site.unwrap_or_else(|| Site::silent(path))).collect()
@@ -93,7 +93,8 @@ pub(crate) fn resolve(path: &Path) -> (PathBuf, PathBuf) {
     path.ancestors().find_map(resolved).unwrap_or_else(|| (path.to_owned(), path.to_owned()))
 }
 
-/// Runs `work` for all paths, each on a thread. `None` where it takes longer than [`CHECK_MAX`].
+/// Runs `work` concurrently for all paths, each on its own thread. The result is `None` where it takes longer
+/// than [`CHECK_MAX`].
 pub(crate) fn at_once<T: Send + 'static>(
     paths: &[PathBuf],
     work: impl Fn(&Path) -> T + Clone + Send + 'static,

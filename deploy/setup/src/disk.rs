@@ -17,8 +17,8 @@ use crate::service::Service;
 use crate::settings::Settings;
 use crate::{Error, Plan, Result, Setup, about, foreign, machine, secret};
 
-/// A folder or a bucket, with its storage class. Its text is `PATH:CLASS`; a folder without a class is
-/// `FLASH`.
+/// A folder or a bucket, with its storage class. The text form is `PATH:CLASS`, and a folder without a class
+/// is `FLASH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
     pub(crate) path: String,
@@ -61,7 +61,8 @@ impl Disk {
         settings.texts("disk").iter().map(|text| text.parse().map_err(wrong)).collect()
     }
 
-    /// Whether its folder does not exist yet. It is then made, on the file system of the folder above.
+    /// Returns whether the disk's folder does not exist yet. It will then be created on the parent folder's
+    /// file system.
     pub fn is_missing(&self) -> bool {
         !self.is_bucket() && !Path::new(&self.path).exists()
     }
@@ -74,7 +75,7 @@ impl Disk {
         Path::new(&self.path) == Path::new(path)
     }
 
-    /// Refuses disks of which one is, or is in, another.
+    /// Refuses disks that have the same folder, or of which one is inside another.
     pub(crate) fn check_apart(disks: &[Disk]) -> Result {
         for (n, one) in disks.iter().enumerate() {
             let is_in = |inner: &Disk, outer: &Disk| Path::new(&inner.path).starts_with(&outer.path);
@@ -85,7 +86,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Its folder, which must be empty or a disk: all that is in it goes to the user of the services.
+    /// Checks and returns the disk's folder, or `None` for a bucket. The folder must be empty or already a
+    /// disk, because everything in it is handed over to the services' user.
     pub(crate) fn checked_folder(&self) -> Result<Option<PathBuf>> {
         let folder = PathBuf::from(&self.path);
         if self.is_bucket() {
@@ -115,7 +117,7 @@ impl Disk {
         Ok(Some(folder))
     }
 
-    /// The first of these disks that `host` does not serve yet, in words.
+    /// Describes the first of these disks that `host` does not serve yet.
     pub(crate) fn missing(disks: &[Disk], host: &str, map: &pb::ClusterMapReply) -> Option<String> {
         disks.iter().find_map(|disk| {
             let is_it = |info: &&pb::BlockServiceInfo| {
@@ -130,20 +132,21 @@ impl Disk {
     }
 }
 
-/// Block services of 0.2.0 name no host.
+/// Returns whether a block service is a disk on `host`. Block services from 0.2.0 report no host, so their
+/// failure domain is used.
 pub(crate) fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
     !flags::is_bucket(info.flags)
         && if info.host.is_empty() { info.failure_domain == host } else { info.host == host }
 }
 
-/// A change of this host's disks that has not begun.
+/// A planned change to this host's disks.
 #[derive(Debug)]
 pub struct DiskChange {
     client: Client,
     host: String,
     settings: Settings,
     new: Vec<Disk>,
-    /// The disk that goes.
+    /// The disk that is being replaced.
     old: Option<pb::BlockServiceInfo>,
     /// Whether a restart waits until this host may stop.
     is_careful: bool,
@@ -155,14 +158,16 @@ impl DiskChange {
         &self.client
     }
 
-    /// Restarts the service of the disks even if files are unreadable meanwhile.
+    /// Makes the change restart the disk service immediately, even if files are unreadable meanwhile.
     #[must_use]
     pub fn at_once(self) -> DiskChange {
         DiskChange { is_careful: false, ..self }
     }
 
+    /// Returns what the change would do on this machine.
+    ///
     /// # Errors
-    /// If a folder cannot be used, or this machine has no service for disks.
+    /// Fails if a folder cannot be used, or this machine has no disk service.
     pub fn plan(&self) -> Result<Plan> {
         Plan::of(std::slice::from_ref(&self.settings), &self.new)
     }
@@ -201,25 +206,29 @@ impl Setup<'_> {
         Ok(DiskChange { client, host, settings, new: Vec::new(), old: None, is_careful: true })
     }
 
+    /// Prepares a change that adds disks.
+    ///
     /// # Errors
-    /// If this machine is not a host, or a disk is in the folder of another.
+    /// Fails if this machine is not a host, or a disk is inside another disk's folder.
     pub async fn adding_disks(&self, new: Vec<Disk>) -> Result<DiskChange> {
         let mut change = self.disks_as_they_are().await?;
         change.add(new).map(|()| change)
     }
 
-    /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place. `is_careful`: refuses
-    /// to give up a disk that is only silent, or one of several that are down, and restarts only when this
-    /// host may stop.
+    /// Prepares a change that replaces a disk. `old` is an ID or a folder. If `new` is `None`, the new disk
+    /// is expected to be mounted in the old one's place. If `is_careful` is set, this refuses to write off a
+    /// disk that is merely unresponsive, or one of several that are down, and restarts only when this host
+    /// may stop.
     ///
     /// # Errors
-    /// If it is on another host, or still works in the place of the new one.
+    /// Fails if the old disk is on another host, or is still working at the new disk's path.
     pub async fn replacing_disk(&self, old: &str, new: Option<Disk>, is_careful: bool) -> Result<DiskChange> {
         let mut change = self.disks_as_they_are().await?;
         let whole = heard_map(&change.client).await?;
         let mut map = whole.clone();
         map.block_services.retain(|info| is_on(info, &change.host));
-        // After an interrupted replacement, the folder has the new disk, too.
+        // After an interrupted replacement, the new disk is registered with the same folder, so prefer the
+        // lost one.
         let lost = map
             .block_services
             .iter()
@@ -251,11 +260,11 @@ impl Setup<'_> {
         change.add(vec![new]).map(|()| change)
     }
 
-    /// Restarts the service of the disks, and waits until the new ones are served and the old one is off the
-    /// list. Returns the new ones.
+    /// Restarts the disk service, and waits until the new disks are served and the old one is removed from
+    /// the cluster. Returns the new disks.
     ///
     /// # Errors
-    /// If a wait times out. The cluster goes on with what was begun.
+    /// Fails if a wait times out. The cluster continues the work that was started.
     pub async fn change_disks(&mut self, mut change: DiskChange) -> Result<Vec<pb::BlockServiceInfo>> {
         machine::check()?;
         foreign::check_for_cluster(
@@ -271,7 +280,7 @@ impl Setup<'_> {
             is_ours && change.new.iter().any(|disk| disk.is_at(&info.path))
         };
         let new = map.block_services.into_iter().filter(is_new).collect::<Vec<_>>();
-        // The old one may have come back in its place.
+        // The old disk may have come back at its path.
         let Some(old) = change.old.take().filter(|old| new.iter().all(|new| new.id != old.id)) else {
             return Ok(new);
         };
@@ -286,7 +295,8 @@ impl Setup<'_> {
 
     async fn restart(&mut self, change: &DiskChange, plan: &Plan) -> Result {
         if change.is_careful && plan.restarts() {
-            // The repair that this waits for may need the room of the new disk.
+            // Tell the user how to skip the wait, because the repair being waited for may need the new disk's
+            // capacity.
             let flag = if change.old.is_some() { "--yes" } else { "--now" };
             let on_progress = &mut self.on_progress;
             let say = move |left: &str| on_progress(&format!("{left} ({flag} does not wait)"));
@@ -296,7 +306,8 @@ impl Setup<'_> {
         plan.apply(false)
     }
 
-    /// Has the blocks of disks moved to others if they work, and else rebuilt there.
+    /// Empties disks and waits until that is done. Their blocks are moved to other disks if they still work,
+    /// and rebuilt there otherwise.
     pub(crate) async fn empty(&mut self, client: &Client, ids: &[u64], they_work: bool) -> Result {
         client.set_flags(ids, flags::DECOMMISSIONED | if they_work { 0 } else { flags::NO_READ }, 0).await?;
         Ok(Wait::new(client, self.timeout).on_progress(&mut self.on_progress).until_empty(ids).await?)

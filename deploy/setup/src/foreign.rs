@@ -16,7 +16,7 @@ pub(crate) fn check_for_founding(disks: &[Disk]) -> Result {
     if !machine::has_data() {
         return check(disks, |_, _| false);
     }
-    // Only its running registry knows which disks a restored cluster takes over.
+    // A restored cluster is not checked, because only its running registry knows which disks it takes over.
     let own = machine::cluster().filter(|_| !machine::is_restored());
     check(disks, |_, owner| own.is_none_or(|own| own == owner.cluster))
 }

@@ -1,4 +1,5 @@
-//! Founds a cluster on this machine, or makes it a further host, or the successor of a lost one.
+//! Founds a cluster on this machine, or sets the machine up as an additional host or as the replacement for a
+//! lost one.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -14,38 +15,40 @@ use crate::service::Service;
 use crate::settings::Settings;
 use crate::{Disk, Error, Plan, Result, Setup, foreign, machine, secret};
 
-/// The registry, the shards and the coordinator.
+/// The number of metadata stores on a host: the registry, the shards and the coordinator.
 const STORES: usize = 3;
 
-/// What this machine should be.
+/// The desired configuration of this machine.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Host {
-    /// Default: the system's host name.
+    /// The host's name. Defaults to the system's host name.
     pub name: Option<String>,
-    /// The name or address at which others reach it. Default: its name if that leads here, else its address.
-    /// A host that is set up already changes its address only if this is set.
+    /// The name or address at which others reach the host. Defaults to its name if that resolves to this
+    /// machine, and otherwise to its address. A host that is already set up changes its address only if this
+    /// is set.
     pub advertise: Option<String>,
     pub disks: Vec<Disk>,
-    /// It runs `eggs-host`, and not five services.
+    /// Whether the host runs `eggs-host` instead of five separate services.
     pub one_process: bool,
 }
 
-/// A host that runs.
+/// A host that has joined the cluster and is running.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Joined {
     pub cluster: ClusterId,
     pub name: String,
-    /// Of its registry.
+    /// The address of the host's registry.
     pub address: String,
     /// The cluster serves files once this many more hosts have joined.
     pub hosts_missing: usize,
-    /// Disks of all hosts that take blocks.
+    /// The number of writable disks on all hosts.
     pub disks: usize,
-    /// One for each missing host, if this one has founded the cluster.
+    /// An invitation for each missing host, if this host founded the cluster.
     pub invitations: Vec<Invitation>,
-    /// The admin as whom this user is now logged in. `None`: the user had a login, which stays.
+    /// The admin that this user is now logged in as. `None` means that the user already had a login, which is
+    /// kept.
     pub login: Option<String>,
 }
 
@@ -59,7 +62,7 @@ struct Services {
 }
 
 impl Host {
-    /// `others`: the registries of the cluster that it joins.
+    /// Builds the settings for the host's services. `others` are the registries of the cluster that it joins.
     fn services(&self, others: &[String]) -> Result<Services> {
         Disk::check_apart(&self.disks)?;
         let name = HostArgs { host: self.name.clone() }.name().map_err(Error::Refused)?;
@@ -132,7 +135,7 @@ impl Host {
         foreign::check_for_founding(&self.disks)?;
         let registry = &mut services.all[0];
         if machine::has_data() {
-            // Its ports would be opened to the network.
+            // Refuse an open cluster, because its ports would be exposed to the network.
             if !secret::load(Path::new(machine::SECRET))?.gate().is_closed() {
                 return Err(Error::Refused(
                     "this host has a cluster that is open: run `eggsctl close` first".to_owned(),
@@ -151,18 +154,19 @@ impl Host {
         Ok(services)
     }
 
-    /// What [`Setup::init`] does on this machine.
+    /// Returns what [`Setup::init`] would do on this machine.
     ///
     /// # Errors
-    /// If the machine is set up in another way, or a disk cannot be used.
+    /// Fails if the machine is already set up differently, or a disk cannot be used.
     pub fn plan_init(&self, replicas: u32) -> Result<Plan> {
         Plan::of(&self.founding(replicas)?.all, &self.disks)
     }
 
-    /// What [`Setup::join`] does on this machine. [`Setup::replace`] also lists the old disks.
+    /// Returns what [`Setup::join`] would do on this machine. [`Setup::replace`] additionally lists the old
+    /// disks.
     ///
     /// # Errors
-    /// As [`Host::plan_init`].
+    /// See [`Host::plan_init`].
     pub fn plan_join(&self, invitation: &Invitation) -> Result<Plan> {
         Plan::of(&self.services(&invitation.addresses)?.all, &self.disks)
     }
@@ -173,7 +177,7 @@ impl Setup<'_> {
     /// Founds a closed cluster that keeps its metadata on `replicas` hosts, and invites the others.
     ///
     /// # Errors
-    /// As [`Host::plan_init`], and if the services do not start.
+    /// Fails like [`Host::plan_init`], and also if the services do not start.
     pub async fn init(&mut self, host: &Host, replicas: u32) -> Result<Joined> {
         let mut services = host.founding(replicas)?;
         let plan = Plan::of(&services.all, &host.disks)?;
@@ -190,11 +194,11 @@ impl Setup<'_> {
         Ok(joined)
     }
 
-    /// Makes this machine a further host. A restored cluster takes over those of its disks that the backup
-    /// lists.
+    /// Adds this machine to the cluster as a new host. A restored cluster takes over any of the machine's
+    /// disks that the backup lists.
     ///
     /// # Errors
-    /// As [`Setup::init`], and if the cluster has a host of this name.
+    /// Fails like [`Setup::init`], and also if the cluster already has a host with this name.
     pub async fn join(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
         let (services, client, map) = self.be_let_in(host, invitation).await?;
         if !machine::has_data() && is_known(&map, &services.name) && !is_awaited(&map, &services.name) {
@@ -207,11 +211,11 @@ impl Setup<'_> {
         self.started(&client, host, services).await
     }
 
-    /// Makes this machine the successor of the lost host of its name, and waits until the blocks of the lost
-    /// disks are rebuilt.
+    /// Makes this machine the replacement for the lost host of the same name, and waits until the blocks of
+    /// the lost disks are rebuilt.
     ///
     /// # Errors
-    /// As [`Setup::init`], and if the cluster has no such host, or hears from it.
+    /// Fails like [`Setup::init`], and also if the cluster has no such host, or that host is still running.
     pub async fn replace(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
         let (mut services, client, map) = self.be_let_in(host, invitation).await?;
         let name = services.name.clone();
@@ -257,7 +261,7 @@ impl Setup<'_> {
         is_healthy.then_some(joined).ok_or_else(not_yet)
     }
 
-    /// An invitation works once, so all that can be refused on this machine comes first.
+    /// Redeems an invitation. An invitation works only once, so all local checks run first.
     async fn be_let_in(
         &self,
         host: &Host,
@@ -332,8 +336,8 @@ impl Setup<'_> {
     }
 }
 
-/// The command that gives this host its present address. `None` unless it advertises one of the `unreachable`
-/// addresses, and no longer has that.
+/// Returns the command that updates this host to its current address. Returns `None` unless the host
+/// advertises one of the `unreachable` addresses and no longer has that address.
 pub fn readdress_command(unreachable: &[String]) -> Option<String> {
     let is_stale =
         |address: &String| unreachable.contains(address) && eggs_daemon::is_foreign_address(address);
@@ -358,7 +362,7 @@ pub fn readdress_command(unreachable: &[String]) -> Option<String> {
 fn readdress_login(client: &Client, old: Option<&str>, new: &str) -> Result {
     let (Some(file), Ok(Some(mut login))) = (Login::file(), Login::find()) else { return Ok(()) };
     let is_ours = client.trust().is_some_and(|trust| trust.authority() == login.authority);
-    // Under sudo, the file may belong to another user, who could not read its replacement.
+    // The file may belong to another user when run under sudo, and that user could not read its replacement.
     let is_roots = file.symlink_metadata().is_ok_and(|file| file.is_file() && file.uid() == 0);
     if is_ours && is_roots && !login.addresses.iter().any(|address| address == new) {
         login.addresses.retain(|address| Some(address.as_str()) != old);
@@ -381,14 +385,15 @@ fn is_awaited(map: &pb::ClusterMapReply, name: &str) -> bool {
         && disks.all(|info| info.flags & (flags::STALE | flags::LOST) != 0)
 }
 
-/// Root has the secret anyway. With a login, commands find the cluster, and the audit log has a name.
+/// Creates an admin login for root, who already has the secret. A login lets commands find the cluster, and
+/// gives the audit log a name.
 async fn log_in(client: &Client, host: &str) -> Result<Option<String>> {
     let name = format!("root@{host}");
     let Some(file) = Login::file().filter(|file| !file.exists() && eggs_proto::names::user_name(&name))
     else {
         return Ok(None);
     };
-    // That of a lost host ends.
+    // Revoke the login left over from a lost host of the same name.
     if client.users().await?.iter().any(|user| user.name == name) {
         client.remove_user(&name).await?;
     }

@@ -1,11 +1,11 @@
-//! Makes a machine with systemd a host of a cluster, and changes its disks: `eggsctl host init|join|replace`
-//! and `disk add|replace`.
+//! Sets up a machine with systemd as a host of a cluster, and changes its disks. This implements `eggsctl
+//! host init|join|replace` and `disk add|replace`.
 //!
-//! Each operation first makes a [`Plan`], which changes nothing. Then [`Setup`] writes its files, starts the
-//! services and waits for the cluster. Every step can be repeated, so an operation that was interrupted is
-//! finished by running it again.
+//! Each operation first builds a [`Plan`], which changes nothing. [`Setup`] then writes its files, starts the
+//! services and waits for the cluster. Every step is idempotent, so an interrupted operation is completed by
+//! running it again.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod disk;
 mod foreign;
@@ -29,7 +29,7 @@ pub use secret::accept;
 
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
-/// One line each.
+/// A setup error. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -56,8 +56,8 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// `timeout` is for each wait. Services get at most two minutes to start. `on_progress` gets what is
-    /// waited for, in words.
+    /// Creates a `Setup`. `timeout` applies to each wait, but services get at most two minutes to start.
+    /// `on_progress` receives a description of what is being waited for.
     pub fn new(timeout: Duration, on_progress: impl FnMut(&str) + Send + 'a) -> Setup<'a> {
         Setup { timeout, on_progress: Box::new(on_progress) }
     }

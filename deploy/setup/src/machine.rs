@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use crate::{Error, Result, about};
 
-/// The units have these two.
+/// The state directory. This and `USER` must match the unit files.
 pub(crate) const STATE: &str = "/var/lib/eggsfs";
 const USER: &str = "eggsfs";
 pub(crate) const SECRET: &str = "/var/lib/eggsfs/secret";
@@ -47,12 +47,13 @@ pub(crate) fn make_user() -> Result {
     })
 }
 
-/// Makes a folder if it is missing, and gives it with all that is in it to the services.
+/// Creates a folder if it is missing, and recursively changes its owner to the services' user.
 pub(crate) fn give(folder: &Path) -> Result {
-    // The folders above it get 755 from this, whatever the umask is.
+    // `install` creates the parent folders with mode 755, regardless of the umask.
     run("install", [OsStr::new("-d"), OsStr::new("-m750"), folder.as_os_str()])?;
 
-    // The services may have left links there, whose targets are not theirs.
+    // Do not follow symlinks inside the folder. The services may have left links to files that they do not
+    // own.
     let folder = folder.canonicalize().map_err(about(folder))?;
     run("chown", [OsStr::new("-RPh"), OsStr::new(&format!("{USER}:")), folder.as_os_str()])
 }
@@ -80,13 +81,13 @@ pub(crate) fn has_data() -> bool {
     Path::new(STATE).join("shuckle/FORMAT").exists()
 }
 
-/// Whether `eggsctl restore` has written the metadata of this host. The services put no `FORMAT` beside their
-/// directories.
+/// Returns whether `eggsctl restore` wrote this host's metadata. The services themselves never put a `FORMAT`
+/// file next to their directories.
 pub(crate) fn is_restored() -> bool {
     Path::new(STATE).join("FORMAT").exists()
 }
 
-/// Gives the services the metadata that root has restored.
+/// Transfers ownership of the metadata that root has restored to the services' user.
 pub(crate) fn give_restored_state() -> Result {
     if is_restored() && Path::new(SECRET).metadata().is_ok_and(|secret| secret.uid() == 0) {
         make_user()?;
@@ -95,8 +96,8 @@ pub(crate) fn give_restored_state() -> Result {
     Ok(())
 }
 
-/// The cluster whose metadata this host has. The services say what is wrong with a directory that cannot be
-/// read.
+/// Returns the cluster whose metadata this host has. An unreadable directory yields `None`, and the services
+/// report the problem.
 pub(crate) fn cluster() -> Option<eggs_proto::ClusterId> {
     eggs_daemon::DataDirectory::peek(&Path::new(STATE).join("shuckle"), "shuckle").ok()?
 }
@@ -112,7 +113,7 @@ pub(crate) fn check_cluster(joined: eggs_proto::ClusterId) -> Result {
     }
 }
 
-/// For people: how a host of a lost cluster joins the restored one.
+/// Returns instructions for joining a host of a lost cluster to the restored cluster.
 pub(crate) fn after_restore() -> String {
     format!(
         "To join a cluster that was restored from it, stop eggsfs.target, move secret, shuckle, shard and crossdir out of {STATE}, \
@@ -133,16 +134,17 @@ pub(crate) fn wildcard_address(host: &str) -> &'static str {
     }
 }
 
-/// That of a machine which has just one, beside loopback.
+/// Returns the machine's address if it has exactly one besides loopback.
 fn only_address() -> Option<IpAddr> {
     let listed = Command::new("hostname").arg("--all-ip-addresses").output().ok()?.stdout;
     String::from_utf8(listed).ok()?.trim().parse().ok()
 }
 
-/// How others reach this machine: by `name` if that is its own address here. Otherwise by its address on the
-/// way to one of `others`.
+/// Returns the address at which others reach this machine. That is `name` if it resolves to one of the
+/// machine's addresses, and otherwise the local address on the route to one of `others`.
 pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
-    // Nothing is sent. Without others, an address that is reserved for examples stands for the default route.
+    // No packets are sent. If `others` is empty, an address reserved for documentation selects the default
+    // route.
     let own = |other: &str| {
         let other = other.to_socket_addrs().ok()?.next()?;
         let socket = UdpSocket::bind(if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;

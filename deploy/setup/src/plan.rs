@@ -1,4 +1,4 @@
-//! What an operation writes and starts on this machine.
+//! The files that an operation writes, and the services that it starts, on this machine.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -13,13 +13,14 @@ use crate::{Disk, Error, Result, about, machine};
 const RESTART_MARK: &str = "/run/eggsfs.restart";
 const OWN_UNITS: &str = "/etc/systemd/system";
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
-/// Stops and starts all services of a host.
+/// The systemd target that stops and starts all services of a host.
 const TARGET: &str = "eggsfs.target";
 const TARGET_TEXT: &str = include_str!("../../systemd/eggsfs.target");
 /// The sandbox of the units hides these folders.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-/// Files to write, folders to give to the services, and units to start. Its text is for people.
+/// Files to write, folders to hand over to the services, and units to start. Its `Display` output is
+/// human-readable.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
     files: Vec<(PathBuf, String)>,
@@ -35,19 +36,20 @@ pub(crate) fn check_visible(path: &Path) -> Result {
     }
 }
 
-/// A path as one word of a unit file.
+/// Quotes a path as one word of a unit file.
 fn word(path: &str) -> String {
     format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%"))
 }
 
 impl Plan {
-    /// Starts services with these settings. `new` are the disks that they did not have before.
+    /// Plans starting services with these settings. `new` are the disks that they did not have before.
     pub(crate) fn of(services: &[Settings], new: &[Disk]) -> Result<Plan> {
         let mut plan = Plan::default();
         for disk in new {
             plan.folders.extend(disk.checked_folder()?);
         }
-        // Units that are already installed may be no part of the target, which would then do nothing.
+        // Write the target only together with units. Units that are already installed may not belong to the
+        // target, which would then do nothing.
         let writes_units = services.iter().any(|settings| !is_installed(&settings.service.unit()));
         if writes_units && !is_installed(TARGET) {
             plan.files.push((Path::new(OWN_UNITS).join(TARGET), TARGET_TEXT.to_owned()));
@@ -60,7 +62,7 @@ impl Plan {
             plan.files.push((settings.path(), settings.text.clone()));
             let disks = Disk::all(settings)?;
             if !disks.is_empty() {
-                // With the `-`, a disk that is missing does not keep the others from being served.
+                // The `-` prefix keeps a missing disk from preventing the others from being served.
                 let folders = disks.iter().filter(|disk| !disk.is_bucket());
                 let lines = folders
                     .map(|disk| format!("ReadWritePaths={}\n", word(&format!("-{}", disk.path))))
@@ -74,19 +76,20 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Writes the files, and starts the services. Those that run already are restarted only if a file has
-    /// changed, or if `restart`.
+    /// Writes the files, and starts the services. Running services are restarted only if a file has changed
+    /// or `restart` is set.
     pub(crate) fn apply(&self, restart: bool) -> Result {
         machine::make_user()?;
         self.folders.iter().try_for_each(|folder| machine::give(folder))?;
-        // The mark outlives a command that is interrupted between the write and the restart.
+        // The marker file makes sure that the restart still happens if the command is interrupted between the
+        // write and the restart.
         if self.changes().next().is_some() {
             fs::write(RESTART_MARK, "").map_err(about(RESTART_MARK))?;
         }
         let restart = restart || Path::new(RESTART_MARK).exists();
         self.write()?;
         machine::run("systemctl", ["daemon-reload"])?;
-        // One by one: the first registry makes the secret that the others need.
+        // Start the units one by one, because the first registry creates the secret that the others need.
         for unit in &self.units {
             machine::run("systemctl", ["enable", unit])?;
             machine::run("systemctl", [if restart { "restart" } else { "start" }, unit])?;
@@ -95,7 +98,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Whether [`apply`](Plan::apply) restarts services that run.
+    /// Returns whether [`apply`](Plan::apply) would restart running services.
     pub(crate) fn restarts(&self) -> bool {
         self.changes().next().is_some() || Path::new(RESTART_MARK).exists()
     }
@@ -114,7 +117,7 @@ fn is_installed(unit: &str) -> bool {
     PACKAGED_UNITS.into_iter().chain([OWN_UNITS]).any(|folder| Path::new(folder).join(unit).exists())
 }
 
-/// The unit of a service, for the programs beside this one.
+/// Returns a service's unit file, adjusted to run the program that is next to this executable.
 fn unit_text(service: Service) -> Result<String> {
     let name = service.program();
     let program = std::env::current_exe().map_err(about(&name))?.with_file_name(&name);
@@ -124,7 +127,7 @@ fn unit_text(service: Service) -> Result<String> {
     Ok(text.replace(&format!("=/usr/bin/{name} "), &format!("={} ", word(&program.to_string_lossy()))))
 }
 
-/// Whole or not at all, and readable for the services whatever the umask is.
+/// Replaces a file atomically, and makes it readable by the services regardless of the umask.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     let temporary = path.with_extension("new");

@@ -12,16 +12,17 @@ use eggs_proto::ClusterId;
 
 use crate::{Error, Result, about, machine};
 
-/// Writes the secret of the cluster that has invited to `path`, which must not exist.
+/// Redeems an invitation, and writes the cluster's secret to `path`, which must not exist.
 ///
 /// # Errors
-/// If the invitation was used or is too old. It is not used up if the file cannot be made.
+/// Fails if the invitation was already used or has expired. The invitation is not consumed if the file cannot
+/// be created.
 pub async fn accept(invitation: &Invitation, path: &Path, timeout: Duration) -> Result<ClusterId> {
     let file = SecretFile::begin(path).map_err(about(path))?;
     let member = invitation.accept(timeout).await?;
     file.finish(&member.secret).map_err(about(path))?;
     if member.is_closed {
-        // The daemons here must know it before they have heard from another host.
+        // The local daemons must know that the cluster is closed before they have contacted another host.
         load(path)?.gate().learn_closed();
     }
     Ok(member.cluster)
@@ -31,7 +32,7 @@ pub(crate) fn load(path: &Path) -> Result<Secret> {
     Secret::load(path).map_err(|error| Error::Refused(error.to_string()))
 }
 
-/// Gets the secret for the services, unless an earlier attempt has.
+/// Obtains the secret for the services, unless an earlier attempt already did.
 pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result {
     let state = Path::new(machine::STATE);
     let path = Path::new(machine::SECRET);
@@ -66,7 +67,8 @@ pub(crate) async fn connect(addresses: &[String], timeout: Duration) -> Result<C
     Ok(Client::builder().addresses(addresses).secret(secret).timeout(timeout).connect().await?)
 }
 
-/// The file of a secret, under another name until it is whole, so that no daemon reads half of it.
+/// A secret file being written. It has a temporary name until it is complete, so that no daemon reads half of
+/// it.
 struct SecretFile<'a> {
     path: &'a Path,
     temporary: PathBuf,
@@ -85,11 +87,12 @@ impl SecretFile<'_> {
         Ok(SecretFile { path, temporary, file })
     }
 
-    /// Links the file instead of renaming it, since that replaces nothing.
+    /// Writes the secret and moves the file into place. This uses a hard link instead of a rename, so that an
+    /// existing file is never replaced.
     fn finish(mut self, secret: &[u8]) -> io::Result<()> {
         writeln!(self.file, "{}", data_encoding::HEXLOWER.encode(secret))?;
         self.file.sync_all()?;
-        // What was known of an earlier cluster does not hold for this one.
+        // State recorded for an earlier cluster does not apply to this one.
         Secret::forget_cluster(self.path);
         fs::hard_link(&self.temporary, self.path)?;
         let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());

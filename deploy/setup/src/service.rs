@@ -7,7 +7,7 @@ pub(crate) enum Service {
     Crossdir,
     Blockd,
     Janitor,
-    /// All the others in one process.
+    /// All the other services in one process.
     Host,
 }
 
@@ -16,7 +16,7 @@ impl Service {
     pub const SEPARATE: [Service; 5] =
         [Service::Shuckle, Service::Shard, Service::Crossdir, Service::Blockd, Service::Janitor];
 
-    /// The name of its settings file, without the extension.
+    /// Returns the name of the service's settings file, without the extension.
     pub fn name(self) -> &'static str {
         match self {
             Service::Shuckle => "shuckle",
@@ -36,7 +36,7 @@ impl Service {
         format!("{}.service", self.program())
     }
 
-    /// The port at which other hosts reach it.
+    /// Returns the port at which other hosts reach the service.
     pub fn port(self) -> u16 {
         match self {
             Service::Shuckle | Service::Host => 5000,
@@ -47,7 +47,7 @@ impl Service {
         }
     }
 
-    /// Its unit file as the package has it.
+    /// Returns the service's unit file as shipped in the package.
     pub fn packaged_unit(self) -> &'static str {
         match self {
             Service::Shuckle => include_str!("../../systemd/eggs-shuckle.service"),

@@ -42,7 +42,7 @@ impl Settings {
         self.find(key).is_some()
     }
 
-    /// The texts of a list, or the one text.
+    /// Returns the strings in a list, or the value itself if it is a single string.
     pub fn texts(&self, key: &str) -> Vec<String> {
         match self.find(key).map(Spanned::into_inner) {
             Some(Value::Array(values)) => {
@@ -74,7 +74,7 @@ impl Settings {
         }
     }
 
-    /// Adds to a list what it lacks.
+    /// Appends the values that a list does not contain yet.
     pub fn add(&mut self, key: &str, more: impl IntoIterator<Item = String>) {
         let mut all = self.texts(key);
         for text in more {

@@ -1,4 +1,4 @@
-//! The routes of the port, and who may use them.
+//! The HTTP routes of the cache's port, and their access control.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::files;
 use crate::server::Shared;
 
-/// Files in one answer of `/api/cache`.
+/// Maximum number of files in one `/api/cache` response.
 const PAGE: u32 = 256;
-/// No browser shows, runs or embeds an answer.
+/// Headers that stop browsers from rendering, running or embedding a response.
 const HEADERS: [(&str, &str); 4] = [
     ("x-content-type-options", "nosniff"),
     ("content-security-policy", "default-src 'none'; sandbox"),
@@ -30,7 +30,7 @@ const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
-/// A status, and the text of `{"error": …}`.
+/// An error response: a status, and the message for `{"error": …}`.
 #[derive(Debug)]
 pub(crate) struct Failure(pub StatusCode, pub String);
 
@@ -87,8 +87,9 @@ pub(crate) fn router(state: &Arc<Shared>) -> Router {
         .merge(eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus()))
 }
 
-/// A browser of the local user would pass for that user. It names the page that makes a request, or at least
-/// its kind; programs do neither.
+/// Rejects requests from web pages and from callers without a token. The local user's browser would otherwise
+/// be accepted as that user. Browsers identify the page that makes a request, or at least its kind, and other
+/// programs do not.
 async fn guard(request: Request, next: Next) -> Response {
     let is_of_page = request.headers().contains_key(header::ORIGIN)
         || request.headers().contains_key(header::REFERER)
@@ -116,7 +117,7 @@ async fn read_piece(State(state): State<Arc<Shared>>, request: Request) -> Respo
     }
 }
 
-/// The bytes of a parameter of the query.
+/// Returns the decoded bytes of a query parameter.
 pub(crate) fn parameter(uri: &Uri, name: &str) -> Option<Vec<u8>> {
     let value = uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
     Some(percent_decode_str(&value.replace('+', " ")).collect())
@@ -131,7 +132,7 @@ async fn peers(State(state): State<Arc<Shared>>) -> Answer {
     Ok(Json(json!({ "peers": peers })).into_response())
 }
 
-/// Sends this cache's heartbeat now, and answers with the peer if the registry has heard of it lately.
+/// Sends this cache's heartbeat now, and returns the given peer if it has reported to the registry recently.
 async fn heartbeat(State(state): State<Arc<Shared>>, Path(id): Path<String>) -> Answer {
     state.heartbeat().await?;
     let peer = state
@@ -146,7 +147,8 @@ async fn heartbeat(State(state): State<Arc<Shared>>, Path(id): Path<String>) -> 
         .into_response())
 }
 
-/// A cache knows no names, so this looks for the files of one directory in it.
+/// Lists the cached files of one directory. The cache does not store names, so this lists the directory and
+/// looks up each file.
 async fn cached_files(State(state): State<Arc<Shared>>, uri: Uri) -> Answer {
     let client = &state.config.client;
     let after = parameter(&uri, "after").unwrap_or_default().into();

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::api::{Answer, Failure, json_peer, parameter};
 use crate::server::Shared;
 
-/// What all transfers may hold together. Others wait.
+/// Total memory that all transfers may hold. Further transfers wait.
 const MEMORY_MIB: usize = 1024;
 /// How long a transfer waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub(crate) async fn answer(State(state): State<Arc<Shared>>, request: Request) -
         }
         (method @ (Method::GET | Method::HEAD), None) => {
             match (state.config.client.open(&path).await, path.strip_suffix(b"/size")) {
-                // A file has nothing below it, so this hides no file that is called `size`.
+                // A file has no children, so this cannot hide a file named `size`.
                 (Err(error), Some(file)) if error.refusal() == Some(Refusal::NotDirectory) => {
                     Ok(Json(json!({ "size": state.config.client.open(file).await?.size() })).into_response())
                 }
@@ -74,7 +74,7 @@ async fn send(state: &Shared, path: &[u8], file: FileReader, request: HeaderMap,
     Ok((status, headers, attachment, Body::from_stream(chunks)).into_response())
 }
 
-/// The file gets its name only if the whole body has come. Missing directories are made.
+/// Stores a file. It is published only after the whole body has arrived. Missing directories are created.
 async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
     let client = &state.config.client;
     if request.headers().contains_key(header::CONTENT_RANGE) || path.ends_with(b"/") {
@@ -93,7 +93,8 @@ async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
         .into_response())
 }
 
-/// Which tier has how much of a file. With `warm`, the peers first fetch what they lack.
+/// Reports how much of a file each cache tier holds. If `warm` is set, the peers first fetch what they are
+/// missing.
 async fn locate(state: &Shared, path: &[u8], warm: bool) -> Answer {
     let file = state.config.client.open(path).await?;
     let at_peer = |found: &AtPeer| json!({ "peer": json_peer(&found.peer), "home_bytes": found.bytes, "cached_bytes": found.cached });

@@ -1,11 +1,11 @@
-//! `eggsctl cache serve`: one port on which a host serves its cache to peers, and files to programs that
-//! speak HTTP (ADR 0051).
+//! `eggsctl cache serve`: one port on which a host serves its cache to peers, and files to HTTP clients (ADR
+//! 0051).
 //!
-//! The port is that of a closed cluster whose secret is the one of the peers. So it answers the local user
-//! who runs it, and over TLS those who have the same login. `server` registers and serves, `api` has the
-//! routes, and `files` those for contents.
+//! The port behaves like a closed cluster's port, with the peers' secret as the cluster secret. It therefore
+//! serves the local user who runs it and, over TLS, anyone with the same login. `server` registers and
+//! serves, `api` has the routes, and `files` has the routes for file contents.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod api;
 mod files;

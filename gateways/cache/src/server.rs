@@ -16,19 +16,19 @@ use tokio::time::{sleep, timeout};
 
 use crate::{api, files};
 
-/// A cache whose disk does not answer for this long is reported as it was before.
+/// If the cache's disk does not respond within this time, the previous usage is reported.
 const USAGE_MAX: Duration = Duration::from_millis(500);
 
-/// What [`serve`] serves.
+/// Configuration for [`serve`].
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Requests act with its login.
+    /// The client whose login is used for all requests.
     pub client: Client,
-    /// The cache that the client uses, and the one for peers.
+    /// The cache that the client uses. `for_peers` is the cache that is served to peers.
     pub own: Cache,
     pub for_peers: Cache,
     pub host: String,
-    /// Where other hosts reach the port.
+    /// The address at which other hosts reach the port.
     pub advertised: String,
 }
 
@@ -42,12 +42,12 @@ pub(crate) struct Shared {
     pub is_registered: Mutex<bool>,
 }
 
-/// What a program on another host needs for the REST API of all caches with one login.
+/// The credentials that a program on another host needs for the REST API of all caches that share one login.
 #[derive(Clone)]
 pub struct Access {
-    /// For the header `Authorization: Bearer TOKEN`.
+    /// The token for the `Authorization: Bearer TOKEN` header.
     pub token: String,
-    /// As PEM: the certificate that signs those of the ports.
+    /// The CA certificate that signs the ports' certificates, in PEM format.
     pub certificate: String,
 }
 
@@ -58,7 +58,7 @@ impl std::fmt::Debug for Access {
 }
 
 impl Access {
-    /// That of the client's login.
+    /// Returns the credentials for the client's login.
     pub async fn of(client: &Client) -> Result<Access, ClientError> {
         let secret = secret_of(&Home::register(client, None, false).await?)?.to_array();
         let der = eggs_wire::authority_certificate(&secret)
@@ -76,10 +76,10 @@ fn secret_of(caches: &pb::Caches) -> Result<Secret, ClientError> {
     Ok(Secret::from_bytes(bytes))
 }
 
-/// Serves until `stop`. `ready` is called once peers can find it.
+/// Serves until `stop` is cancelled. `ready` is called once peers can find the cache.
 ///
 /// # Errors
-/// If the registry does not answer at first, or the login is revoked later.
+/// Fails if the registry does not respond at startup, or if the login is revoked later.
 pub fn serve<'a>(
     config: Config,
     listener: TcpListener,
@@ -126,7 +126,7 @@ pub fn serve<'a>(
 }
 
 impl Shared {
-    /// Returns the secret of the peers.
+    /// Sends a heartbeat to the registry, and returns the peers' secret.
     pub async fn heartbeat(&self) -> Result<Secret, ClientError> {
         if let Ok(Some(usage)) = timeout(USAGE_MAX, self.home.usage()).await {
             let mut entry = self.own_entry.lock();
@@ -148,7 +148,8 @@ impl Shared {
         secret_of(&listed)
     }
 
-    /// Sends heartbeats until the peers have another secret, as they do when the cluster is closed.
+    /// Sends heartbeats until the peers' secret changes, which happens when the cluster is closed. Returns
+    /// the new secret.
     async fn until_another(&self, secret: &Secret) -> Result<Secret, ClientError> {
         loop {
             sleep(HEARTBEAT_INTERVAL).await;

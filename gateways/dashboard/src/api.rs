@@ -36,12 +36,12 @@ use crate::caller::{Who, guard};
 use crate::error::{Code, Error, Result};
 
 const DESCRIPTION: &str = include_str!("../openapi.yaml");
-/// The longest JSON of a request. It has room for many moves.
+/// Maximum size of a JSON request body. It is large enough for many moves.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 type Routes = Router<Arc<Shared>>;
 
-/// What the requests of all callers share.
+/// Resources shared by the requests of all callers.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     answer: answer::Recent,
@@ -52,7 +52,7 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    /// What all downloads read from the cluster at a time.
+    /// Returns the budget that limits how much all downloads read from the cluster at a time.
     pub fn downloads(&self) -> eggs_transfer::Budget {
         self.transfers.downloads.clone()
     }
@@ -83,10 +83,10 @@ pub(crate) fn router(state: &Arc<Shared>) -> Router {
         .with_state(Arc::clone(state))
 }
 
-/// The query of a request. Unlike axum's, its refusal is JSON.
+/// Extractor for a request's query. Unlike axum's, it reports errors as JSON.
 struct Params<T>(T);
 
-/// The JSON body of a request, likewise.
+/// Extractor for a request's JSON body. Unlike axum's, it reports errors as JSON.
 struct Input<T>(T);
 
 impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
@@ -109,7 +109,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
     }
 }
 
-/// The answer of a change that has nothing to report.
+/// The response to a change that has nothing to report.
 #[derive(Serialize)]
 struct Done {
     done: bool,

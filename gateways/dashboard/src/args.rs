@@ -15,8 +15,8 @@ pub struct DashboardArgs {
     /// The private key of --dashboard-certificate, as PEM
     #[arg(long, value_name = "FILE", requires = "dashboard_certificate")]
     dashboard_key: Option<PathBuf>,
-    /// Also serve share links on this address and port, in plain HTTP, and nothing else. Point a tunnel or a
-    /// proxy there
+    /// Serve only share links on this additional address and port, over plain HTTP. Point a tunnel or a proxy
+    /// there
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) links_listen: Option<SocketAddr>,
 }
@@ -26,10 +26,10 @@ impl DashboardArgs {
         self.dashboard_certificate.as_deref().zip(self.dashboard_key.as_deref())
     }
 
-    /// These settings as flags for another process, which may have another working directory.
+    /// Converts these settings to flags for another process, which may have a different working directory.
     ///
     /// # Errors
-    /// The working directory of this process is unknown.
+    /// Fails if this process's working directory cannot be determined.
     pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
         let mut flags =
             Vec::from_iter(self.links_listen.map(|address| format!("--links-listen={address}").into()));

@@ -1,4 +1,5 @@
-//! Who sends a request to the API, and whether a page of another site has made the browser send it (DB-3).
+//! Identifies the sender of an API request, and refuses requests that a page of another site made the browser
+//! send (DB-3).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,11 +21,13 @@ use crate::clients::Connection;
 use crate::error::{Code, Error, Result};
 use crate::sessions::PASS_AGE_MAX;
 
-/// A browser sends this header for another site only if the port agrees, which it never does.
+/// Header required on requests that change something. A browser sends it cross-site only if the server allows
+/// that, and this server never does.
 pub(crate) const REQUEST_HEADER: &str = "x-eggs-request";
 const NO_LOGIN: &str =
     "this cluster is closed: log in with your login, or with a link from `eggsctl dashboard`";
-/// No browser keeps an answer of the API, runs it, or embeds it in another site (DB-4).
+/// Headers that stop browsers from caching an API response, running it, or embedding it in another site
+/// (DB-4).
 const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
     ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
@@ -33,27 +36,27 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-content-type-options", "nosniff"),
 ];
 
-/// How a caller is known.
+/// How a caller was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Login {
-    /// A session, whether it has begun with a link or a pasted login.
+    /// A session, started with either a link or a pasted login.
     Link,
     /// The user who runs this daemon, on its host.
     Local,
     Pass,
-    /// The cluster is open.
+    /// The caller is anonymous, in an open cluster.
     None,
 }
 
-/// The sender of a request. Unlike a [`Caller`], it needs no answer of the cluster.
+/// The sender of a request. Unlike a [`Caller`], it can be determined without contacting the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Who {
     pub login: Login,
-    /// `None`: anybody in an open cluster.
+    /// The sender's pass. `None` means an anonymous user of an open cluster.
     pub pass: Option<Pass>,
-    /// Why this sender gets no client and no link: it has no login, and has named this host as another site
-    /// could.
+    /// If set, the reason why this sender gets no client and no link: it has no login, and addressed this
+    /// host by a name that another site could control.
     pub misnamed: Option<String>,
 }
 
@@ -65,14 +68,15 @@ pub(crate) struct Caller {
     _connection: Arc<Connection>,
 }
 
-/// Refuses the requests of other sites, and notes who has sent the rest.
+/// Refuses cross-site requests, and records the sender of all others.
 pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let mut response = match check_site(&request) {
         Ok(()) => {
-            // A stranger is refused by the routes that ask who it is. Logging in and out do not.
+            // An unauthenticated sender is refused by the routes that extract the sender. The login and
+            // logout routes do not.
             let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
             let mut who = refreshed.and_then(|()| Who::of(&state, &request));
-            // A revoke may have ended the pass that has just come.
+            // Retry once, because a revocation may have invalidated the pass that was just fetched.
             if who.as_ref().is_err_and(|error| error.code == Code::Login) {
                 let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
                 who = refreshed.and_then(|()| Who::of(&state, &request));
@@ -92,12 +96,12 @@ pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request
     response
 }
 
-/// For routes that go by the port's caller. The port gives no rights to a session whose pass a revoke has
-/// ended.
+/// Middleware that refreshes a session for routes that use the port's caller. The port gives no rights to a
+/// session whose pass was invalidated by a revocation.
 pub(crate) async fn renew(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let at_port = caller_of(request.extensions());
     let has_no_role = matches!(at_port, access::Caller::Known { role: Role::Stranger, .. });
-    // Without a pass, only a cookie makes a user of the sender.
+    // If the request has no pass, the sender can only have been identified by a cookie.
     if has_no_role && !at_port.is_stranger() && shown_pass(request.headers()).is_none() {
         let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
         match refreshed.and_then(|()| Who::of(&state, &request)) {
@@ -110,13 +114,14 @@ pub(crate) async fn renew(State(state): State<Arc<Shared>>, mut request: Request
 
 async fn refresh(state: &Shared, headers: &HeaderMap, route: &str) -> Result<()> {
     let Some(token) = state.sessions.cookie_in(headers) else { return Ok(()) };
-    // A page asks for its session when it is loaded, which is what people do after they were given a grant.
+    // Always refresh for `/session`. The page requests it on load, and users reload the page after receiving
+    // a grant.
     let age_max = if route == "/session" { Duration::ZERO } else { PASS_AGE_MAX };
     state.sessions.refresh(token, state.secret.gate(), &state.passes, age_max).await
 }
 
 fn check_site(request: &Request) -> Result<()> {
-    // Another port of this host is `same-site`. `none` is an address that the user has typed.
+    // Another port of this host counts as `same-site`. `none` means that the user typed the address.
     let site = request.headers().get("sec-fetch-site");
     if is_of_other_site(request) || site.is_some_and(|site| site != "same-origin" && site != "none") {
         return Err(Code::Forbidden.with("pages of other sites cannot use this API"));
@@ -132,8 +137,8 @@ fn check_site(request: &Request) -> Result<()> {
 }
 
 impl Who {
-    /// As at the port, a pass counts first, then a cookie, then the local user, and an invalid one ends the
-    /// search (WI-13).
+    /// Identifies the sender. As at the port, a pass takes precedence, then a cookie, then the local user,
+    /// and an invalid credential ends the search (WI-13).
     fn of(state: &Shared, request: &Request) -> Result<Who> {
         let gate = state.secret.gate();
         let headers = request.headers();
@@ -150,7 +155,7 @@ impl Who {
         let (login, pass) = match (shown, cookie, caller_of(request.extensions())) {
             (Some(text), ..) => match std::str::from_utf8(text).ok().and_then(|text| gate.open(text)) {
                 Some(pass) if pass.role == Role::Daemon => (Login::Pass, Some(admin(&pass.name))),
-                // In an open cluster, an admin's login gives no more than no login.
+                // An admin's login gives no extra rights in an open cluster.
                 pass => (Login::Pass, pass.filter(|_| gate.is_closed())),
             },
             (None, Some(token), _) => (Login::Link, state.sessions.find(token, gate, Instant::now())),
@@ -163,7 +168,7 @@ impl Who {
             Some(pass) => Ok(Who { login, pass: Some(pass), misnamed: None }),
             None if gate.is_closed() => Err(Code::Login.with(NO_LOGIN)),
             None => {
-                // Another site can give a name of its own the address of this host.
+                // Another site can point one of its own names at this host's address (DNS rebinding).
                 let misnamed = (!is_asked_here(request, &state.advertised)).then(|| {
                     format!(
                         "without a login, files and history are shown only at localhost, an IP address or {}, so that no other site \
@@ -181,8 +186,8 @@ impl Who {
         self.misnamed.as_ref().map_or(Ok(()), |why| Err(Code::Forbidden.with(why)))
     }
 
-    /// Runs `work`, but drops it when the cluster closes and the sender has no login. The sender's client
-    /// shows no pass, so the closed cluster would take it for the local user, who is an admin.
+    /// Runs `work`, but cancels it if the cluster is closed and the sender has no login. The sender's client
+    /// presents no pass, so the closed cluster would mistake it for the local user, who is an admin.
     pub async fn while_let_in<T>(&self, secret: &Secret, work: impl Future<Output = T>) -> Result<T> {
         tokio::select! {
             biased;
@@ -191,17 +196,17 @@ impl Who {
         }
     }
 
-    /// In the cluster.
+    /// Returns the sender's cluster-wide role.
     pub fn role(&self) -> Role {
         self.pass.as_ref().map_or(Role::Writer, |pass| pass.role)
     }
 
-    /// In any directory.
+    /// Returns the sender's highest role in any directory.
     pub fn highest_role(&self) -> Role {
         self.pass.as_ref().map_or(Role::Writer, Pass::highest_role)
     }
 
-    /// The user and group of what it makes, if it has any.
+    /// Returns the uid and gid for files that the sender creates, if the sender has them.
     pub fn owner(&self) -> Option<(u32, u32)> {
         self.pass.as_ref()?.owner.map(|owner| (owner.uid, owner.gid))
     }
@@ -214,13 +219,14 @@ impl Who {
         self.pass.as_ref().map_or(access::Caller::Anybody, Pass::caller)
     }
 
-    /// As [`Who::need`], but a grant of the role on any directory is enough. The cluster checks later that
+    /// Like [`Who::need`], but a grant of the role on any directory is enough. The cluster checks later that
     /// the grant covers the path.
     pub fn need_anywhere(&self, role: Role, purpose: &str) -> Result<()> {
         if self.highest_role() >= role { Ok(()) } else { self.need(role, purpose) }
     }
 
-    /// Refuses early and in plain words what the cluster would refuse later. `purpose` is as in "uploading".
+    /// Refuses early, with a clear message, a request that the cluster would refuse later. `purpose`
+    /// describes the action, such as "uploading".
     pub fn need(&self, role: Role, purpose: &str) -> Result<()> {
         if self.role() >= role {
             return Ok(());

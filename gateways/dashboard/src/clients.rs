@@ -1,7 +1,7 @@
-//! A client of the cluster for each caller (DB-2).
+//! One cluster client for each caller (DB-2).
 //!
-//! The client shows a pass that this daemon signs, with the caller's name and role. So shards and the
-//! registry decide what the caller may do, and record the caller's name, as they do for `eggsctl`.
+//! The client presents a pass that this daemon signs, with the caller's name and role. The shards and the
+//! registry therefore decide what the caller may do, and record the caller's name, as they do for `eggsctl`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use tokio::sync::OnceCell;
 use crate::error::{Code, Result};
 use crate::passes::{Passes, TIMEOUT, ceiling};
 
-/// Each client has connections to many hosts. When there are this many, the one that was idle for longest
-/// makes room.
+/// Maximum number of clients, each of which has connections to many hosts. At the limit, the client that has
+/// been idle longest is evicted.
 const CLIENTS_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 
@@ -28,19 +28,20 @@ pub(crate) struct Clients {
     secret: Secret,
     advertised: String,
     passes: Passes,
-    /// With each is the time of its last use.
+    /// The connection of each user, with the time of its last use.
     all: Mutex<BTreeMap<User, (Arc<Connection>, Instant)>>,
 }
 
 /// The callers that share a client.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum User {
-    /// In an open cluster.
+    /// Anonymous callers of an open cluster.
     Anybody,
-    /// The client asks the registry for further passes, so it outlives a change of the user's grants.
+    /// A registered user. The client requests new passes from the registry, so it survives a change of the
+    /// user's grants.
     Registered { name: String, id: u64, ceiling: Option<Role> },
-    /// The registry cannot be asked for the pass: it is that of the local user or the secret, or a host is
-    /// not upgraded.
+    /// A pass that cannot be requested from the registry, because it belongs to the local user or the secret,
+    /// or because a host is not upgraded.
     Fixed { name: String, role: Role, number: u64, grants: Vec<(u64, i32)> },
 }
 
@@ -60,7 +61,7 @@ impl User {
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: OnceCell<Client>,
-    /// Of a [`User::Fixed`].
+    /// The trust and current pass, present only for a [`User::Fixed`].
     shown: Option<(Trust, Mutex<Pass>)>,
 }
 
@@ -74,8 +75,8 @@ impl Clients {
         }
     }
 
-    /// Connects if this caller has no client yet. Without a pass, the client shows nothing, so its work must
-    /// end when the cluster closes (`Who::while_let_in`).
+    /// Returns the caller's client, connecting if there is none yet. A client without a pass presents no
+    /// credentials, so its work must end when the cluster is closed (`Who::while_let_in`).
     pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<Connection>)> {
         let connection = self.connection(pass)?;
         if let Some(pass) = pass.filter(|pass| pass.id != 0) {
@@ -88,7 +89,7 @@ impl Clients {
             self.show(trust, pass);
         }
         let builder = Client::builder().address(&self.advertised).timeout(TIMEOUT);
-        // An open cluster ignores passes, and wants the secret for what only admins may do.
+        // An open cluster ignores passes, and requires the secret for admin-only operations.
         let is_operator =
             pass.is_some_and(|pass| pass.role == Role::Admin) && !self.secret.gate().is_closed();
         let builder =

@@ -1,4 +1,4 @@
-//! Refusals and failures as the API sends them: a status, a code for programs and a message for people.
+//! API errors. Each has an HTTP status, a machine-readable code and a human-readable message.
 
 use std::fmt;
 
@@ -23,7 +23,8 @@ pub(crate) enum Code {
     NotKept,
     Exists,
     Refused,
-    /// Also a full cluster, because released scripts expect this code for it. The message says which it is.
+    /// A quota is exceeded or the cluster is full. Released scripts expect this code for both, and the
+    /// message says which it is.
     Quota,
     Busy,
     Unavailable,
@@ -87,7 +88,7 @@ impl From<ClientError> for Error {
 impl From<TransferError> for Error {
     fn from(error: TransferError) -> Error {
         match error {
-            // Downloads wait without a deadline of their own.
+            // Only uploads can be busy, because downloads wait without a deadline of their own.
             TransferError::Busy => Code::Busy.with("too many uploads at a time"),
             TransferError::Cut | TransferError::Silent => Code::Invalid.with(error),
             TransferError::Cluster(error) => error.into(),

@@ -1,24 +1,24 @@
-//! The dashboard on the port of the registry: its page, its logins and its HTTP API (`openapi.yaml`).
+//! The dashboard on the registry's port: its page, its logins and its HTTP API (`openapi.yaml`).
 //!
-//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link or a login for a cookie,
-//! `passes` keeps its rights current, `caller` finds out who sends a request, `clients` connects to the
-//! cluster as that user, and `api` has the routes. The routes of earlier versions, which only show the
-//! cluster map, are in `eggs-shuckle`.
+//! [`link`] implements the request that `eggsctl dashboard` makes. `sessions` exchanges a link or a login for
+//! a cookie, `passes` keeps a session's rights current, `caller` identifies the sender of a request,
+//! `clients` connects to the cluster as that user, and `api` has the routes. The routes of earlier versions,
+//! which only show the cluster map, are in `eggs-shuckle`.
 //!
-//! Invariants, each with a test that shows it.
+//! The invariants, each with the tests that check it:
 //!
 //! - **DB-1** A link logs in one browser, once (`a_link_logs_in_once`).
-//! - **DB-2** The dashboard asks the cluster with the name and role of its caller, and a session ends when
-//!   that user is removed, expires or gets another role (`each_route_needs_its_role`,
+//! - **DB-2** The dashboard sends requests to the cluster with the name and role of its caller, and a session
+//!   ends when that user is removed, expires or gets another role (`each_route_needs_its_role`,
 //!   `a_session_ends_with_the_role_of_its_user`, `a_session_follows_the_grants_of_its_user`).
 //! - **DB-3** A page of another site can neither read files nor change anything
 //!   (`other_sites_trigger_nothing`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
 //! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only
-//!   while it lasts and its maker may read that (`a_link_shows_its_tree_and_nothing_else`,
+//!   while it is valid and its creator may read that file or tree (`a_link_shows_its_tree_and_nothing_else`,
 //!   `a_link_reads_as_its_maker_until_it_ends`).
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod api;
 mod args;
@@ -55,17 +55,16 @@ use crate::clients::Clients;
 use crate::passes::Passes;
 use crate::sessions::Sessions;
 
-/// The file of the certificate that the dashboard makes for itself, in the directory of the registry.
+/// The file name of the dashboard's self-signed certificate, in the registry's directory.
 const CERTIFICATE_FILE: &str = "dashboard.pem";
 /// How often passes are renewed, and unused sessions and clients are dropped. It is much less than an epoch.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The replica of the registry in this process. It also answers while the registry has no leader, which a
-/// client does not.
+/// The registry replica in this process. Unlike a client, it can reply even while the registry has no leader.
 pub trait Registry: fmt::Debug + Send + Sync + 'static {
     fn cluster(&self) -> Option<ClusterId>;
 
-    /// The cluster map, and why it is out of date if it is. The error is for people.
+    /// Returns the cluster map and, if it is out of date, the reason. The error is a human-readable message.
     fn map(&self) -> BoxFuture<'_, Result<(pb::ClusterMapReply, Option<String>), String>>;
 }
 
@@ -73,7 +72,7 @@ pub trait Registry: fmt::Debug + Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct Dashboard {
     state: Arc<Shared>,
-    /// It ends with the last clone.
+    /// The task that serves the share link port. It is aborted when the last clone is dropped.
     port_of_links: Arc<OnceLock<AbortOnDropHandle<()>>>,
 }
 
@@ -82,7 +81,8 @@ struct Shared {
     registry: Box<dyn Registry>,
     secret: Secret,
     advertised: String,
-    /// Set only if this process runs a gateway: the cluster does not know where the others are.
+    /// The S3 gateway's URL. It is set only if this process runs a gateway, because the cluster does not know
+    /// where other gateways are.
     s3_endpoint: OnceLock<String>,
     certificate: Arc<BrowserCertificate>,
     sessions: Sessions,
@@ -94,7 +94,8 @@ struct Shared {
 }
 
 impl Dashboard {
-    /// Must be called within a tokio runtime. `directory` and `advertised` are those of the registry.
+    /// Creates the dashboard. Must be called within a tokio runtime. `directory` and `advertised` are the
+    /// registry's directory and address.
     pub fn new(registry: impl Registry, secret: &Secret, directory: &Path, advertised: &str) -> Dashboard {
         let passes = Passes::new(secret, advertised);
         let state = Arc::new_cyclic(|state| Shared {
@@ -113,24 +114,24 @@ impl Dashboard {
         Dashboard { state, port_of_links: Arc::default() }
     }
 
-    /// Shows browsers the operator's certificate, if `args` name one.
+    /// Serves the operator's certificate to browsers, if `args` name one.
     ///
     /// # Errors
-    /// For people: its files cannot be used.
+    /// Returns a human-readable message if the certificate's files cannot be used.
     pub fn use_certificate(&self, args: &DashboardArgs) -> Result<(), String> {
         args.files().map_or(Ok(()), |(chain, key)| self.state.certificate.use_files(chain, key))
     }
 
-    /// Shows this URL of an S3 gateway with new access keys. Only the first call counts.
+    /// Sets the S3 gateway URL that is shown with new access keys. Only the first call has an effect.
     pub fn set_s3_endpoint(&self, url: String) {
         let _ = self.state.s3_endpoint.set(url);
     }
 
-    /// Opens the port that serves only share links, if `args` name one. It knows no users, so no visitor can
-    /// pass for the local one.
+    /// Opens the port that serves only share links, if `args` name one. That port does not identify users, so
+    /// no visitor can be mistaken for the local user.
     ///
     /// # Errors
-    /// For people: the address cannot be used.
+    /// Returns a human-readable message if the address cannot be used.
     pub async fn serve_links(&self, args: &DashboardArgs) -> Result<(), String> {
         let Some(address) = args.links_listen else { return Ok(()) };
         let listener = server::bind(address).await.map_err(|error| error.to_string())?;
@@ -147,7 +148,7 @@ impl Dashboard {
         page::router_of(|_| true).nest("/api/v1", api::router(&self.state)).merge(shared::router(&self.state))
     }
 
-    /// Has other routes of the port see the present rights of a browser's user.
+    /// Wraps other routes of the port so that they see the current rights of a browser's user.
     pub fn with_sessions(&self, routes: Router) -> Router {
         routes.route_layer(from_fn_with_state(Arc::clone(&self.state), caller::renew))
     }

@@ -14,7 +14,7 @@ use tower::ServiceExt as _;
 
 use crate::caller::REQUEST_HEADER;
 
-/// A replica that is silent for this long is away, and the next one is asked.
+/// A replica that does not reply within this time is considered offline, and the next one is tried.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 const ONE_REQUEST: Purpose = Purpose {
@@ -25,11 +25,12 @@ const ONE_REQUEST: Purpose = Purpose {
     pings_idle: false,
 };
 
-/// What a replica answers.
+/// A login link, as returned by a replica.
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Link {
-    /// `None`: the cluster is open, and the caller may do no more than anybody.
+    /// The login token. `None` means that the cluster is open and the caller has no more rights than an
+    /// anonymous user.
     pub token: Option<String>,
     pub user: Option<String>,
     pub role: String,
@@ -37,21 +38,22 @@ pub struct Link {
     pub seconds: u64,
     /// SHA-256 of the certificate that browsers get, in hexadecimal pairs.
     pub fingerprint: String,
-    /// Whether the dashboard has made that certificate itself, so that browsers warn.
+    /// Whether the dashboard created that certificate itself, in which case browsers show a warning.
     pub self_signed: bool,
 }
 
 impl Link {
-    /// What to open. `address` is `HOST:PORT` of the replica that has answered. Browsers do not send the
-    /// token, which is in the fragment.
+    /// Returns the URL to open. `address` is the `HOST:PORT` of the replica that issued the link. The token
+    /// is in the fragment, which browsers do not send.
     pub fn url(&self, address: &str) -> String {
         let fragment = self.token.as_ref().map(|token| format!("#login={token}"));
         format!("https://{address}/{}", fragment.unwrap_or_default())
     }
 }
 
-/// A link for the user of `client`, or for a lower `role`, and the address of the replica at which it works.
-/// That is `address`, or else the first one that answers.
+/// Requests a link for the user of `client`, optionally limited to a lower `role`. Returns it with the
+/// address of the replica at which it works. That is `address` if given, and otherwise the first replica that
+/// replies.
 pub fn ask<'a>(
     client: &'a Client,
     address: Option<&'a str>,
@@ -77,8 +79,8 @@ pub fn ask<'a>(
     })
 }
 
-/// The addresses that the client was given come first, because those of the map mean nothing behind a
-/// forwarded port.
+/// Returns the addresses of the registry's replicas. The addresses that the client was given come first,
+/// because the map's addresses are useless behind a forwarded port.
 async fn replicas(client: &Client) -> Result<Vec<String>, ClientError> {
     let mut addresses = client.options().shuckle.clone();
     for store in client.cluster_map().await?.stores {
@@ -90,7 +92,7 @@ async fn replicas(client: &Client) -> Result<Vec<String>, ClientError> {
 }
 
 async fn ask_at(client: &Client, address: &str, role: Option<Role>) -> Result<Link, String> {
-    // A pass is shown only over TLS, also to an open cluster.
+    // A pass is presented only over TLS, even to an open cluster.
     let trust = client.trust().map(Trust::as_if_closed);
     let channel =
         eggs_wire::connect(address, &ONE_REQUEST, trust.as_ref()).map_err(|error| error.to_string())?;
@@ -113,7 +115,7 @@ async fn ask_at(client: &Client, address: &str, role: Option<Role>) -> Result<Li
     })
 }
 
-/// The words of the innermost error. Those around it say only "transport error".
+/// Returns the message of the innermost error. The outer ones say only "transport error".
 fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
 }

@@ -1,11 +1,13 @@
-//! The files of the page. They are built from `web/src` and checked in, so a checkout with only Rust builds.
+//! The static files of the page. They are built from `web/src` and checked in, so that a checkout can be
+//! built with only a Rust toolchain.
 
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
 
 const ICON: &str = include_str!("../web/dist/egg.svg");
-/// Path, content type and text. They are the same for every cluster, so strangers may have them.
+/// The path, content type and text of each file. The files are the same for every cluster, so they are served
+/// without authentication.
 const FILES: [(&str, &str, &str); 6] = [
     ("/", "text/html; charset=utf-8", include_str!("../web/dist/index.html")),
     ("/assets/app.js", "text/javascript; charset=utf-8", include_str!("../web/dist/app.js")),
@@ -15,7 +17,7 @@ const FILES: [(&str, &str, &str); 6] = [
     ("/favicon.ico", "image/svg+xml", ICON),
 ];
 
-/// Only our own files may run or load, whatever text gets into the page.
+/// Allows only our own files to run or load, whatever text gets into the page.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -28,7 +30,7 @@ pub(crate) fn router_of(wanted: fn(&str) -> bool) -> Router {
     FILES.into_iter().filter(|(path, ..)| wanted(path)).fold(Router::new(), |router, (path, kind, text)| {
         let headers = [
             (header::CONTENT_TYPE, kind),
-            // A page of the last version must not use the API of the next one.
+            // A cached page from the previous version must not be used with the new version's API.
             (header::CACHE_CONTROL, "no-cache"),
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

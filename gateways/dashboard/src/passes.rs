@@ -10,12 +10,13 @@ use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb;
 use tokio::sync::OnceCell;
 
-/// People do not wait as long as programs.
+/// Timeout for requests to the cluster. It is short because interactive users do not wait as long as
+/// programs.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, ClientError>;
 
-/// Clones share one client.
+/// Requests users' passes from the registry. Clones share one client.
 #[derive(Debug, Clone)]
 pub(crate) struct Passes {
     secret: Secret,
@@ -23,7 +24,7 @@ pub(crate) struct Passes {
     client: Arc<OnceCell<Client>>,
 }
 
-/// Renews the pass of a client, so that a transfer outlives the revoke of another grant.
+/// Renews a client's pass, so that a transfer survives the revocation of an unrelated grant.
 #[derive(Debug)]
 struct Issuer {
     passes: Passes,
@@ -35,7 +36,8 @@ impl Passes {
         Passes { secret: secret.clone(), advertised: advertised.to_owned(), client: Arc::default() }
     }
 
-    /// It may do everything, so no request of a caller is sent with it.
+    /// Returns the client that uses the cluster secret. It has full access, so callers' requests are never
+    /// sent through it.
     pub async fn client(&self) -> Result<&Client> {
         let connect = || {
             let builder = Client::builder().address(&self.advertised).timeout(TIMEOUT);
@@ -44,18 +46,18 @@ impl Passes {
         self.client.get_or_try_init(connect).await
     }
 
-    /// `None`: the login is wrong, has expired, or is of another cluster. The addresses in it are never
-    /// asked.
+    /// Returns the pass for a login, or `None` if the login is wrong, has expired, or belongs to another
+    /// cluster. The addresses in the login are never contacted.
     pub async fn of_login(&self, login: &Login) -> Result<Option<Pass>> {
-        // Its secret is no business of this cluster's registry.
+        // Never send another cluster's login secret to this cluster's registry.
         if login.authority != self.secret.trust().authority() {
             return Ok(None);
         }
         Ok(self.open(self.client().await?.pass_for(login).await?))
     }
 
-    /// The present pass of the user of an earlier one, which limits it if it was lowered. `None`: the user
-    /// was removed, has expired, or has a new login.
+    /// Returns the current pass for the user of an earlier pass. If the earlier pass was lowered, the same
+    /// limit applies. Returns `None` if the user was removed, has expired, or has a new login.
     pub async fn after(&self, earlier: &Pass) -> Result<Option<Pass>> {
         let present = self.open(self.client().await?.pass_of(&earlier.name, earlier.id).await?);
         Ok(present.map(|present| match ceiling(earlier) {

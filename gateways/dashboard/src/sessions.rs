@@ -1,10 +1,10 @@
-//! Links, and the sessions that browsers get for them (DB-1).
+//! Login links and the browser sessions that they are exchanged for (DB-1).
 //!
-//! Both are random tokens that stand for the pass of a user. They are kept in the memory of this replica
-//! only, so they need no quorum and end with the process (ADR 0054).
+//! Both are random tokens that stand for a user's pass. They are kept only in this replica's memory, so they
+//! need no quorum and end with the process (ADR 0054).
 //!
-//! A revoke ends a user's pass, and a grant does not change it. So a session asks the registry for the
-//! present one.
+//! Revoking a grant invalidates the user's pass, and adding a grant does not update it. A session therefore
+//! asks the registry for the current pass.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,25 +24,25 @@ pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// A session that is in use learns of a new grant within this time.
 pub(crate) const PASS_AGE_MAX: Duration = Duration::from_secs(5);
-/// How long a request with a good pass waits for a newer one. The dashboard must also work while the registry
-/// has no leader.
+/// How long a request with a valid pass waits for a newer one. The dashboard must also work while the
+/// registry has no leader.
 const NEWER_PASS_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Links of one user, and sessions of one user. A new one ends that user's oldest, so no user can end those
-/// of another.
+/// Maximum number of links, and of sessions, per user. At the limit, a new one evicts that user's oldest, so
+/// users cannot evict each other's.
 const PER_USER_MAX: usize = 32;
-/// No script can read the cookie, no other site can make a browser send it, and it never travels in plain
-/// text.
+/// Cookie attributes: scripts cannot read the cookie, other sites cannot make a browser send it, and it never
+/// travels in plain text.
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    /// Browsers do not keep the cookies of different ports apart, so each process has a name of its own.
+    /// Name of the session cookie. Browsers share cookies between ports, so each process uses its own name.
     cookie: String,
     links: Mutex<Tokens>,
     sessions: Mutex<Tokens>,
 }
 
-/// Passes, by the hashes of their tokens. The time of a look-up says nothing about a token.
+/// Passes, keyed by the hashes of their tokens, so that the timing of a lookup reveals nothing about a token.
 #[derive(Debug, Default)]
 struct Tokens(BTreeMap<[u8; 32], Held>);
 
@@ -71,12 +71,12 @@ impl Sessions {
         Sessions { cookie, links: Mutex::default(), sessions: Mutex::default() }
     }
 
-    /// The token of a new link.
+    /// Creates a login link and returns its token.
     pub fn link(&self, pass: Pass, now: Instant) -> Result<String> {
         self.links.lock().add(pass, now + LINK_LIFETIME)
     }
 
-    /// Uses a link up.
+    /// Consumes a single-use link and returns its pass.
     pub fn take_link(&self, link: &str, gate: &Gate, now: Instant) -> Result<Pass> {
         let found = self.links.lock().0.remove(&hash(link));
         found.and_then(|held| held.good_pass(gate, now)).ok_or_else(|| {
@@ -98,7 +98,7 @@ impl Sessions {
         format!("{}=; Max-Age=0; {ATTRIBUTES}", self.cookie)
     }
 
-    /// The token in the cookie of a request. It may be invalid.
+    /// Returns the token in the request's cookie, without validating it.
     pub fn cookie_in<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         let lines = headers.get_all(header::COOKIE).iter();
         let pairs = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b';'));
@@ -106,13 +106,14 @@ impl Sessions {
         pairs.find_map(|(name, token)| (name == self.cookie).then_some(token))
     }
 
-    /// The pass of a session that has not ended.
+    /// Returns the session's pass, unless the session has ended.
     pub fn find(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
         self.sessions.lock().0.get(&hash(token))?.good_pass(gate, now)
     }
 
-    /// As [`Sessions::find`], for the port, which cannot wait for the registry. A session whose pass has
-    /// ended gets one without any right, with which its request comes as far as [`Sessions::refresh`].
+    /// Like [`Sessions::find`], but for the listener, which cannot wait for the registry. If the session's
+    /// pass is no longer valid, returns a pass without any rights, which lets the request get as far as
+    /// [`Sessions::refresh`].
     pub fn at_port(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
         let sessions = self.sessions.lock();
         let held = sessions.0.get(&hash(token))?;
@@ -122,9 +123,9 @@ impl Sessions {
         held.good_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
     }
 
-    /// Gives a session the present pass of its user, if its own has ended or is older than `age_max`. The
-    /// session ends if the user gets no pass, or one with another role. Fails if its pass has ended and the
-    /// registry does not answer.
+    /// Replaces the session's pass with the user's current one if it is invalid or older than `age_max`. The
+    /// session ends if the user gets no pass, or one with a different role. Fails if the pass is invalid and
+    /// the registry does not respond.
     pub async fn refresh(&self, token: &str, gate: &Gate, passes: &Passes, age_max: Duration) -> Result<()> {
         let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
         let is_good = gate.is_good(&earlier);
@@ -140,7 +141,7 @@ impl Sessions {
         };
         let mut sessions = self.sessions.lock();
         match (sessions.0.get_mut(&hash(token)), present) {
-            // The answers to two requests may cross.
+            // Replies to concurrent requests may arrive out of order.
             (Some(held), Some(present)) if present.number < held.pass.number => {}
             (Some(held), Some(present)) if present.role == held.pass.role => held.pass = present,
             _ => drop(sessions.0.remove(&hash(token))),
@@ -148,7 +149,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// The pass of a session that should ask for a newer one now.
+    /// Returns the session's pass if it is time to request a newer one.
     fn due(&self, token: &str, gate: &Gate, age_max: Duration, now: Instant) -> Option<Pass> {
         let mut sessions = self.sessions.lock();
         let held = sessions.0.get_mut(&hash(token)).filter(|held| held.is_renewable(now))?;
@@ -159,7 +160,7 @@ impl Sessions {
         Some(held.pass.clone())
     }
 
-    /// Renews the passes of idle sessions, and drops what has ended.
+    /// Renews the passes of idle sessions, and drops expired links and sessions.
     pub fn sweep(&self, gate: &Gate, now: Instant) {
         for tokens in [&self.links, &self.sessions] {
             tokens.lock().0.retain(|_, held| {

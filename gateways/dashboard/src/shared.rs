@@ -1,7 +1,7 @@
-//! What share links show, under `/s/TOKEN` (DB-5, ADR 0079).
+//! Serves share links under `/s/TOKEN` (DB-5, ADR 0079).
 //!
-//! Cookies and passes count for nothing here. Each request asks the registry for its link, and `visit` keeps
-//! it within that link.
+//! Cookies and passes are ignored here. Each request looks up its link in the registry, and `visit` confines
+//! the request to what that link shares.
 
 mod html;
 mod visit;
@@ -30,13 +30,14 @@ use crate::api;
 use crate::clients::Clients;
 use crate::error::{Code, Error, Result};
 
-/// The files of the dashboard that the page of a link needs.
+/// Dashboard assets that share link pages need.
 pub(crate) const ASSETS: [&str; 2] = ["/assets/egg.svg", "/assets/shared.css"];
-/// Requests that wait for the beginning of their answer. Everybody can send them.
+/// Maximum number of requests waiting for their response to start. Anyone can send these requests.
 const REQUESTS_MAX: usize = 256;
-/// A download asks this often whether its link still works.
+/// How often a running download checks that its link is still valid.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// No browser runs, embeds, keeps or passes on what a link shows, and no search engine lists it (DB-4).
+/// Headers that stop browsers from running, embedding, caching or leaking shared content, and search engines
+/// from indexing it (DB-4).
 const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
     (
@@ -49,7 +50,8 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-robots-tag", "noindex"),
 ];
 
-/// Holders of links have clients of their own, so that they cannot take those of users.
+/// Clients and request slots for share link visitors. They are separate so that visitors cannot use up the
+/// clients of logged-in users.
 #[derive(Debug)]
 pub(crate) struct Holders {
     pub clients: Clients,
@@ -80,7 +82,7 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     let token = parts.next().unwrap_or_default();
     let names = parts.map(decoded).collect::<Vec<_>>();
     let needs_password = Internal::needs_password(token);
-    // A browser may send the password of another link along.
+    // A browser may send the password of a different link.
     let password = typed_password(request).filter(|_| needs_password).unwrap_or_default();
     let visit = match Visit::begin(state, token, &password).await {
         Err(error) if error.code == Code::NotFound && needs_password => {
@@ -106,7 +108,7 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     Ok(html::listing(&visit, &names, &page, total))
 }
 
-/// The password of HTTP's basic authentication. The user name does not count.
+/// Returns the password from HTTP basic authentication. The user name is ignored.
 fn typed_password(request: &HeaderMap) -> Option<String> {
     let coded = request.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Basic ")?;
     let typed = String::from_utf8(BASE64.decode(coded).ok()?).ok()?;
@@ -118,7 +120,7 @@ fn decoded(part: &str) -> Bytes {
     percent_decode_str(part).collect()
 }
 
-/// Ends a download when its link ends, or its maker's right.
+/// Aborts a download when its link ends or the link's creator loses access.
 fn while_shared(chunks: Chunks, visit: Visit) -> Chunks<Error> {
     let start = (chunks, visit, Instant::now());
     let checked = stream::try_unfold(start, |(mut chunks, visit, mut checked_at)| async move {

@@ -1,4 +1,5 @@
-//! Paths, inodes and instants as the API writes them. JSON has neither bytes nor numbers of 64 bits.
+//! Text encodings of paths, inodes and instants in the API. JSON has neither byte strings nor 64-bit
+//! integers.
 
 use std::fmt::Write as _;
 
@@ -22,27 +23,27 @@ pub(crate) struct Name(pub Bytes);
 #[derive(Debug, Clone)]
 pub(crate) struct Path(pub ClusterPath);
 
-/// In hexadecimal, with `0x`.
+/// An inode id, written in hexadecimal with a `0x` prefix.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Inode(pub InodeId);
 
 impl Instant {
-    /// `None` if the time is unset.
+    /// Returns `None` if the time is unset.
     pub fn of(time: Time) -> Option<Instant> {
         (!time.is_unset()).then_some(Instant(time))
     }
 
-    /// `None` if the time is unknown, or before 1970.
+    /// Returns the modification time, or `None` if it is unknown or before 1970.
     pub fn modified(metadata: &Metadata) -> Option<Instant> {
         Instant::of(metadata.mtime).filter(|time| i64::try_from(time.0.0).is_ok())
     }
 
-    /// The time for the client library, where an unset one means now.
+    /// Converts to the client library's time, where an unset value means now.
     pub fn or_now(instant: Option<Instant>) -> Time {
         instant.map_or(Time::ZERO, |instant| instant.0)
     }
 
-    /// The last instant before `time`.
+    /// Returns the last instant before `time`.
     pub fn before(time: Time) -> Instant {
         Instant(Time(time.0.saturating_sub(1)))
     }

@@ -1,4 +1,4 @@
-//! Calls to the cluster: what the names core asks for, in the words of the client library.
+//! Carries out the namespace core's calls to the cluster, using the client library.
 
 mod dead;
 pub(crate) mod errors;
@@ -38,10 +38,11 @@ use crate::dispatch::Mount;
 use crate::options::ReadTime;
 use crate::write::file::SetAttributes;
 
-/// Entries of the first page of a directory, so that small listings begin at once, and of the others.
+/// Number of entries in the first page of a directory, kept small so that listings start quickly, and, below,
+/// in later pages.
 const FIRST_PAGE: u32 = 256;
 const PAGE: u32 = 2048;
-/// Entries that are asked for with a name that was looked up.
+/// Number of entries prefetched together with a looked-up name.
 const NEARBY: u32 = 1024;
 
 const _: () = assert!(TRUSTED_FOR.as_millis() < PUBLISH_PAUSE.as_millis(), "MT-20");
@@ -52,15 +53,15 @@ pub(crate) struct Cluster {
     pub client: Client,
     /// The mounted path.
     pub root: Vec<u8>,
-    /// What [`Cluster::mounted`] found last.
+    /// The most recent result of [`Cluster::mounted`].
     pub shown: watch::Sender<MountRoot>,
-    /// The path of that directory if it has moved, and the user may find that out.
+    /// The new path of the mounted directory, if it has moved and the user is allowed to find that out.
     pub moved_to: parking_lot::Mutex<Option<Vec<u8>>>,
     pub read_time: ReadTime,
     pub past: KeptPast,
 }
 
-/// The instant of a view. What was deleted is looked at as it is now.
+/// Returns the instant at which to read a view. The view of deleted entries is read at the current time.
 pub(crate) fn instant(view: View) -> Time {
     match view {
         View::Now | View::Dead => Time::ZERO,
@@ -69,7 +70,7 @@ pub(crate) fn instant(view: View) -> Time {
 }
 
 pub(crate) fn found(metadata: Metadata) -> InodeInfo {
-    // Older inodes, and directories of the past, lack times.
+    // Older inodes and historical directories lack some times.
     let known = |time: Time| if time.is_unset() { metadata.created_at } else { time };
     let attributes = Attributes {
         inode: metadata.inode,
@@ -87,7 +88,8 @@ pub(crate) fn found(metadata: Metadata) -> InodeInfo {
         device: metadata.device,
         links: metadata.anchor().map(|anchor| Links { anchor, names: metadata.links() }),
     };
-    // A writer needs the notes that wait for its contents. The names core hides them from programs.
+    // A writer needs the hidden attributes that wait for the file's contents. The namespace core hides them
+    // from programs.
     let hidden = metadata.xattrs.iter().filter(|(name, _)| name.starts_with(HIDDEN));
     let mut xattrs = metadata.stored_xattrs();
     xattrs.extend(hidden.map(|(name, value)| (name.slice(HIDDEN.len()..), value.clone())));
@@ -100,7 +102,7 @@ pub(crate) fn listed(entry: Entry) -> Listed {
 }
 
 impl Cluster {
-    /// A directory by its inode. Errors about it are logged with the path that the mount knows.
+    /// Returns a directory by its inode. Errors about it are logged with the path that the mount knows.
     pub fn directory(&self, directory: InodeId) -> Result<Directory, ClientError> {
         self.client.names_in(directory, "")
     }
@@ -125,7 +127,8 @@ impl Cluster {
             listing = listing.without_asking_others();
         }
         let entries = listing.next_page().await?.unwrap_or_default();
-        // The next page is a new listing, so this one must say if names of the past are missing in it.
+        // The next page uses a new listing, so this one must report any historical names that are missing
+        // from it.
         listing.check_whole()?;
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
@@ -141,7 +144,7 @@ impl Cluster {
     }
 
     async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, Failure> {
-        // A shared hold fetches pages by itself, and answers each name faster than a page is copied.
+        // A read delegation fetches pages by itself, and answers each name faster than a page can be copied.
         let page = if self.client.has_shared_hold(directory) { 1 } else { NEARBY };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
         let listing = self.directory(directory)?.list(options);
@@ -150,7 +153,7 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
-    /// No quota refuses it, because its rename has happened already.
+    /// Creates an overlayfs whiteout. Quotas are not checked, because the rename has already happened.
     async fn whiteout(&self, place: &NameInDir, owner: Owner) -> Result<Option<Time>, Failure> {
         let directory = self.directory(place.directory)?;
         let new = directory.make(&place.name).mode(0).owner(owner.uid, owner.gid);
@@ -174,7 +177,7 @@ impl Cluster {
 }
 
 impl Mount {
-    /// A directory that something is added to, with its quotas if they can be found out.
+    /// Returns a directory that is about to get a new entry, with its quotas if they can be determined.
     async fn limited(&self, directory: InodeId) -> Result<Directory, ClientError> {
         self.writable
             .shared
@@ -183,7 +186,8 @@ impl Mount {
             .map_or_else(|| self.cluster.directory(directory), Ok)
     }
 
-    /// `opening`: how a file is opened, if an open makes it. After one for writing, a version will follow.
+    /// Creates an inode. `opening` says how the file is opened, if an open creates it. An open for writing
+    /// will be followed by a version.
     async fn make(
         &self,
         place: &NameInDir,
@@ -203,7 +207,7 @@ impl Mount {
             }
             New::File => {
                 let published = match opening.filter(Opening::changes) {
-                    // Of two programs with O_EXCL one must lose, also if the hold lapses.
+                    // One of two programs that use `O_EXCL` must lose, even if the write delegation expires.
                     Some(how) if how.new => new().placeholder().await?,
                     Some(_) => new().queued_placeholder().await?,
                     None => new().file("").await?,
@@ -215,8 +219,8 @@ impl Mount {
         })
     }
 
-    /// Returns the instant at which the directories changed, if that is known. `known`: what has the old
-    /// name, as far as the mount knows.
+    /// Renames an entry, and returns the instant at which the directories changed, if known. `known` is the
+    /// inode at the old name, as far as the mount knows.
     pub async fn rename_in_cluster(
         &self,
         id: RequestId,
@@ -228,7 +232,7 @@ impl Mount {
         let mut new = self.cluster.directory(to.directory)?;
         // The policy `object-lock` can forbid the rename of a directory.
         let may_be_directory = how == Renaming::Exchange || known.is_some_and(InodeId::is_directory);
-        // Only both together tell which quotas are entered.
+        // The quotas of both directories are needed to tell which quotas the entry newly falls under.
         if (from.directory != to.directory || may_be_directory)
             && let Some(left) = self.writable.shared.with_quotas(from.directory).await
         {
@@ -243,7 +247,7 @@ impl Mount {
             Renaming::Refuse => Replace::Refuse,
         };
         let moved = match old.move_to(&from.name, known, &new, &to.name, replace).await {
-            // Only a directory is refused like this.
+            // This error only occurs when the target is a directory.
             Err(error) if error.is_exists() && how == Renaming::Replace => {
                 old.rename_over(&from.name, &new, &to.name).await.map(|_| None)
             }
@@ -298,7 +302,8 @@ impl Mount {
         }
     }
 
-    /// The directory that the mount shows now. Without one, programs get ESTALE, and the log says why.
+    /// Returns the directory that the mount shows now. If there is none, programs get ESTALE, and the reason
+    /// is logged.
     async fn mounted(&self) -> Result<InodeInfo, Failure> {
         self.cluster.mounted().await.map(|there| self.seen(View::Now, there)).map_err(|error| {
             if !leads_nowhere(&error) {
@@ -309,7 +314,7 @@ impl Mount {
         })
     }
 
-    /// What the cluster has said of an inode, for the names core.
+    /// Converts an inode's metadata from the cluster for the namespace core.
     fn seen(&self, view: View, metadata: Metadata) -> InodeInfo {
         if view == View::Now {
             self.writable.shared.learn_of(&metadata);
@@ -325,13 +330,14 @@ impl Mount {
         Ok(self.seen(view, directory.lookup(&place.name).await?.metadata))
     }
 
-    /// `open`: the handle under which a file is opened with the same request.
+    /// Looks up a name. If `open` is set, the same request also opens the file under that handle.
     async fn lookup(&self, view: View, place: &NameInDir, open: Option<HandleId>) -> Result<Answer, Failure> {
         let (there, reader) = match open {
             Some(_) => {
                 let (metadata, reader) =
                     self.cluster.directory(place.directory)?.lookup_and_open(&place.name).await?;
-                // To open under a hold saves no request, and would keep the kernel from believing the name.
+                // Opening under a delegation saves no request, and would stop the kernel from caching the
+                // name.
                 (self.seen(View::Now, metadata), reader.filter(|reader| !reader.is_from_memory()))
             }
             None => (self.find(view, place).await?, None),
@@ -384,8 +390,8 @@ impl Mount {
             return Ok(newest);
         }
         if matches!(request, Request::List { .. }) {
-            // These times decide whether a kept listing is current. Only a listing makes a holder send what
-            // it has queued.
+            // These times decide whether a cached listing is current. Only a listing makes the holder of a
+            // write delegation send its queued changes.
             let first =
                 self.cluster.client.list_inode(inode, ListOptions { page: 1, ..ListOptions::default() });
             first.without_asking_others().without_asking_about_moves().next_page().await?;
@@ -402,7 +408,7 @@ impl Mount {
             self.writable.check_not_cut_off()?;
             self.writable.shared.wait_for_cluster().await?;
             let inode = node.and_then(|node| self.names().lockable(node)).map(|file| file.inode);
-            // Otherwise only close would fail.
+            // Fail now, because otherwise only the close would report the error.
             if let Some(inode) = inode
                 && cluster.client.may_only_read_in(inode).await
             {
@@ -413,7 +419,7 @@ impl Mount {
         let done = || Answer::Done(cluster.client.now());
         Ok(match &question.call {
             Call::Lookup { view, place, open } => match self.lookup(*view, place, *open).await {
-                // The past of an area is also reached from a root that the user may only pass through.
+                // An area's history must also be reachable from a root that the user may only traverse.
                 Err(Failure::Cluster(error)) if error.is_outside_grants() && place.name == EGGS_NAME => {
                     return Err(Errno::NOENT.into());
                 }
@@ -436,7 +442,8 @@ impl Mount {
             Call::Open { view, place, inode, handle } => {
                 let reader = self.open_file(*view, place.as_ref(), *inode).await?;
                 if *view == View::Dead {
-                    // A purge waits for reports only if a file was deleted just now.
+                    // Report the use immediately, because a purge waits for reports only if the file was
+                    // deleted just now.
                     cluster.client.use_file(reader.inode()).report().await;
                 }
                 let found = found(reader.metadata().clone());
@@ -460,7 +467,7 @@ impl Mount {
                 let opening = if let Request::Create { how, .. } = request { Some(*how) } else { None };
                 let Made { inode, at } = self.make(place, what, permissions, opening).await?;
                 if *what == New::Directory {
-                    // It has no policies of its own.
+                    // A new directory has no policies of its own.
                     self.writable.shared.learn(inode, Policies::default(), place.directory);
                 }
                 Answer::Made { inode, is_exact: at.is_some(), at: at.unwrap_or_else(|| cluster.client.now()) }

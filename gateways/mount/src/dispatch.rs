@@ -1,9 +1,9 @@
-//! A running mount: takes the requests of the kernel, lets the names core decide, and does what that says.
+//! A running mount. Takes the kernel's requests, lets the namespace core decide, and carries out its outputs.
 //!
-//! The core is stepped under a lock by whoever has an event: a thread that reads requests, or a task whose
-//! call came back. A thread of its own would cost each request more than the step itself. Nothing but a step
-//! happens under the lock, so threads that read requests never wait (MT-7). Requests about contents go
-//! another way (`contents`).
+//! The core is stepped under a lock by whichever component has an event: a thread that reads requests, or a
+//! task whose call has returned. A dedicated thread would cost each request more than the step itself. Only
+//! the step runs under the lock, so threads that read requests never wait (MT-7). Requests about file
+//! contents take a different path (`contents`).
 
 mod contents;
 pub(crate) mod deadlines;
@@ -39,15 +39,15 @@ use crate::process::record::Record;
 use crate::read::ReadFiles;
 use crate::write::WritableFiles;
 
-/// Contents may have to be put together from what is left of them.
+/// Reads get a longer timeout, because contents may have to be reconstructed from the remaining blocks.
 const DATA_TIMEOUT_FACTOR: u32 = 2;
-/// Files that are open for writing answer within the grace time after something has moved last. Long ones
-/// take their time to be published.
+/// Deadline for requests about files that are open for writing. Such a file fails a request itself after the
+/// grace time without progress, but a large file can take long to publish.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The client gives up by itself when the time is over, and says more than that there was no answer.
+/// Extra time added to deadlines, so that the client times out first and reports a more specific error.
 const LATER: Duration = Duration::from_secs(5);
 
-/// A mount, as long as the kernel has it.
+/// The state of a mount, for as long as the kernel has it.
 #[derive(Debug)]
 pub(crate) struct Mount {
     pub cluster: Cluster,
@@ -63,15 +63,15 @@ pub(crate) struct Mount {
     pub export: Option<Arc<exported::Export>>,
     late: Mutex<LateErrors>,
     names: Mutex<Names>,
-    /// Set when the kernel is answered.
+    /// Set once the mount answers the kernel.
     pub record: OnceLock<Record>,
     pub protections: Protections,
-    /// How long the cluster is asked for an answer about names.
+    /// Timeout for namespace requests to the cluster.
     grace: Duration,
     started: Instant,
     requests: AtomicU64,
     pub runtime: Handle,
-    /// What goes on in the background.
+    /// Background tasks.
     tasks: TaskTracker,
 }
 
@@ -122,13 +122,13 @@ impl Mount {
         outputs
     }
 
-    /// Lets the names core know what has happened, and does what it says.
+    /// Reports an event to the namespace core, and carries out its outputs.
     pub fn report(self: &Arc<Self>, event: Event) {
         let outputs = self.step(event);
         self.perform(outputs, None);
     }
 
-    /// The path of a node below the mountpoint, for people.
+    /// Returns the human-readable path of a node, relative to the mountpoint.
     pub fn path(&self, node: NodeId) -> String {
         self.names().path(node)
     }
@@ -137,7 +137,7 @@ impl Mount {
         RequestId(self.requests.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// How many requests have been taken.
+    /// Returns the number of requests received so far.
     pub fn requests_so_far(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
     }
@@ -147,14 +147,15 @@ impl Mount {
         self.waiting.len() == 0 && self.names().open_files().next().is_none()
     }
 
-    /// Takes a request about names. It is answered now, or by a task.
+    /// Handles a namespace request. It is answered either immediately or by a task.
     pub fn ask(self: &Arc<Self>, request: Request, responder: Responder) {
         let id = self.next_request();
         let outputs = self.step(Event::Asked { id, request });
         self.perform(outputs, Some(responder));
     }
 
-    /// `asker`: of the request that these outputs are about, if it does not wait yet.
+    /// Carries out the core's outputs. `asker` is the responder of the request that they are about, if that
+    /// request is not waiting yet.
     fn perform(self: &Arc<Self>, outputs: Vec<Output>, mut asker: Option<Responder>) {
         for output in outputs {
             match output {
@@ -165,7 +166,8 @@ impl Mount {
                     let waiting = || self.waiting.take(id).map(|waiter| waiter.responder);
                     match (asker.take().or_else(waiting), reply) {
                         (Some(responder), reply) => responder.send(reply),
-                        // It has waited for too long. What the kernel does not get, it will not give back.
+                        // The request has timed out. The kernel never gets this reply, so it will not release
+                        // what is in it.
                         (None, Ok(reply)) => self.report(Event::Undelivered(reply)),
                         (None, Err(_)) => {}
                     }
@@ -192,8 +194,7 @@ impl Mount {
         }
     }
 
-    /// A program has a file open from now on (MT-22). A look-up may have opened it before, in case that an
-    /// open would follow.
+    /// Marks a file as in use by a program (MT-22). A lookup may already have opened it speculatively.
     fn begin_use(&self, handle: HandleId) {
         if let Some(file) = self.files.get(handle) {
             let _runtime = self.runtime.enter();
@@ -201,7 +202,7 @@ impl Mount {
         }
     }
 
-    /// How long the kernel waits for the answer to a call.
+    /// Returns the deadline for a call's answer.
     fn patience(&self, question: &Question) -> Duration {
         match question.call {
             Call::Write { .. }
@@ -266,7 +267,8 @@ impl Mount {
         eager::spawn((&self.tasks, &self.runtime), work.in_current_span()).detach();
     }
 
-    /// Notes errors and waiting requests where `eggsctl mounts` looks. `end`: see [`Record::note`].
+    /// Records errors and waiting requests where `eggsctl mounts` reads them. For `end`, see
+    /// [`Record::note`].
     pub fn note_state(&self, end: &str) {
         self.note_late_failures();
         metrics::gauge!("eggs_mount_waiting_requests").set(self.waiting.len() as f64);
@@ -276,8 +278,8 @@ impl Mount {
         }
     }
 
-    /// The kernel has let go of the mount. Publishes what programs have written, and waits for what goes on
-    /// in the background.
+    /// Shuts down after the kernel has released the mount. Publishes what programs have written, and waits
+    /// for background tasks.
     pub async fn end(self: &Arc<Self>) {
         self.locks().stop();
         self.writable.cut_off().await;
@@ -289,7 +291,7 @@ impl Mount {
         }
         self.writable.shared.end().await;
         self.locks().give_back().await;
-        // What is still queued after an error is named as not stored.
+        // Changes that are still queued after an error are reported as not stored.
         let _ = self.cluster.client.release_directories().await;
         self.cluster.client.end_shared_holds().await;
         self.cluster.client.close().await;

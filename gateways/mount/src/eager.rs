@@ -1,9 +1,9 @@
 //! Tasks that run on the thread that wakes them (ADR 0048).
 //!
-//! A request of the kernel passes through two or three tasks, and most need nothing but memory. To hand each
+//! A kernel request passes through two or three tasks, and most of them only touch memory. Handing each task
 //! to the runtime would cost more than its work, because another thread must wake up. So a thread that is
-//! inside [`scope`] runs the tasks that it wakes itself, when the scope ends and it holds no lock. From
-//! anywhere else, the runtime gets a task that opens such a scope.
+//! inside [`scope`] runs the tasks that it wakes itself, when the scope ends and it holds no lock. A task
+//! that is woken anywhere else is handed to the runtime, which runs it in such a scope.
 //!
 //! Threads that read requests run these tasks, so none of them may block (MT-7).
 
@@ -17,7 +17,8 @@ use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-/// Tasks that one scope runs. The runtime gets the rest, so that the thread returns to its own work.
+/// Maximum number of tasks that one scope runs. The runtime gets the rest, so that the thread returns to its
+/// own work.
 const RUNS_MAX: usize = 32;
 
 thread_local! {
@@ -25,8 +26,8 @@ thread_local! {
     static WOKEN: RefCell<Option<VecDeque<(Runnable, Handle)>>> = const { RefCell::new(None) };
 }
 
-/// Starts a task, which ends when the result is dropped, unless that is detached. Its output is `None` after
-/// a panic.
+/// Starts a task. Dropping the returned handle cancels the task, unless the handle is detached. The output is
+/// `None` after a panic.
 pub(crate) fn spawn<T: Send + 'static>(
     (tasks, runtime): (&TaskTracker, &Handle),
     work: impl Future<Output = T> + Send + 'static,
@@ -34,7 +35,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     let mut work = Box::pin(tasks.track_future(work));
     let context = runtime.clone();
     let runtime = runtime.clone();
-    // Timers and what the task spawns belong to the runtime, wherever the task runs.
+    // Timers and spawned subtasks belong to the runtime, whichever thread runs the task.
     let within = poll_fn(move |polling| {
         let _entered = context.enter();
         work.as_mut().poll(polling)

@@ -1,7 +1,7 @@
-//! Moves open files on to versions that other hosts have published: when they have only grown, and when a
-//! program takes a lock (MT-17).
+//! Moves open files to versions that other hosts have published, when a file has only grown or a program
+//! takes a lock (MT-17).
 //!
-//! The order is always the same. The handles read the new version, then the kernel drops the pages that
+//! The order is always the same. The handles switch to the new version, then the kernel drops the pages that
 //! differ, and only then is the new size shown. A node makes one such move at a time.
 
 use std::collections::BTreeMap;
@@ -18,16 +18,17 @@ use crate::backend::errors::errno;
 use crate::backend::{Cluster, found};
 use crate::dispatch::Mount;
 
-/// A move begins again if a program of this host opens or changes the file meanwhile.
+/// Maximum number of attempts. A move restarts if a program on this host opens or changes the file in the
+/// meantime.
 const TRIES_MAX: usize = 16;
 /// A file that other hosts have renamed more often than this counts as removed.
 const RENAMES_MAX: usize = 16;
-/// So does a file whose former name has had more versions of other files since.
+/// A file also counts as removed if its old name has since had more than this many versions of other files.
 const VERSIONS_MAX: usize = 1024;
 
 type Turn = tokio::sync::Mutex<()>;
 
-/// The nodes that are being moved.
+/// Locks of the nodes that are being moved to a newer version.
 #[derive(Debug, Default)]
 pub(crate) struct Moves(Mutex<BTreeMap<NodeId, Weak<Turn>>>);
 
@@ -42,7 +43,8 @@ impl Moves {
 }
 
 impl Cluster {
-    /// The newest version of the file that was at `place`, and where it is now. `None`: it was removed.
+    /// Opens the newest version of the file that was at `place`, and returns it with its current location.
+    /// Returns `None` if the file was removed.
     async fn find(
         &self,
         place: NameInDir,
@@ -57,7 +59,7 @@ impl Cluster {
         Ok(Some((self.client.open_inode(there.inode).await?, place)))
     }
 
-    /// The same without opening it, and also for links and special files.
+    /// Like `find`, but without opening the file. This also works for links and special files.
     pub async fn locate(
         &self,
         mut place: NameInDir,
@@ -85,7 +87,7 @@ impl Cluster {
         if newer.inode() == older || size == 0 || newer.grows_from() == older {
             return Ok(true);
         }
-        // A line of versions does not continue on another shard.
+        // A chain of appended versions is not tracked across shards.
         let has_moved = newer.inode().shard() != older.shard();
         if newer.size() < size || (newer.grows_from() == newer.inode() && !has_moved) {
             return Ok(false);
@@ -97,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// How a file has lost its name.
+    /// Returns what happened to a file when it lost its name.
     async fn went(&self, place: &NameInDir, identity: u64) -> Result<Option<Went>, ClientError> {
         let mut versions = self.directory(place.directory)?.versions(&place.name).await?;
         for _ in 0..VERSIONS_MAX {
@@ -128,8 +130,8 @@ impl Mount {
         Ok(Some(reader))
     }
 
-    /// Moves an open file to its newest version if that has only grown. Returns this version, if the node
-    /// stands for it now.
+    /// Moves an open file to its newest version if the file has only grown. Returns that version if the node
+    /// now represents it.
     pub async fn follow_growth(&self, node: NodeId) -> Result<Option<InodeInfo>, ClientError> {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
@@ -149,15 +151,15 @@ impl Mount {
                 return Ok(Some(found(newest.metadata().clone())));
             }
             if open.is_written {
-                // It has changes, whose publication meets the newer version.
+                // The file has local changes, whose publication will run into the newer version.
                 break;
             }
         }
         Ok(None)
     }
 
-    /// As [`Mount::follow_growth`], for the open file at a place where a look-up has found `there`. So the
-    /// file keeps its inode number.
+    /// Like [`Mount::follow_growth`], for the open file at a place where a lookup has found `there`. This
+    /// lets the file keep its inode number.
     pub async fn follow_growth_at(
         &self,
         place: &NameInDir,
@@ -172,7 +174,7 @@ impl Mount {
             return;
         }
         let mount = Arc::clone(self);
-        // A mount that ends does not wait for it.
+        // Unmounting does not wait for this task.
         self.runtime.spawn(async move {
             if let Err(error) = mount.follow_growth(node).await {
                 tracing::debug!(%error, "cannot follow an open file");
@@ -180,8 +182,8 @@ impl Mount {
         });
     }
 
-    /// Moves an open file to its newest version, whatever has changed (MT-14). If that is another one,
-    /// changes of this host are published on top of it. A file that was removed stays as it is.
+    /// Moves an open file to its newest version, whatever has changed (MT-14). If that is a different
+    /// version, this host's changes are published on top of it. A file that was removed stays as it is.
     pub async fn refresh(&self, node: NodeId) -> Result<(), Errno> {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
@@ -191,7 +193,7 @@ impl Mount {
                 self.names().found_nowhere(node);
             }
             let Some(newest) = newest.filter(|newest| newest.inode() != open.attributes.inode) else {
-                // This waits for earlier notices, such as that of a publication which has met another
+                // This waits for earlier notices, such as one from a publication that conflicted with another
                 // version.
                 self.show_size(node).await;
                 return Ok(());
@@ -204,7 +206,8 @@ impl Mount {
         Err(Errno::IO)
     }
 
-    /// Returns whether the file has moved. The first `same` bytes of both versions are equal.
+    /// Moves an open file to the version `to`, and returns whether that succeeded. The first `same` bytes of
+    /// both versions are equal.
     async fn move_on(&self, node: NodeId, open: &OpenVersion, to: &FileReader, same: u64) -> bool {
         let info = found(to.metadata().clone());
         if open.is_written {
@@ -229,7 +232,7 @@ impl Mount {
         self.notices.raise_size(node, shown).await;
         let size = self.names().size(node);
         if size < shown {
-            // A program has cut the file meanwhile, and a cached last page would hide its end.
+            // A program has truncated the file in the meantime, and a cached last page would hide its end.
             self.notices.drop_pages(node, Some(size)).await;
         }
     }
@@ -244,14 +247,14 @@ impl Mount {
         is_shown
     }
 
-    /// An open has found that another mount has published `to` over the version `from` of a file that is open
-    /// for writing.
+    /// Moves a file that is open for writing, after an open has found that another mount has published `to`
+    /// over its version `from`.
     pub async fn follow_at_open(&self, node: NodeId, from: InodeId, to: &InodeInfo) {
         let _turn = self.moves.of(node).lock_owned().await;
         self.move_written(node, from, to.clone()).await;
     }
 
-    /// The same for truncate(2), during which the kernel cannot drop changed pages.
+    /// Like `follow_at_open`, but for truncate(2), during which the kernel cannot drop dirty pages.
     pub async fn follow_at_truncation(
         &self,
         node: NodeId,

@@ -1,9 +1,8 @@
-//! Versions whose bytes the mount has in memory: small files that it has just published, and those that it
-//! has fetched ahead.
+//! In-memory cache of file contents: small files that the mount has just published or has prefetched.
 //!
-//! The kernel keeps only the pages that a write has filled whole, and a next version needs the pieces of the
-//! one before. Versions never change, so nothing here becomes stale: an open finds out which version a name
-//! has, and only then is that looked for here (MT-10).
+//! The kernel keeps only the pages that a write has filled completely, and a new version needs the pieces of
+//! the previous one. Versions never change, so nothing here becomes stale: an open first finds out which
+//! version a name has, and only then is that version looked up here (MT-10).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,18 +22,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Mount;
 
-/// Of all versions together (MT-12).
+/// Memory budget for all cached versions together (MT-12).
 const MEMORY_BYTES_MAX: usize = 128 << 20;
-/// What the bookkeeping of a fetched version takes, and that of a written one.
+/// Bookkeeping overhead of a fetched version and, below, of a written one.
 const FETCHED_BYTES: usize = 256;
 const WRITTEN_BYTES: usize = 4 << 10;
-/// Batches that are fetched at a time, each of 4 MiB at most. Further ones are left out.
+/// Maximum number of batches fetched concurrently, each of at most 4 MiB. Further batches are skipped.
 const BATCHES_MAX: usize = 8;
-/// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read goes
-/// round that disk.
+/// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read can
+/// bypass that disk.
 const BATCH_AWAITED_FOR: Duration = Duration::from_millis(250);
 
-/// What is known of a version.
+/// A cached version.
 #[derive(Debug, Clone)]
 pub(crate) enum KeptVersion {
     Fetched(Bytes),
@@ -44,7 +43,7 @@ pub(crate) enum KeptVersion {
 #[derive(Debug)]
 pub(crate) struct KeptVersions {
     versions: Mutex<Kept<InodeId, KeptVersion>>,
-    /// Those that are being fetched.
+    /// Versions that are being fetched.
     coming: Mutex<BTreeMap<InodeId, Batch>>,
     batches: Arc<Semaphore>,
 }
@@ -56,7 +55,8 @@ struct Batch {
 }
 
 impl KeptVersion {
-    /// A range of it, if all of its bytes are here. The range is cut at the end of the file.
+    /// Returns a range of the version, if all of its bytes are cached. The range is clipped at the end of the
+    /// file.
     pub fn part(&self, offset: u64, length: u64) -> Option<Bytes> {
         let contents = match self {
             KeptVersion::Fetched(contents) => contents,
@@ -86,7 +86,7 @@ impl KeptVersions {
         self.versions.lock().get(&version).cloned()
     }
 
-    /// As [`KeptVersions::get`], after a short wait for the batch that brings the version.
+    /// Like [`KeptVersions::get`], but first waits briefly for a batch that is fetching the version.
     pub async fn awaited(&self, version: InodeId) -> Option<KeptVersion> {
         let coming = self.coming.lock().get(&version).cloned();
         if let Some(batch) = coming {
@@ -95,7 +95,7 @@ impl KeptVersions {
         self.get(version)
     }
 
-    /// Gives a file that was just opened what its writer knew.
+    /// Adds to a newly opened reader what the version's writer knew, if that is cached.
     pub fn complete(&self, reader: FileReader) -> FileReader {
         match self.get(reader.inode()) {
             Some(KeptVersion::Written(written)) => reader.knowing(&written),
@@ -103,8 +103,8 @@ impl KeptVersions {
         }
     }
 
-    /// A writer has published a version in the place of `replaced`. `own`: see [`FileWriter::own_bytes`].
-    /// Returns whether it is kept.
+    /// Caches a version that a writer has published in place of `replaced`. For `own`, see
+    /// [`FileWriter::own_bytes`]. Returns whether the version was cached.
     pub fn published(
         &self,
         writer: &FileWriter,
@@ -120,7 +120,8 @@ impl KeptVersions {
         true
     }
 
-    /// Notes that those of `files` are coming that are neither here nor on their way, and leaves only these.
+    /// Removes from `files` the versions that are cached or already being fetched, and marks the rest as
+    /// being fetched.
     fn expect(&self, files: &mut Vec<InodeId>) -> CancellationToken {
         let batch =
             Batch { ended: CancellationToken::new(), awaited_until: Instant::now() + BATCH_AWAITED_FOR };
@@ -151,8 +152,8 @@ impl Mount {
         &self.writable.shared.kept
     }
 
-    /// A program begins to read a file. Fetches the files of at most `size_max` bytes that it is expected to
-    /// read next.
+    /// Prefetches the files of at most `size_max` bytes that a program is expected to read after `node`,
+    /// which it has started to read.
     pub fn read_small_files_ahead(&self, node: NodeId, size_max: u64) {
         let mut files = self.names().read_ahead_from(node, size_max);
         if files.is_empty() {
@@ -167,7 +168,7 @@ impl Mount {
             return;
         }
         let shared = Arc::clone(&self.writable.shared);
-        // A mount that ends does not wait for it.
+        // Unmounting does not wait for this task.
         self.runtime.spawn(async move {
             let fetched = shared.client.read_ahead(&files).await;
             shared.kept.fetched(&files, fetched);

@@ -1,5 +1,5 @@
-//! The kernel: its requests become ours, and our replies its own. Nothing outside of this module knows the
-//! crate `fuser`.
+//! Translates between the kernel's FUSE requests and replies and the mount's own. No code outside this module
+//! uses the `fuser` crate.
 //!
 //! Every function here is called by a thread that reads requests. It hands the request on and returns (MT-7).
 
@@ -55,14 +55,14 @@ const PERMISSIONS: u32 = 0o7777;
 /// Longer reads and writes go to the runtime, because their copies would delay the next requests.
 const EAGER_BYTES_MAX: usize = 128 << 10;
 
-/// What the kernel sends its requests to.
+/// The receiver of the kernel's FUSE requests.
 pub(crate) struct Kernel {
     mount: Arc<Mount>,
-    /// Cancelled when the kernel has let go of the mount.
+    /// Cancelled when the kernel has released the mount.
     ended: CancellationToken,
     incarnation: Incarnation,
     offer: Arc<OnceLock<init::Offer>>,
-    /// Of this process. Its login reads everything anyway.
+    /// The uid of this process, whose login can read everything anyway.
     uid: u32,
 }
 
@@ -86,7 +86,7 @@ fn creator(mode: u32, umask: u32, of: fuser::Owner) -> Creator {
     Creator { mode: mode & PERMISSIONS, umask, owner: owner(of) }
 }
 
-/// Now, by the clock of this host: programs compare it with that.
+/// Converts a FUSE time. "Now" uses this host's clock, because programs compare the result with that clock.
 fn time(time: TimeOrNow) -> Time {
     file_time(match time {
         TimeOrNow::SpecificTime(time) => time,
@@ -126,14 +126,14 @@ impl Kernel {
         self.pass_gate();
     }
 
-    /// As [`Kernel::ask`], for a request that reads a node. In the past, another user than the mount's also
-    /// needs today's permission.
+    /// Like [`Kernel::ask`], for a request that reads a node. To read history, a user other than the mount's
+    /// own also needs current permission.
     fn ask_to_read(&self, header: &fuser::Request, ino: INodeNo, request: Request, responder: Responder) {
         let is_other = |uid: u32| uid != 0 && uid != self.uid;
         let past =
             header.uid().is_none_or(is_other).then(|| self.mount.names().way_in_past(node(ino))).flatten();
         let Some((at, way)) = past else { return self.ask(request, responder) };
-        // The requests of a mount that can map ids name no user.
+        // Requests carry no user id if the mount supports id mapping.
         let named = || Some(Reader { uid: header.uid()?, groups: Vec::from_iter(header.gid()) });
         let reader = self.mount.writable.shared.closers.reader(header.pid()).or_else(named);
         let Some(reader) = reader.filter(|reader| is_other(reader.uid)) else {
@@ -149,7 +149,8 @@ impl Kernel {
         });
     }
 
-    /// A caller outside a file's group also takes away a setgid that lends no rights.
+    /// Returns the new mode if the caller is outside the file's group. Such a caller also clears a setgid bit
+    /// that has no effect on execution.
     fn mode_after_stranger(&self, header: &fuser::Request, node: NodeId) -> Option<u32> {
         let mode = without_setid(self.mount.names().mode(node));
         if mode & SETGID == 0 || !self.mount.names().version(node)?.is_file() {
@@ -166,7 +167,8 @@ impl Kernel {
 
     fn ask_file(&self, (ino, fh): (INodeNo, FileHandle), request: FileRequest, responder: Responder) {
         if self.incarnation.is_after(handle(fh)) {
-            // What was written through it is lost, and the version that it read is not known.
+            // The handle belongs to an earlier process. Data written through it is lost, and the version that
+            // it read is unknown.
             return responder.send(Err(Errno::IO));
         }
         let _span = responder.span.clone().entered();
@@ -266,7 +268,8 @@ impl Filesystem for Kernel {
         let mtime = mtime.map(time);
         let atime = atime.map(time);
         let changes = Changes { mode, uid, gid, mtime, atime, removes_setid };
-        // Before fallocate(2), the kernel asks for no change at all, and means this one.
+        // Before fallocate(2), the kernel sends an empty change, which means that the setid bits must be
+        // cleared.
         let is_empty = size.is_none() && changes == Changes::default();
         let mut changes = Changes { removes_setid: removes_setid || is_empty, ..changes };
         if changes.removes_setid && mode.is_none() {
@@ -277,7 +280,7 @@ impl Filesystem for Kernel {
         let Some(size) = size else {
             return self.ask(Request::SetAttributes { node, changes }, responder);
         };
-        // To cut a file sets its time.
+        // Truncating a file already sets its modification time.
         let changes = Changes { mtime: None, ..changes };
         match fh {
             Some(fh) => self.ask_file((ino, fh), FileRequest::Resize { size, changes }, responder),
@@ -308,7 +311,7 @@ impl Filesystem for Kernel {
         of: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        // The kernel asks for nothing else than these and regular files.
+        // The kernel uses mknod only for special files and regular files.
         let special = SpecialFile::of_mode(mode);
         let what = special.map_or(New::File, |special| New::SpecialFile(special, Device(device)));
         let request =
@@ -602,7 +605,7 @@ impl Filesystem for Kernel {
         let name = bytes(name);
         let value = Bytes::copy_from_slice(value);
         let request = if is_acl(&name) {
-            // `cp -a` sets an ACL for every file, and the groups decide only about this bit.
+            // `cp -a` sets an ACL on every file, and the groups only matter for the setgid bit.
             let has_setgid = self.mount.names().mode(node) & SETGID != 0;
             let closers = &self.mount.writable.shared.closers;
             let groups = if has_setgid { closers.groups(header.pid()) } else { Groups::Unknown };
@@ -664,7 +667,7 @@ impl Filesystem for Kernel {
         self.ask(request, Slot::Create(reply).of("create", header));
     }
 
-    /// No file is a terminal, nor has it any other control that is known here.
+    /// Always refuses, because no file is a terminal or supports any other ioctl.
     fn ioctl(
         &self,
         _: &fuser::Request,
@@ -741,7 +744,7 @@ impl Filesystem for Kernel {
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        // The reply has 32 bits, and the program asks again for the rest.
+        // The reply has only 32 bits for the length, and the program asks again for the rest.
         let from = (node(from_ino), handle(from_fh));
         let length = u32::try_from(length).unwrap_or(u32::MAX);
         let request = FileRequest::Copy { from, at, offset, length };

@@ -1,52 +1,53 @@
 //! EggsFS as a mounted filesystem: a directory of a cluster, through FUSE.
 //!
-//! [`serve`] mounts and answers the kernel. [`eggs_mount_core`] decides; this crate asks the cluster through
-//! the client library, and talks with the kernel through the crate `fuser`.
+//! [`serve`] mounts the filesystem and answers the kernel. [`eggs_mount_core`] makes the decisions. This
+//! crate talks to the cluster through the client library, and to the kernel through the `fuser` crate.
 //!
 //! The modules, in reading order:
 //!
 //! - `process`: a mount process from start to exit, how others find it, and how one process replaces another.
 //! - `kernel`: FUSE requests in, replies out.
-//! - `dispatch`: takes each request to the part that answers it, and enforces its deadline.
+//! - `dispatch`: routes each request to the part that answers it, and enforces its deadline.
 //! - `backend`: calls to the cluster, and the errors that programs get for them.
 //! - `read`: files that are open for reading, and their read-ahead.
-//! - `kept`: small files that were just written or are fetched ahead, in memory.
+//! - `kept`: an in-memory cache of small files that were just written or prefetched.
 //! - `write`: files that are open for writing, from staging to publication.
-//! - `follow`: open files move on to the versions of other hosts.
+//! - `follow`: moves open files to versions that other hosts have published.
 //! - `locks`: flock(2) and fcntl(2) across hosts.
 //!
-//! Metrics go to the recorder of the crate `metrics`, if the program has installed one
-//! (docs/reference/metrics.md). Each request has a `fuse` span at the level debug, and each written file a
+//! Metrics go to the recorder of the `metrics` crate, if the program has installed one
+//! (docs/reference/metrics.md). Each request has a `fuse` span at debug level, and each written file has a
 //! `file` span.
 //!
-//! Invariants, cited where they are kept:
+//! Invariants, cited where they are maintained:
 //!
-//! - **MT-7** Threads that read requests of the kernel never wait: not for the cluster, a disk, a lock that
-//!   is held over either, or memory. They stop for good when the process leaves its mount to the next one.
-//! - **MT-8** The kernel is notified from threads that hold nothing. Only calls for locks wait for notices
-//!   about names, and these calls hold no directory.
-//! - **MT-9** Every request is answered once, before its deadline. One that is dropped is answered EIO, and
-//!   logged. A call that waits for the holder of a lock has no deadline.
-//! - **MT-11** A mount process never touches a path in a mount of ours. Of the programs that call it, it
-//!   reads only `status`, `statm` and `fdinfo` in /proc, `stat` if they are exiting, and `syscall` if they
-//!   wait for a look-up. Except for a first look at `statm`, this is done on threads that no answer waits for
-//!   longer than a second. The one exception is `Gate::wake_readers`, just before the exit.
-//! - **MT-12** Read-ahead, written bytes and publications have a budget each, for all files together. When
-//!   the budget is used up, a read fetches only what it needs, a write that does not fit the staging
-//!   directory is refused, and a publication waits for others.
+//! - **MT-7** Threads that read kernel requests never wait for the cluster, a disk, a lock that is held while
+//!   waiting for either, or memory. They stop permanently when the process hands its mount over to the next
+//!   one.
+//! - **MT-8** The kernel is notified from threads that hold no locks. Only lock calls wait for name notices,
+//!   and these calls hold no directory lock.
+//! - **MT-9** Every request is answered once, before its deadline. A request that is dropped is answered with
+//!   EIO, and logged. A call that waits for the holder of a lock has no deadline.
+//! - **MT-11** A mount process never touches a path in an EggsFS mount. For the programs that call it, it
+//!   reads only `status`, `statm` and `fdinfo` in `/proc`, `stat` if they are exiting, and `syscall` if they
+//!   are waiting for a lookup. Except for a first read of `statm`, this is done on threads that no reply
+//!   waits for longer than a second. The one exception is `Gate::wake_readers`, just before the exit.
+//! - **MT-12** Read-ahead, written bytes and publications each have a budget for all files together. When the
+//!   budget is used up, a read fetches only what it needs, a write that does not fit in the staging directory
+//!   is refused, and a publication waits for others.
 //! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a
-//!   request keeps a clone open. So the death of a process ends every request that it has read.
+//!   request keeps a clone open. The death of a process therefore ends every request that it has read.
 //! - **MT-21** Written bytes that cannot be published can be undeleted, whatever their size and whatever has
-//!   happened to their directory, if the cluster has room and the mount may write to a directory on their
-//!   path. That excludes a file which this mount has unlinked.
-//! - **MT-22** Every version that an open file needs is marked as in use until that need ends, so no purge
-//!   takes it.
-//! - **MT-23** A user who has lost the right to read a file or a directory cannot read its past either
+//!   happened to their directory, if the cluster has free space and the mount may write to a directory on
+//!   their path. This excludes files that this mount has unlinked.
+//! - **MT-22** Every version that an open file needs is marked as in use for as long as it is needed, so that
+//!   no purge removes it.
+//! - **MT-23** A user who has lost the right to read a file or a directory cannot read its history either
 //!   (`backend::revoked`).
-//! - **MT-24** In an exported mount, a file handle opens the newest version of its own file below the root,
-//!   or is stale (`dispatch::exported`).
+//! - **MT-24** In an exported mount, a file handle either opens the newest version of its own file below the
+//!   root, or is stale (`dispatch::exported`).
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod backend;
 mod dispatch;

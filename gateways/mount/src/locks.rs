@@ -1,8 +1,8 @@
-//! Locks across hosts: steps [`Locks`] with the calls of programs, and does what it says.
+//! Cluster-wide locks. Steps [`Locks`] with the calls of programs, and carries out its outputs.
 //!
-//! As with names, the part that has an event steps the core under a mutex. `jobs` has the work that the core
-//! asks for, and `leases` the mount's leases. A call that waits for the holder of a lock has no deadline, and
-//! ends when its program gets a signal.
+//! As with the namespace core, whichever component has an event steps the core under a mutex. `jobs` runs the
+//! work that the core asks for, and `leases` manages the mount's leases. A call that waits for the holder of
+//! a lock has no deadline, and ends when its program gets a signal.
 
 mod expiry;
 mod jobs;
@@ -26,16 +26,16 @@ use crate::dispatch::Mount;
 use crate::kernel::Responder;
 use crate::options::{MoreOptions, Options};
 
-/// close(2) does not wait for the RELEASE that ends a handle's locks, so the program's next call can overtake
-/// that. A call that would be refused at once gives it this long.
+/// How long a call that would be refused immediately waits for a pending RELEASE. close(2) does not wait for
+/// the RELEASE that ends a handle's locks, so the program's next call can overtake it.
 const RELEASE_WITHIN: Duration = Duration::from_millis(20);
 
 /// The locks of a mount.
 #[derive(Debug)]
 pub(crate) struct LockTable {
-    /// Otherwise the kernel keeps the locks, for this host only.
+    /// Whether the mount handles locks. Otherwise the kernel does, for this host only.
     pub is_on: bool,
-    /// It is locked before the names, never after them.
+    /// Lock order: take this before the namespace core's mutex, never after it.
     state: Mutex<State>,
     leases: Leases,
     /// Held while the kernel is told to look names up again, because the next grant relies on that too.
@@ -49,12 +49,12 @@ pub(crate) struct LockTable {
 #[derive(Debug, Default)]
 struct State {
     core: Locks,
-    /// One for each key of the core.
+    /// One entry for each key in the core.
     files: BTreeMap<Key, LockedFile>,
     families: BTreeMap<Family, BTreeSet<Key>>,
-    /// By the kernel's numbers of their requests, which interrupts name.
+    /// Waiting calls, keyed by the kernel's request numbers, which interrupts refer to.
     callers: BTreeMap<RequestId, (Key, Responder)>,
-    /// Those of them that have got a signal, which may have killed them.
+    /// The waiting calls whose programs have received a signal, which may have killed them.
     interrupted: BTreeSet<RequestId>,
     /// Handles that were open when their lock was lost.
     lost: BTreeSet<HandleId>,
@@ -64,13 +64,13 @@ struct State {
 struct LockedFile {
     family: Option<Family>,
     lease: Option<Arc<Lease>>,
-    /// No lease can be had for it, so its locks hold on this host only.
+    /// Whether no lease is available for the file, so that its locks apply to this host only.
     is_local: bool,
     /// A program has asked for an exclusive lock.
     is_exclusive: bool,
-    /// The same, or it had the file open for writing.
+    /// A program has asked for an exclusive lock, or has made a lock call with the file open for writing.
     may_write: bool,
-    /// The last handle that was opened before such programs had unlocked.
+    /// The last handle that was opened while a program that may write still held a lock.
     last_handle: Option<HandleId>,
     /// Handles that are not released, and when a descriptor of each was last closed.
     flushed: BTreeMap<HandleId, Instant>,
@@ -107,8 +107,8 @@ impl LockTable {
         }
     }
 
-    /// The lease of a lock that covers a name, or the file with this identity. Of several, one that is in
-    /// trouble comes first.
+    /// Returns the lease of a lock that covers a name, or the file with this identity. If there are several,
+    /// one that has ended or is not trusted is preferred.
     fn lease_over(&self, place: &NameInDir, identity: Option<u64>) -> Option<Arc<Lease>> {
         let state = self.state.lock();
         let keys = identity.into_iter().flat_map(Key::both).chain(state.keys_of(&Family::of(place)));
@@ -118,12 +118,13 @@ impl LockTable {
         leases.min_by_key(|lease| (!lease.has_ended(), lease.is_trusted())).cloned()
     }
 
-    /// What a publication must carry, so that it is refused after its lock was lost (LE-2).
+    /// Returns the fence that a publication must carry, so that it is refused after its lock was lost (LE-2).
     pub fn fence(&self, place: &NameInDir, identity: u64) -> Option<Fence> {
         self.lease_over(place, Some(identity)).map(|lease| lease.fence())
     }
 
-    /// Whether a lock covers a name. Waits while that lock is in doubt, and fails if it is lost.
+    /// Returns whether a lock covers a name. Waits while that lock's lease is not trusted, and fails if it is
+    /// lost.
     pub async fn covers(&self, place: &NameInDir) -> Result<bool, Errno> {
         let Some(lease) = self.lease_over(place, None) else { return Ok(false) };
         self.confirm(&lease).await.map(|()| true)
@@ -135,7 +136,7 @@ impl LockTable {
         if is_trusted { Ok(()) } else { Err(Errno::IO) }
     }
 
-    /// The calls that go on after a signal, and their threads.
+    /// Returns the calls that are still waiting after a signal, and their threads.
     pub fn interrupted(&self) -> Vec<(RequestId, u32)> {
         let state = self.state.lock();
         state.interrupted.iter().filter_map(|id| Some((*id, state.callers.get(id)?.1.caller))).collect()
@@ -145,7 +146,7 @@ impl LockTable {
         self.state.lock().lost.contains(&handle)
     }
 
-    /// The mount ends. Locks stay as they are until [`LockTable::give_back`].
+    /// Stops lock handling because the mount is ending. Locks stay held until [`LockTable::give_back`].
     pub fn stop(&self) {
         self.unmounted.cancel();
     }
@@ -185,8 +186,9 @@ impl Mount {
         &self.writable.shared.locks
     }
 
-    /// This mount has removed or replaced a name. A look-up may have come in between, so that an open node
-    /// does not know. The next holder of its lock must, even if the lock has never left this host.
+    /// Marks the locked files at a name as possibly stale, after this mount has removed or replaced the name.
+    /// A concurrent lookup may have kept an open node from learning of that. The next holder of its lock must
+    /// learn of it, even if the lock has never left this host.
     pub fn doubt_locks_at(&self, place: &NameInDir) {
         let mut state = self.locks().state.lock();
         if state.keys_of(&Family::of(place)).next().is_some() {
@@ -195,7 +197,7 @@ impl Mount {
         }
     }
 
-    /// Takes a call of flock(2) or fcntl(2).
+    /// Handles a call of flock(2) or fcntl(2).
     pub fn ask_lock(self: &Arc<Self>, id: RequestId, kind: LockKind, call: LockCall, responder: Responder) {
         if !matches!(call.action, Action::Try | Action::Test) || !self.is_being_closed(&call) {
             return self.take_call(id, kind, call, responder);
@@ -236,8 +238,8 @@ impl Mount {
         self.step_locks(state, key, Event::Asked(id, call));
     }
 
-    /// The program of a request has got a signal. Only calls that wait for the holder of a lock end because
-    /// of that.
+    /// Handles a signal sent to a request's program. It only interrupts calls that wait for the holder of a
+    /// lock.
     pub fn interrupt(self: &Arc<Self>, id: RequestId) {
         let mut state = self.locks().state.lock();
         if let Some(&(key, _)) = state.callers.get(&id) {
@@ -255,7 +257,7 @@ impl Mount {
         }
     }
 
-    /// The keys of a file that are in use.
+    /// Returns a file's lock keys that are in use.
     fn keys(&self, node: NodeId) -> Vec<Key> {
         if self.locks().state.lock().files.is_empty() {
             return Vec::new();
@@ -268,7 +270,7 @@ impl Mount {
             .collect()
     }
 
-    /// Takes a close(2). That of a reader is answered at once.
+    /// Handles a close(2). The close of a read-only handle is answered immediately.
     pub fn flush(
         self: &Arc<Self>,
         (node, handle): (NodeId, HandleId),
@@ -284,7 +286,7 @@ impl Mount {
         self.ask_file((node, handle), FileRequest::Flush, responder);
     }
 
-    /// The last descriptor of a handle is gone.
+    /// Releases a handle's locks after its last descriptor is gone.
     pub fn release_locks(self: &Arc<Self>, node: NodeId, handle: HandleId) {
         self.keys(node).into_iter().for_each(|key| self.report_lock(key, Event::Released(handle)));
         self.locks().state.lock().lost.remove(&handle);

@@ -1,4 +1,4 @@
-//! What can be said about a mount.
+//! Mount options.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use eggs_mount_core::request::Owner;
 use eggs_proto::Time;
 use rustix::process::geteuid;
 
-/// Reads a time as people type it; the second argument is now. `None`: the text is not a valid time, or names
-/// one in the future.
+/// Parses a time as users type it. The second argument is the current time. Returns `None` if the text is not
+/// a valid time, or names one in the future.
 pub type ReadTime = fn(&str, Time) -> Option<Time>;
 
-/// Where what programs have written waits until it is published.
+/// The staging area, where written data waits until it is published.
 #[derive(Debug, Clone)]
 pub struct Stage {
-    /// It is made if it is missing. It must not be in a mount of a cluster.
+    /// The staging directory, which is created if it is missing. It must not be inside a cluster mount.
     pub directory: PathBuf,
-    /// Bytes that may be there. Programs that write more are refused.
+    /// Maximum number of staged bytes. Writes beyond that are refused.
     pub limit: u64,
 }
 
@@ -26,60 +26,63 @@ pub struct Stage {
 pub struct Options {
     /// The name of this host in the list of all mounts.
     pub host: String,
-    /// What the table of mounts shows: `HOST:PORT:/PATH`, as in `/etc/fstab`.
+    /// The source shown in the mount table: `HOST:PORT:/PATH`, as in `/etc/fstab`.
     pub source: String,
     /// The directory that the mountpoint shows.
     pub path: Vec<u8>,
-    /// The instant that the mountpoint shows; unset is now.
+    /// The instant that the mountpoint shows. If unset, it shows the current state.
     pub at: Time,
     pub read_only: bool,
-    /// Other users may use it too.
+    /// Whether other users may access the mount.
     pub allow_other: bool,
     pub no_exec: bool,
-    /// Shown as the owner of everything.
+    /// If set, the owner shown for every file and directory.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
-    /// How long the kernel may believe names and attributes.
+    /// How long the kernel may cache names and attributes.
     pub believed: Duration,
-    /// How long the cluster is asked for an answer.
+    /// Timeout for requests to the cluster.
     pub grace: Duration,
-    /// Not used if nothing can be changed through the mount.
+    /// The staging area. It is not used if nothing can be changed through the mount.
     pub stage: Stage,
-    /// For `.eggs/at/TIME`.
+    /// Parses the times in `.eggs/at/TIME`.
     pub read_time: ReadTime,
 }
 
-/// Options that came after 0.2.0. Programs build [`Options`] field by field, so that cannot grow.
+/// Options added after 0.2.0. Programs build [`Options`] field by field, so that struct cannot gain fields.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct MoreOptions {
-    /// A killed writer leaves no part of a new file.
+    /// If set, a killed writer never leaves a partially written new file.
     pub whole_files: bool,
-    /// Locks hold only between the programs of this host, as they do in a read-only mount.
+    /// If set, locks apply only between programs on this host, as they do in a read-only mount.
     pub host_locks: bool,
-    /// How long the locks of a mount stay when the cluster does not hear of it. Default: 30 s.
+    /// How long a mount's locks last after the cluster loses contact with it. Default: 30 s.
     pub lock_lifetime: Option<Duration>,
-    /// When changes in held directories are answered. [`Durable::AtOnce`] keeps "closed is stored".
+    /// When changes in directories with a write delegation are acknowledged. [`Durable::AtOnce`] keeps the
+    /// guarantee that a closed file is stored.
     pub durable: Durable,
-    /// The mount holds no directories, so its death delays no other host. Then `durable` has no effect.
+    /// If set, the mount takes no directory delegations, so its death does not delay other hosts. `durable`
+    /// then has no effect.
     pub no_holds: bool,
-    /// The mount shows the stored owners and stores those of the calling process, whoever its user is.
+    /// If set, the mount shows the stored owners and gives new entries the calling process's owner, whoever
+    /// the mount's user is.
     pub stored_owners: bool,
-    /// File handles last, so that an NFS server can export the mount. They are stored beside the [`Stage`].
-    /// Not for the past.
+    /// Makes file handles persistent, so that an NFS server can export the mount. They are stored next to the
+    /// [`Stage`]. Not supported for historical mounts.
     pub nfs: bool,
-    /// The bits setuid and setgid of programs take effect. Only for root.
+    /// Honours the setuid and setgid bits of programs. Only root may set this.
     pub suid: bool,
-    /// Devices can be opened. Only for root.
+    /// Allows device files to be opened. Only root may set this.
     pub dev: bool,
 }
 
 impl MoreOptions {
-    /// The owner of new entries, if the mount stands for one user of the cluster. Such a mount shows
-    /// everything as owned by the user of this host, so that grants decide, and not the modes that colleagues
-    /// have given their files.
+    /// Returns the owner of new entries, if the mount acts as one user of the cluster. Such a mount shows
+    /// everything as owned by the local user, so that access is decided by grants rather than by the modes
+    /// that colleagues have given their files.
     pub(crate) fn personal_owner(self, options: &Options, client: &Client) -> Option<Owner> {
-        // No mode stops root.
+        // Root does not need this, because it bypasses mode checks.
         let needs_it = client.works_by_grants() && !geteuid().is_root();
         let is_personal =
             !options.allow_other && !self.stored_owners && (needs_it || client.owner().is_some());

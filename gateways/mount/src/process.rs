@@ -1,4 +1,4 @@
-//! A mount from its beginning to its end.
+//! The life cycle of a mount, from mounting to exit.
 
 pub(crate) mod guard;
 pub(crate) mod health;
@@ -47,40 +47,41 @@ use crate::write::shared::{Shared, while_rising};
 use crate::write::staging::blocking;
 use crate::write::staging::disk::is_of_disk;
 
-/// Of more files that are lost, the first are named. The log has all of them.
+/// Maximum number of lost files named in an error message. The log has all of them.
 const NAMED_MAX: usize = 5;
-/// A lease names its holder in this many characters, however long these are.
+/// Maximum number of characters in a lease holder's name, chosen so that the name fits even with four-byte
+/// characters.
 const HOLDER_CHARS_MAX: usize = HOLDER_BYTES_MAX / 4;
-/// How often a mount that ends looks whether files are still open, or not yet stored.
+/// How often a mount that is shutting down checks whether files are still open or not yet stored.
 const LOOKED_EVERY: Duration = Duration::from_millis(20);
 
-/// How long a process that leaves its mount waits for a moment without open files, and then for its threads
-/// to stop.
+/// How long a process that hands over its mount waits for a moment without open files, and then again for its
+/// threads to stop.
 const LEAVING_STEP: Duration = Duration::from_secs(3);
 
-/// Why there is no mount, or how it has ended.
+/// The reason why mounting failed, or why the mount ended with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The cluster does not answer, or has no such directory.
     #[error("{0}")]
     Cluster(#[from] ClientError),
-    /// The kernel refuses.
+    /// The kernel refused the mount.
     #[error("{0}")]
     Kernel(io::Error),
-    /// What programs write cannot wait in the directory that is meant for it.
+    /// The staging directory cannot be used.
     #[error("{0}")]
     Stage(io::Error),
-    /// The kernel has cut the connection, and goes on showing a mount that answers nobody. Whoever looks
-    /// after it should mount again.
+    /// The kernel has aborted the connection, and still shows a mount that does not respond. The mount's
+    /// supervisor should mount again.
     #[error("the kernel has aborted the connection")]
     CutOff,
-    /// The mount has ended, and something that programs have written could not be stored: the names of the
+    /// The mount has ended, and some written data could not be stored. Contains the names of the affected
     /// files.
     #[error("not stored: {0}")]
     Lost(String),
 }
 
-/// As [`serve_at`], at a place that was [prepared](crate::prepare), and without a
+/// Like [`serve_at`], at a mountpoint that was [prepared](crate::prepare), and without a
 /// [`ServiceManager`](crate::ServiceManager).
 ///
 /// # Errors
@@ -96,13 +97,13 @@ pub fn serve<'a>(
     serve_at(client, pending, (options, MoreOptions::default()), stop, ready)
 }
 
-/// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and
-/// all its copies are unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do
-/// so for another `options.grace`. Under [`keep_mounted`](crate::keep_mounted), it stays for the next process
-/// instead. `ready` is called once it is mounted.
+/// Mounts a directory of a cluster, or takes over its mount from an earlier process, and serves it until the
+/// mount and all its copies are unmounted. When `stop` is cancelled, the mount is detached, and programs that
+/// use it may continue for another `options.grace`. Under [`keep_mounted`](crate::keep_mounted), the mount
+/// stays for the next process instead. `ready` is called once the directory is mounted.
 ///
 /// # Errors
-/// See [`ServeError`]. After `ready` was called, only the last two come.
+/// See [`ServeError`]. After `ready` was called, only its last two variants can occur.
 pub fn serve_at<'a>(
     client: Client,
     pending: PendingMount,
@@ -142,7 +143,7 @@ pub fn serve_at<'a>(
             (false, true) => leave(&mount, mountpoint, &session, options.grace).await,
             (false, false) => detach(&mount, mountpoint, &session, options.grace).await,
         }
-        // It notes the state, too.
+        // Stop the deadline task first, because it also records the mount's state.
         watching.abort();
         let _ = watching.await;
         unmounted.cancel();
@@ -165,15 +166,15 @@ pub fn serve_at<'a>(
     })
 }
 
-/// Tells each `umount` that has left copies of the mount when the files that programs have closed are stored.
-/// Never returns.
+/// Answers each `umount` that has left copies of the mount behind, once the files that programs have closed
+/// are stored. Never returns.
 fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> impl Future<Output = ()> {
     let listener = mount.record.get().and_then(|record| record.listen().ok());
     async move {
         while let Some(listener) = &listener
             && let Ok((mut asker, _)) = listener.accept().await
         {
-            // Otherwise the process ends, and its record tells how.
+            // If the connection is gone, the process exits, and its record reports the outcome.
             if connection.is_alive() {
                 let late = store_closed(mount, connection, grace).await;
                 let answer = if late.is_empty() {
@@ -189,12 +190,12 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
 }
 
 /// Waits for the files that no program has open for writing any more, as long as they make progress. Returns
-/// those that are not stored.
+/// the paths that are not stored.
 async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
     let shared = &mount.writable.shared;
     shared.note_losses();
     let lost_before = shared.lost().len();
-    // The kernel tells of the last close of a file in the background.
+    // The kernel reports the last close of a file asynchronously.
     let _ = tokio::time::timeout(LOOKED_EVERY * 5, until(|| !connection.has_unread())).await;
     tokio::time::sleep(LOOKED_EVERY).await;
     let closed = || {
@@ -204,7 +205,7 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
     let waited_for = closed();
     let left = || closed().into_iter().filter(|node| waited_for.contains(node));
     while_rising(&shared.moved, grace, until(|| left().next().is_none())).await;
-    // What is still queued after an error is named below.
+    // Changes that are still queued after an error are reported below.
     let _ = mount.cluster.client.sync().await;
     let lost = shared.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
     left()
@@ -216,8 +217,8 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
         .collect()
 }
 
-/// The runtimes of the connections for metadata. Their threads last as long as the process, because clones of
-/// the client may outlive the mount.
+/// Returns the runtimes for metadata connections. Their threads last as long as the process, because clones
+/// of the client may outlive the mount.
 fn calls_threads() -> io::Result<Vec<Handle>> {
     const THREADS_MAX: usize = 8;
     static STARTED: OnceLock<Vec<Handle>> = OnceLock::new();
@@ -252,8 +253,8 @@ fn named(files: &[String]) -> String {
     }
 }
 
-/// Finds what is to be mounted. After a restart the directory may be missing: the process then still takes
-/// over the mount.
+/// Finds the directory to mount, and builds the mount's state. After a restart the directory may be missing,
+/// in which case the process still takes over the mount.
 async fn find(
     client: Client,
     pending: &PendingMount,
@@ -330,7 +331,7 @@ fn export(
     Ok(Arc::new(Export::new(Sightings::open(&directory.join(cluster.to_string()))?)))
 }
 
-/// The directory that the former process of this mount showed, if it was only moved.
+/// Returns the directory that this mount's previous process showed, if it was only moved.
 async fn find_moved(cluster: &Cluster, mountpoint: &Path, options: &Options) -> Option<InodeId> {
     let former = heartbeat::reported_root(&cluster.client, mountpoint, options).await;
     cluster.shown.send_replace(former.unwrap_or_default());
@@ -350,13 +351,13 @@ async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<Pat
     }
 }
 
-/// Publishes what programs have written, as long as that makes progress. Returns the files of which something
-/// is lost.
+/// Publishes what programs have written, as long as that makes progress. Returns the files that have lost
+/// data.
 async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
     let mut lost = Vec::new();
     if while_rising(&mount.writable.shared.moved, grace, mount.end()).await.is_none() {
         let paths = mount.writable.nodes().into_iter().map(|node| mount.path(node));
-        // A file that has no name any more is shown so, and has nothing to store.
+        // A file that no longer has a name is shown as `/`, and has nothing to store.
         lost = paths.filter(|path| path != "/").collect();
         tracing::warn!("exiting with unfinished calls to the cluster");
     }
@@ -370,8 +371,8 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
     lost
 }
 
-/// Lets nobody else in, and waits for the programs that use the mount. Copies of it may stay for ever, so
-/// there only open files count.
+/// Detaches the mount so that no new program can enter it, and waits for the programs that use it. Copies of
+/// the mount may stay forever, so for them only open files count.
 async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
     let place = mountpoint.to_owned();
     let connection = Arc::clone(&session.connection);

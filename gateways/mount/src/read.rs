@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 
 use self::pieces::{Budget, Pieces, chunks_of};
 
-/// Files by their handles.
+/// The files that are open for reading, by handle.
 #[derive(Debug, Default)]
 pub(crate) struct ReadFiles {
     files: Mutex<BTreeMap<HandleId, Arc<OpenFile>>>,
-    /// Closed ones stay for a while.
+    /// The read-ahead state of each file version. Entries for closed files are removed lazily.
     versions: Mutex<BTreeMap<InodeId, Weak<Mutex<Pieces>>>>,
     pub budget: Budget,
 }
@@ -37,7 +37,7 @@ impl ReadFiles {
         self.files.lock().insert(handle, file);
     }
 
-    /// Gives a reader the pieces of its version.
+    /// Attaches the shared read-ahead state of the reader's file version to the reader.
     fn share(&self, reader: FileReader) -> Arc<OpenFile> {
         let open = self.files.lock().len();
         let mut versions = self.versions.lock();
@@ -50,18 +50,18 @@ impl ReadFiles {
         Arc::new(OpenFile { reader, pieces })
     }
 
-    /// Those of the handles that are still open read another version from now on.
+    /// Switches the given handles to another file version, skipping handles that are already closed.
     pub fn replace(&self, handles: &[HandleId], reader: &FileReader) {
         reader.hold();
         for handle in handles {
             let new = self.share(reader.clone());
             let replaced = self.files.lock().get_mut(handle).map(|file| std::mem::replace(file, new));
-            // Its pieces are dropped without the lock.
+            // Drop the read-ahead data outside the lock.
             drop(replaced);
         }
     }
 
-    /// What was opened under a handle, which is for writing from now on.
+    /// Removes and returns the reader of a handle that is being switched to writing.
     pub fn take(&self, handle: HandleId) -> Option<FileReader> {
         let taken = self.files.lock().remove(&handle)?;
         Some(taken.reader.clone())
@@ -73,18 +73,18 @@ impl ReadFiles {
 
     pub fn close(&self, handle: HandleId) {
         let closed = self.files.lock().remove(&handle);
-        // Its pieces are dropped without the lock.
+        // Drop the read-ahead data outside the lock.
         drop(closed);
     }
 
-    /// Keeps all of them from being collected, however long programs read nothing.
+    /// Keeps all open files from being garbage collected, however long they stay idle.
     pub fn hold(&self) {
         let files: Vec<Arc<OpenFile>> = self.files.lock().values().cloned().collect();
         files.iter().for_each(|file| file.reader.hold());
     }
 
-    /// Drops what was fetched for programs that have stopped reading. Returns whether something is left for
-    /// others.
+    /// Drops the read-ahead data of files that programs have stopped reading. Returns whether other files
+    /// still have read-ahead data.
     pub fn drop_unread(&self, now: Instant) -> bool {
         if self.budget.is_unused() {
             return false;
@@ -103,8 +103,8 @@ impl ReadFiles {
 }
 
 impl OpenFile {
-    /// The first data from `offset` on, or the first hole. There is one at the end of every file, and nothing
-    /// behind it.
+    /// Returns the offset of the first data or the first hole at or after `offset`. Every file ends with an
+    /// implicit hole, and nothing is found beyond it.
     pub async fn seek(&self, offset: u64, to_data: bool) -> Result<Option<u64>> {
         let size = self.reader.size();
         Ok(if offset >= size {
@@ -116,7 +116,8 @@ impl OpenFile {
         })
     }
 
-    /// Up to `length` bytes at `offset`, in the chunks in which they came; fewer only at the end of the file.
+    /// Reads up to `length` bytes at `offset`, and returns them in the chunks in which they arrived. The
+    /// result is short only at the end of the file.
     pub async fn read(
         &self,
         budget: &Budget,
@@ -135,7 +136,8 @@ impl OpenFile {
                     counter!("eggs_mount_read_ahead_hit_bytes_total").increment(end - offset);
                     return Ok(read);
                 }
-                // What went wrong ahead may be over, and may not concern this part of the piece.
+                // Retry, because the read-ahead error may have been transient, or may not affect this part of
+                // the piece.
                 Err(error) => tracing::debug!(%error, "read-ahead failed; reading again"),
             }
         }

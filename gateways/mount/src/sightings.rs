@@ -1,9 +1,9 @@
-//! A local file that says where an exported mount has last seen each file, so that file handles outlast the
+//! A local file that records where an exported mount last saw each file, so that file handles outlive the
 //! process (MT-24).
 //!
-//! Its entries are hints, which the cluster must confirm. So it needs no sync or checksum. It is a sparse
-//! hash table. A bucket has its length in two bytes, and then its entries, the newest first: node, identity
-//! and directory in eight bytes each, the length of the name in one, and the name.
+//! The entries are hints that the cluster must confirm, so the file needs no sync or checksum. The file is a
+//! sparse hash table. Each bucket has a two-byte length followed by its entries, newest first. An entry has
+//! the node, identity and directory in eight bytes each, a one-byte name length, and the name.
 
 use std::fs::File;
 use std::io;
@@ -18,12 +18,12 @@ use eggs_mount_core::request::NameInDir;
 use eggs_proto::InodeId;
 use tokio::sync::oneshot;
 
-/// Together 4 GiB, for about 50 million files.
+/// The buckets total 4 GiB, which is enough for about 50 million files.
 const BUCKET_BITS: u32 = 18;
 const BUCKET_BYTES: usize = 16 << 10;
 /// Files with neighbouring numbers share a bucket, so a small tree touches few blocks.
 const NEIGHBOURS: u64 = 16;
-/// A disk that hangs loses the further ones.
+/// Maximum number of queued jobs. If the disk hangs, further jobs are dropped.
 const WAITING_MAX: usize = 1 << 16;
 
 enum Job {
@@ -31,7 +31,8 @@ enum Job {
     Find(NodeId, oneshot::Sender<io::Result<Option<Sighting>>>),
 }
 
-/// A thread has the file, since those that read requests must not wait (MT-7).
+/// A handle to the thread that owns the file. A separate thread is needed because the threads that read
+/// requests must not block (MT-7).
 #[derive(Debug)]
 pub(crate) struct Sightings(mpsc::SyncSender<Job>);
 
@@ -50,7 +51,7 @@ impl Sightings {
         }
     }
 
-    /// Answers after all that was stored before is in the file.
+    /// Looks up a node's last known location, after all earlier stores have been written to the file.
     pub async fn find(&self, node: NodeId) -> io::Result<Option<Sighting>> {
         let (sender, answer) = oneshot::channel();
         let _ = self.0.try_send(Job::Find(node, sender));
@@ -80,7 +81,7 @@ fn work(file: &File, jobs: mpsc::Receiver<Job>) {
     }
 }
 
-/// By Fibonacci hashing.
+/// Returns the offset of a node's bucket, using Fibonacci hashing.
 fn offset_of(node: NodeId) -> u64 {
     let hash = (node.0 / NEIGHBOURS).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (hash >> (u64::BITS - BUCKET_BITS)) * BUCKET_BYTES as u64

@@ -1,13 +1,13 @@
-//! Which files are open for writing, and what the names core asks to be done with them.
+//! Tracks the files that are open for writing, and carries out the names core's requests for them.
 //!
-//! A file gets a task ([`WritableFile`]) when a program opens it for writing, and keeps it until nobody has
-//! it open any more. The names core decides when that is. Names of such files are changed, and attributes
-//! too, together with that task.
+//! A file gets a task ([`WritableFile`]) when a program opens it for writing, and keeps the task until no
+//! program has it open. The names core decides when that is the case. Changes to the names and attributes of
+//! such files are coordinated with the task.
 //!
-//! A write passes `file` (the interface of one file), `task` (which owns the file's core), `staging` (where
-//! its bytes wait) and `upload` (which publishes them). `sources` reads them back, `closer` finds out whether
-//! a writer is done, and `shared` has the budgets. `copy` takes bytes from other files, and `recent` keeps
-//! what was read last.
+//! A write passes through `file` (the interface of one file), `task` (which owns the file's core), `staging`
+//! (which buffers its bytes) and `upload` (which publishes them). `sources` reads the bytes back, `closer`
+//! determines whether a writer is done, and `shared` holds the budgets. `copy` takes bytes from other files,
+//! and `recent` caches recently read data.
 
 mod closer;
 mod copy;
@@ -41,10 +41,10 @@ use crate::write::shared::Shared;
 #[derive(Debug)]
 pub(crate) struct WritableFiles {
     pub shared: Arc<Shared>,
-    /// With the handle that each began with ([`Writable::first`]).
+    /// The task of each file, with the handle that started it ([`Writable::first`]).
     files: Mutex<BTreeMap<NodeId, (HandleId, WritableFile)>>,
     is_cut_off: AtomicBool,
-    /// Identities that this mount has taken and not used.
+    /// File identities that this mount has reserved but not used yet.
     numbers: Mutex<Range<u64>>,
 }
 
@@ -62,7 +62,7 @@ impl WritableFiles {
         self.files.lock().get(&node).map(|(_, file)| file.clone())
     }
 
-    /// An identity for a file that the cluster does not know yet.
+    /// Returns an identity for a file that the cluster does not know yet.
     pub async fn number(&self) -> Result<u64, Failure> {
         if let Some(number) = self.numbers.lock().next() {
             return Ok(number);
@@ -76,7 +76,8 @@ impl WritableFiles {
         self.files.lock().keys().copied().collect()
     }
 
-    /// Nobody has the file open any more. It may have been opened for writing again meanwhile.
+    /// Forgets a file's task after its last handle is closed, unless the file has been reopened for writing
+    /// in the meantime.
     pub fn ended(&self, node: NodeId, first: HandleId) {
         let mut files = self.files.lock();
         if files.get(&node).is_some_and(|(began, _)| *began == first) {
@@ -84,13 +85,14 @@ impl WritableFiles {
         }
     }
 
-    /// Refuses after [`WritableFiles::cut_off`]. Copies of the mount may still send requests, and must not
-    /// hear that anything is stored.
+    /// Fails after [`WritableFiles::cut_off`]. Copies of the mount may still send requests, and must not be
+    /// told that anything was stored.
     pub fn check_not_cut_off(&self) -> Result<(), Errno> {
         if self.is_cut_off.load(Ordering::SeqCst) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// The kernel has let go of the mount. Programs that have not closed a file have lost it.
+    /// Cuts off all open files after the kernel has released the mount. Programs lose the files that they
+    /// have not closed.
     pub async fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
         self.shared.note_losses();
@@ -111,7 +113,8 @@ async fn paused(file: Option<&WritableFile>) -> Result<Option<Pause>, Errno> {
 }
 
 impl Mount {
-    /// The task of a file, which begins if there is none. `handle`: under which it was opened.
+    /// Returns the task of a file, starting it if necessary. `handle` is the handle under which the file was
+    /// opened.
     fn writable_file(self: &Arc<Self>, asked: &Writable, handle: HandleId) -> Result<WritableFile, Errno> {
         let reader = self.files.take(handle);
         let mut files = self.writable.files.lock();
@@ -147,7 +150,8 @@ impl Mount {
         if how.removes_setid { self.remove_setid(asked.node, &file).await } else { Ok(()) }
     }
 
-    /// The file is changed by a program that may not let others run it with the rights of its owner.
+    /// Clears the set-ID bits of a file, because it is being changed by a program that is not allowed to keep
+    /// them.
     pub async fn remove_setid(&self, node: NodeId, file: &WritableFile) -> Result<(), Errno> {
         let mode = self.names().mode(node);
         if without_setid(mode) == mode {
@@ -157,7 +161,7 @@ impl Mount {
         file.set_attributes(SetAttributes { changes, ..SetAttributes::default() }).await
     }
 
-    /// truncate(2): there is no close that would publish it.
+    /// Implements truncate(2). The change is published immediately, because no close will follow.
     pub async fn truncate(
         self: &Arc<Self>,
         asked: &Writable,
@@ -171,26 +175,26 @@ impl Mount {
         file.sync().await
     }
 
-    /// Publishes what programs have written to a file, also through mappings, but not what killed writers
-    /// have left half-way (MT-1).
+    /// Publishes what programs have written to a file, including through memory mappings. Partial writes of
+    /// killed writers are not published (MT-1).
     pub async fn publish_now(&self, node: NodeId) -> Result<(), Errno> {
         let Some(file) = self.writable.get(node) else { return Ok(()) };
         self.notices.drop_pages(node, Some(0)).await;
         file.hand_over().await
     }
 
-    /// The unpublished changes of a file were made under a lock that has lapsed. They go where they can be
-    /// undeleted.
+    /// Handles the expiry of the lock under which a file's unpublished changes were made. The changes are
+    /// saved as a deleted file, which can be undeleted.
     pub async fn lock_lost(&self, node: NodeId) -> Result<(), Errno> {
         let Some(file) = self.writable.get(node) else { return Ok(()) };
         file.lock_lost().await
     }
 
-    /// A handle for writing is closed. What it has left is published in the background.
+    /// Releases a write handle. Its remaining changes are published in the background.
     pub fn release(self: &Arc<Self>, node: NodeId, handle: HandleId) {
         let mount = Arc::clone(self);
         self.spawn(async move {
-            // As long as the cluster is away, the file stays as programs of this host have left it.
+            // While the cluster is unreachable, the file stays as programs on this host left it.
             if let Some(file) = mount.writable.get(node)
                 && let Err(errno) = file.release(handle).await
             {
@@ -200,13 +204,14 @@ impl Mount {
         });
     }
 
-    /// The file that is open for writing and has this name.
+    /// Returns the file with this name, if it is open for writing.
     fn written_at(&self, place: &NameInDir) -> Option<WritableFile> {
         let node = self.names().written_at(place)?;
         self.writable.get(node)
     }
 
-    /// A file that is open for writing has lost a name. It is still published if it may have others.
+    /// Handles the removal of a name of a file that is open for writing. The file is still published if it
+    /// may have other links.
     async fn lost_name(&self, node: Option<NodeId>, pause: Pause) {
         match node {
             Some(node) if self.may_have_links(node).await => drop(pause),
@@ -223,7 +228,7 @@ impl Mount {
         } else {
             self.cluster.remove(place, is_directory).await
         };
-        // It may have taken effect in spite of an error.
+        // The removal may have taken effect despite an error.
         self.doubt_locks_at(place);
         let changed_at = removed?;
         if let Some(pause) = pause {
@@ -244,7 +249,7 @@ impl Mount {
         let is_other = self.names().written_at(from) != replaced;
         let moved = self.written_at(from);
         let other = self.written_at(to).filter(|_| is_other);
-        // Whoever renames a file says that it is ready.
+        // Renaming a file signals that it is complete, so publish it first.
         for file in moved.iter().chain(other.iter().filter(|_| how == Renaming::Exchange)) {
             file.sync().await?;
         }
@@ -256,7 +261,7 @@ impl Mount {
         let changed_at = renamed?;
         match moved {
             Some(pause) => pause.renamed(to.clone()),
-            // A program may have begun to write it meanwhile.
+            // A program may have opened the file for writing in the meantime.
             None => {
                 if let Ok(Some(late)) = paused(self.written_at(from).as_ref()).await {
                     late.renamed(to.clone());
@@ -285,7 +290,7 @@ impl Mount {
         let SetAttributes { changes, with, without } = set;
         self.cluster.client.set_attributes_if(inode, changes.clone(), with, without).await?;
         match written() {
-            // A program has begun to write it meanwhile, perhaps with the attributes of before.
+            // A program has opened the file for writing in the meantime, possibly with the old attributes.
             Some(file) => {
                 let again = SetAttributes { changes, ..SetAttributes::default() };
                 file.set_attributes(again).await.map_err(Failure::Refused)

@@ -1,4 +1,4 @@
-//! Decides whether a request may run, once `s3s` knows its operation and before that parses its input.
+//! Authorises a request, after `s3s` has identified its operation and before `s3s` parses its input.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ pub struct Access {
     pub anonymous_lists: bool,
 }
 
-/// The caller, if its key allows such an operation. An open cluster ignores passes, so the gateway checks the
-/// role of a key itself.
+/// Returns the caller if its key allows the operation. An open cluster ignores passes, so the gateway checks
+/// the key's role itself.
 pub async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3Result<Arc<Caller>> {
     let may =
         |caller: &Caller| if operation.changes { caller.key.may_write() } else { caller.key.may_read() };

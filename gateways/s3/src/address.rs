@@ -1,4 +1,5 @@
-//! Where a request goes. Its host or its path names the bucket; the operations only ever see a path.
+//! Resolves the target of a request. The bucket is named by the host or the path, but operations only ever
+//! see a path.
 
 use std::sync::Arc;
 
@@ -12,11 +13,12 @@ use s3s::{S3Result, s3_error};
 use crate::error::InS3 as _;
 use crate::sums::text;
 
-/// What a key escapes in a URL.
+/// The characters of a key that are escaped in a URL.
 pub const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The names below which a host is a bucket. The types of `s3s` would take any other host for a bucket, too.
+/// The domains whose subdomains are buckets. The implementations in `s3s` would treat any other host as a
+/// bucket too.
 #[derive(Debug, Clone)]
 pub struct Domains(pub Arc<[String]>);
 
@@ -29,7 +31,7 @@ impl S3Host for Domains {
     }
 }
 
-/// An extension of every request.
+/// The target of a request, attached to every request as an extension.
 #[derive(Debug, Clone)]
 pub struct Address {
     /// Empty if the request names no bucket.
@@ -60,12 +62,13 @@ impl Address {
         Ok(())
     }
 
-    /// The path of an object of this bucket, with the bucket.
+    /// Returns the path of an object in this bucket, including the bucket name.
     pub fn path_of(&self, key: &str) -> String {
         format!("/{}/{}", utf8_percent_encode(&self.bucket, ESCAPED), utf8_percent_encode(key, ESCAPED))
     }
 
-    /// The URL of an object of this bucket, as a request with these headers has reached the gateway.
+    /// Returns the URL of an object in this bucket, using the scheme and host by which a request with these
+    /// headers reached the gateway.
     pub fn url_of(&self, key: &str, headers: &HeaderMap) -> String {
         let is_encrypted = self.has_tls || text(headers, "x-forwarded-proto") == Some("https");
         let scheme = if is_encrypted { "https" } else { "http" };

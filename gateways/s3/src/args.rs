@@ -10,9 +10,9 @@ pub const DEFAULT_LISTEN: &str = "127.0.0.1:9000";
 /// The default of `--memory` on a host with 4 GiB or more.
 const DEFAULT_MEMORY_MIB: usize = 1024;
 
-/// Serves the directories of an EggsFS cluster as buckets of S3
+/// Serves the directories of an EggsFS cluster as S3 buckets
 ///
-/// It stores nothing, so any number can run. `eggsctl s3 key add` makes access keys.
+/// The gateway is stateless, so any number can run. Create access keys with `eggsctl s3 key add`.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "eggs-s3", version)]
 #[command(mut_arg("listen", |arg| arg.required(false).default_value(DEFAULT_LISTEN)))]
@@ -30,7 +30,7 @@ pub struct GatewayArgs {
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:5007", value_parser = listen_address)]
     pub metrics_listen: SocketAddr,
 
-    /// File with a login from `eggsctl user add NAME --gateway`. It has the addresses of the cluster
+    /// Login file from `eggsctl user add NAME --gateway`, which includes the cluster's addresses
     #[arg(long, value_name = "FILE")]
     pub login_file: Option<PathBuf>,
 
@@ -38,7 +38,7 @@ pub struct GatewayArgs {
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
 
-    /// Addresses of shuckle, the registry, separated by commas. A login has its own
+    /// Comma-separated addresses of shuckle, the registry. A login includes its own
     #[arg(long, value_name = "HOST:PORT,…", default_value = "127.0.0.1:5000", value_parser = advertised_address, value_delimiter = ',')]
     pub shuckle: Vec<String>,
 
@@ -46,12 +46,12 @@ pub struct GatewayArgs {
     pub settings: Settings,
 }
 
-/// How a gateway serves.
+/// The serving options of a gateway.
 #[derive(Debug, Clone, Args)]
 #[group(id = "gateway")]
 pub struct Settings {
-    /// A certificate for S3, with its chain, as PEM. The port then speaks only TLS. A renewed one is used
-    /// within a minute
+    /// TLS certificate and chain for S3, as PEM. The port then accepts only TLS. A renewed certificate is
+    /// picked up within a minute
     #[arg(long = "s3-tls-certificate", value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_certificate: Option<PathBuf>,
 
@@ -59,11 +59,11 @@ pub struct Settings {
     #[arg(long = "s3-tls-key", value_name = "FILE", requires = "tls_certificate")]
     pub(crate) tls_key: Option<PathBuf>,
 
-    /// Serve S3 without encryption beyond loopback, as behind a proxy
+    /// Allow unencrypted S3 on non-loopback addresses, for example behind a proxy
     #[arg(long = "s3-plain")]
     pub(crate) plain: bool,
 
-    /// MiB that the bodies of all S3 requests may take. Further requests wait
+    /// Memory in MiB for the bodies of all S3 requests. Further requests wait
     /// [default: 1024, or a quarter of the host's memory if that is less]
     #[arg(long = "s3-memory", value_name = "MIB", value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
     memory: Option<u32>,
@@ -77,11 +77,11 @@ pub struct Settings {
     #[arg(long = "s3-cors-origin", value_name = "ORIGIN,…", value_delimiter = ',', value_parser = eggs_s3_core::cors::origin)]
     pub(crate) cors_origins: Vec<String>,
 
-    /// Also serve each bucket at the host BUCKET.NAME. With other hosts, the path names the bucket
+    /// Serve each bucket at the host BUCKET.NAME as well. For other hosts, the path names the bucket
     #[arg(long = "s3-domain", value_name = "NAME,…", value_delimiter = ',', value_parser = eggs_s3_core::host::domain)]
     pub(crate) domains: Vec<String>,
 
-    /// Refuse lists to unsigned requests, so that they need the key of a public object to read it
+    /// Refuse listing for unsigned requests, so that reading a public object requires knowing its key
     #[arg(long = "s3-anonymous-no-list")]
     pub(crate) anonymous_no_list: bool,
 
@@ -90,12 +90,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The memory for the bodies of all requests.
+    /// Returns the memory limit for the bodies of all requests.
     pub(crate) fn memory_mib(&self) -> u32 {
         self.memory.unwrap_or_else(|| eggs_daemon::memory::scaled(DEFAULT_MEMORY_MIB) as u32)
     }
 
-    /// The settings as flags of `eggsctl up`, for a process with another working directory.
+    /// Returns the settings as flags for `eggsctl up`, with absolute paths so that they work from another
+    /// directory.
     pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
         let mut flags = vec![format!("--s3-region={}", self.region).into()];
         flags.extend(self.memory.map(|mib| format!("--s3-memory={mib}").into()));

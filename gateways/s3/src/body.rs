@@ -1,5 +1,5 @@
-//! The body of a request, as `s3s` gets it: in chunks of bounded size, and with an end if its client falls
-//! silent.
+//! The request body as it is passed to `s3s`: in chunks of bounded size, and with a timeout if the client
+//! stops sending.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,18 +17,19 @@ use s3s::{S3Error, S3Result, StdError};
 use crate::error::{InS3 as _, refused};
 use crate::sums::{Claims, Hasher};
 
-/// How a body has ended; `None` while it has not. `s3s` would report its failure as an internal error.
+/// The result of reading a body, or `None` until it has ended. `s3s` would report a failure as an internal
+/// error.
 pub type Outcome = Arc<Mutex<Option<S3Result<()>>>>;
 
 pub struct Guarded {
     incoming: RequestBody<Incoming>,
     pub chunks: Option<Chunks>,
-    /// Those of [`Claims::unverified`].
+    /// The checksums from [`Claims::unverified`].
     pub sums: Vec<(Hasher, Claims)>,
     outcome: Outcome,
-    /// Received, and not yet cut into chunks.
+    /// Bytes that were received but not yet split into chunks.
     unread: Bytes,
-    /// For `s3s`.
+    /// Chunks that are ready for `s3s`.
     ready: VecDeque<Bytes>,
 }
 

@@ -1,6 +1,6 @@
-//! Finds the objects of a bucket. `publish` gives files their keys, `directories` makes what is on their way,
-//! `prune` removes that, and `list` reads pages for the core. Under versioning, `versions` finds old objects,
-//! `delete_versions` deletes, and `revive` brings directories back.
+//! Finds the objects of a bucket. `publish` gives files their keys, `directories` creates their parent
+//! directories, `prune` removes those again, and `list` reads pages for the core. Under versioning,
+//! `versions` finds old objects, `delete_versions` deletes, and `revive` restores removed directories.
 
 mod delete_versions;
 mod directories;
@@ -40,17 +40,17 @@ use crate::callers::{Caller, Callers};
 use crate::error::{InS3 as _, if_found};
 use crate::sums;
 
-/// How often a change begins again because another client has changed its names.
+/// Maximum number of attempts for a change whose names other clients keep changing.
 pub const TRIES_MAX: usize = 32;
 
 #[derive(Debug, Clone)]
 pub struct Bucket {
     pub caller: Arc<Caller>,
-    /// Of its directory.
+    /// The name of the bucket's directory.
     pub name: Bytes,
-    /// The instant of its snapshot; unset is now.
+    /// The instant of the bucket's snapshot. Unset means the present.
     at: Time,
-    /// The root of the key in its snapshot, if another directory has taken that over since.
+    /// The access key's root directory in the snapshot, if another directory has since taken its place.
     former_root: Option<Directory>,
 }
 
@@ -65,17 +65,17 @@ pub struct Object {
 #[derive(Debug)]
 pub struct Found {
     pub object: Object,
-    /// The object is this directory itself if it has no name.
+    /// The containing directory or, if the object has no name, the object itself.
     pub directory: Directory,
     pub name: Option<Bytes>,
     pub reader: Option<FileReader>,
-    /// `None` for a directory, and at a past instant.
+    /// The object's version. This is `None` for a directory, and at a past instant.
     pub version: Option<KeyVersion>,
-    /// The living entry, if a walk has found the object. It may only stand in for the version.
+    /// The living entry, if a path walk found the object. The entry may be only a stand-in for the version.
     pub current: Option<KeyVersion>,
 }
 
-/// What the walk to a key has shown.
+/// The result of walking to a key.
 struct Search {
     found: Option<Found>,
     /// Whether the key may have old versions.
@@ -97,7 +97,7 @@ impl Object {
         self.record.sum.clone().unwrap_or_else(|| sums::of_file(self.record.of.1))
     }
 
-    /// Its extended attributes, without notes about other contents.
+    /// Returns the object's extended attributes, without notes about other contents.
     pub fn xattrs(&self) -> Xattrs {
         let mut xattrs = self.metadata.xattrs.clone();
         record::drop_outdated(&mut xattrs, self.record.of);
@@ -121,8 +121,8 @@ pub fn shown(directory: Metadata) -> Shown<Metadata> {
     }
 }
 
-/// The instant of a bucket's snapshot, or else the time that its name spells. If the root of the key has
-/// moved, the snapshot may be of its present or its first place.
+/// Returns the instant of a bucket's snapshot, or else parses the snapshot name as a time. If the access
+/// key's root has moved, the snapshot may be of its current or its original location.
 async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time> {
     let stored = &caller.key.key;
     let present = DirectoryPaths::new(&caller.client).of_keys(vec![stored.clone()]).await.s3()?;
@@ -145,7 +145,8 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
     time.past_in(&caller.client).map_err(|_| s3_error!(NoSuchBucket, "{snapshot} is in the future"))
 }
 
-/// The directory that was the root of the key at an instant, if it is another one now.
+/// Returns the directory that was the access key's root at an instant, if the root is a different directory
+/// now.
 async fn former_root(caller: &Caller, at: Time) -> S3Result<Option<Directory>> {
     let key = &caller.key.key;
     if at.is_unset() || key.root == InodeId::ROOT {
@@ -161,7 +162,8 @@ async fn former_root(caller: &Caller, at: Time) -> S3Result<Option<Directory>> {
 }
 
 impl Bucket {
-    /// Only a snapshot is looked up here. Other buckets are found with the walk to a key.
+    /// Creates a handle for a bucket. Only a snapshot is looked up here. Other buckets are resolved during
+    /// the walk to a key.
     pub async fn new(callers: &Callers, caller: &Arc<Caller>, name: &str) -> S3Result<Bucket> {
         let (name, snapshot) = key::bucket(name);
         let mut caller = Arc::clone(caller);
@@ -174,7 +176,7 @@ impl Bucket {
         Ok(Bucket { caller, name: Bytes::copy_from_slice(name.as_bytes()), at, former_root })
     }
 
-    /// Whether it shows a snapshot or another past instant.
+    /// Returns whether the bucket shows a snapshot or another past instant.
     pub fn is_past(&self) -> bool {
         !self.at.is_unset()
     }
@@ -188,7 +190,7 @@ impl Bucket {
             .depth
             .checked_sub(1)
             .ok_or_else(|| s3_error!(NoSuchBucket, "the bucket does not exist"))?;
-        // The move to its second name does not change an object.
+        // Moving an object to its second name does not count as a modification.
         if let [above @ .., last] = names
             && key::is_beside(last)
             && reached.metadata.as_ref().is_some_and(Metadata::is_file)
@@ -203,12 +205,13 @@ impl Bucket {
         Ok(reached)
     }
 
-    /// The directory that all these names lead to.
+    /// Returns the directory that all these names lead to, if it exists.
     pub async fn directory(&self, names: &[Bytes]) -> S3Result<Option<Reached>> {
         Ok(Some(self.reach(names, false).await?).filter(|reached| reached.depth == names.len()))
     }
 
-    /// A file with its own name takes one request, and a missing one two.
+    /// Finds the object with this key. This takes one request for a file under its own name, and two for a
+    /// missing file.
     pub async fn find(&self, key: &Key, opens: bool) -> S3Result<Option<Found>> {
         Ok(self.search(key, opens).await?.found)
     }
@@ -260,7 +263,7 @@ impl Bucket {
                 Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => None,
                 next => next?,
             };
-            // A listing takes the hard link of a special file for a regular file.
+            // A listing reports the hard link of a special file as a regular file.
             let Some(next) = next.filter(|next| *next != name || inode.special_file().is_none()) else {
                 return Ok(Search { found: None, is_versioned });
             };
@@ -269,7 +272,7 @@ impl Bucket {
         Err(s3_error!(SlowDown, "other clients keep changing this key"))
     }
 
-    /// Which of its two names an object has, after it was not found under one of them.
+    /// Returns which of its two names an object has, after it was not found under one of them.
     async fn name_of_object(&self, parent: InodeId, first: &Bytes) -> S3Result<Option<Bytes>> {
         let Some(second) = key::beside(first) else { return Ok(None) };
         let parent = self.caller.client.names_in(parent, "a directory").s3()?;
@@ -284,8 +287,8 @@ impl Bucket {
         })
     }
 
-    /// Whether a file was only holding its name for a mount that writes it. Such a file is no object. Only
-    /// an empty file that has not come through S3 costs a request.
+    /// Returns whether a file only reserves its name for a mount that is writing it. Such a file is not an
+    /// object. The check costs a request only for an empty file that was not written through S3.
     async fn is_placeholder(&self, directory: &Directory, name: &Bytes, file: &Metadata) -> S3Result<bool> {
         let may_be = self.at.is_unset() && file.is_file() && file.size == 0;
         if !may_be || record::find(&file.xattrs, RECORD).is_some() {
@@ -296,7 +299,7 @@ impl Bucket {
         if page.iter().any(|entry| entry.target == file.inode) {
             return Ok(listing.is_placeholder(file.inode));
         }
-        // The name has changed since, which leaves nothing of a placeholder.
+        // The name has changed since the lookup. A placeholder would then no longer exist.
         Ok(if_found(self.caller.client.stat_inode(file.inode).await)?.is_none())
     }
 
@@ -324,19 +327,20 @@ impl Bucket {
         Ok(if_found(listing.next_page().await)?.flatten().is_none())
     }
 
-    /// Begins a new entry that belongs to the key's owner.
+    /// Starts a new entry that belongs to the access key's owner.
     pub fn make<'a>(&self, directory: &'a Directory, name: &[u8]) -> NewEntry<'a> {
         directory.make(name).owner(self.caller.key.key.uid, self.caller.key.key.gid)
     }
 
-    /// Begins a part of an upload. Other users of mounts must not read it, since its object may be private.
+    /// Starts a part of an upload. Other users of mounts must not be able to read it, because its object may
+    /// be private.
     pub fn make_part<'a>(&self, upload: &'a Directory, name: &str) -> NewEntry<'a> {
         self.make(upload, name.as_bytes()).mode(0o600).scratch()
     }
 
-    /// As [`Bucket::make`], for an entry that inherits its permissions. `from` spares the look-up: it is the
-    /// file that is replaced, or the nearest directory. New directories between that and the entry pass on
-    /// the same as they get.
+    /// Works like [`Bucket::make`], for an entry that inherits its permissions. `from` saves a lookup, and is
+    /// either the file being replaced or the nearest existing directory. New directories between that and the
+    /// entry pass on what they inherit.
     pub fn make_inheriting<'a>(
         &self,
         directory: &'a Directory,

@@ -1,5 +1,5 @@
-//! Access keys, and for each one in use a client that acts as its user. The cluster decides what that user
-//! may do.
+//! Caches access keys, with a client for each key in use that acts as the key's user. The cluster decides
+//! what that user may do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,35 +26,36 @@ use crate::signature::Signer;
 pub const ANONYMOUS: &str = "";
 /// A key is fetched again after this time, so it works that long after its removal.
 pub const FRESH: Duration = Duration::from_secs(10);
-/// The same where a new grant should show at once.
+/// The maximum age of a cached key in cases where a new grant should take effect immediately.
 pub const VERY_FRESH: Duration = Duration::from_millis(100);
-/// The same for a key with a root of its own. Another directory can take that over, and `publish` then
-/// empties the former one.
+/// The maximum age of a cached key that has its own root. Another directory can take over that root, and
+/// `publish` then empties the previous one.
 const FRESH_ROOT: Duration = Duration::from_secs(1);
 const _: () = assert!(FRESH_ROOT.as_millis() < PUBLISH_PAUSE.as_millis());
-/// If the registry is silent for this long, a known key stays as it is (WI-10).
+/// If the registry does not reply within this time, a cached key stays as it is (WI-10).
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Each client has connections to many hosts. The one that was idle for longest makes room.
+/// Maximum number of cached keys, because each client has connections to many hosts. The key that has been
+/// idle longest is evicted.
 const KEYS_MAX: usize = 256;
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Look-ups of ids that are not known here. One that finds nothing keeps its place for `UNKNOWN_PAUSE`, which
-/// protects the registry.
+/// Maximum number of concurrent lookups of uncached ids. A lookup that finds nothing keeps its slot for
+/// `UNKNOWN_PAUSE`, which protects the registry.
 const LOOKUPS_MAX: usize = 16;
 const UNKNOWN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Who sends a request.
+/// The authenticated sender of a request.
 #[derive(Debug)]
 pub struct Caller {
     pub key: OpenAccessKey,
     pub client: Client,
-    /// The directory whose directories are the key's buckets.
+    /// The directory whose subdirectories are the key's buckets.
     pub root: Directory,
-    /// Since when the key's path leads there. Unset for `/`, and if it leads elsewhere.
+    /// The time since which the key's path has led to `root`. Unset for `/`, and if the path leads elsewhere.
     pub rooted_at: Time,
 }
 
 impl Caller {
-    /// A directory and those above it, without `/`.
+    /// Returns a directory and its ancestors, excluding `/`.
     pub async fn with_those_above(&self, directory: InodeId) -> eggs_client::Result<Vec<u64>> {
         let lineage = Internal(&self.client).lineage(directory, InodeId::ROOT).await?;
         Ok(lineage.directories().iter().map(|directory| directory.0).collect())
@@ -65,9 +66,10 @@ impl Caller {
 struct Known {
     key: OpenAccessKey,
     asked: Instant,
-    /// Whether the registry answered then. Requests must not wait for a silent one every second.
+    /// Whether the registry replied to the last query. Requests must not wait every second for an
+    /// unresponsive registry.
     was_answered: bool,
-    /// Made for the first request with a right signature.
+    /// The key's client, created for the first request with a valid signature.
     client: Option<Client>,
     caller: Option<Arc<Caller>>,
 }
@@ -79,7 +81,7 @@ type Locked = tokio::sync::OwnedMutexGuard<Known>;
 pub struct Callers {
     gateway: Client,
     root_key: Option<Arc<Installed>>,
-    /// With each is the time of its last use.
+    /// The cached keys by id, each with the time of its last use.
     known: Arc<Mutex<BTreeMap<String, (Slot, Instant)>>>,
     lookups: Arc<Semaphore>,
 }
@@ -94,7 +96,8 @@ fn unknown(id: &str) -> S3Error {
     }
 }
 
-/// Another directory may have taken the place of the key's root, which gives all objects other contents.
+/// Returns since when the key's path has led to its root. Another directory may have taken the root's place,
+/// which changes the contents of all objects.
 async fn rooted_at(client: &Client, key: &AccessKey) -> S3Result<Time> {
     if key.root == InodeId::ROOT {
         return Ok(Time::ZERO);
@@ -123,7 +126,7 @@ impl Callers {
         self.root_key.as_deref().filter(|root| root.key.id == id)
     }
 
-    /// The key of the cluster that stands for the one of a verified signature.
+    /// Maps the key id of a verified signature to the corresponding key in the cluster.
     pub fn signer(&self, id: &str) -> Signer {
         Signer(self.root_key(id).map_or(id, |root| &root.stored_id).to_owned())
     }
@@ -139,7 +142,7 @@ impl Callers {
         matches!(timeout(REGISTRY_TIMEOUT, asked).await, Ok(Ok(key)) if key.is_some() || self.root_key.is_none())
     }
 
-    /// The caller with this key, as the registry knew it at most `age_max` ago.
+    /// Returns the caller with this key, as the registry knew it at most `age_max` ago.
     pub async fn caller(&self, id: &str, age_max: Duration) -> S3Result<Arc<Caller>> {
         let mut known = self.key(id, age_max).await?;
         if let Some(caller) = &known.caller {
@@ -166,7 +169,7 @@ impl Callers {
         Ok(Arc::clone(known.caller.insert(Arc::new(Caller { key, client, root, rooted_at }))))
     }
 
-    /// A client for the key's user, which `eggsctl top` shows.
+    /// Creates a client for the key's user. The client appears in `eggsctl top`.
     async fn connect(&self, key: &OpenAccessKey) -> S3Result<Client> {
         let client = self.gateway.connect_with_key(key).await.s3()?;
         let host = HostArgs { host: None }.name().unwrap_or_default();
@@ -174,7 +177,8 @@ impl Callers {
         Ok(client)
     }
 
-    /// As whom a caller reads snapshots. A deleted file of a public directory is not public (S3-8).
+    /// Returns the identity with which a caller reads snapshots. A deleted file in a public directory is not
+    /// public (S3-8).
     pub async fn for_history(&self, caller: &Arc<Caller>) -> S3Result<Arc<Caller>> {
         if caller.key.key.id != ANONYMOUS {
             return Ok(Arc::clone(caller));
@@ -183,11 +187,11 @@ impl Callers {
         if public.key.may_read() { Ok(public) } else { Err(unknown(ANONYMOUS_HISTORY)) }
     }
 
-    /// The grants of unsigned requests.
+    /// Returns the grants that apply to unsigned requests.
     pub async fn public_grants(&self) -> S3Result<Vec<Grant>> {
         match self.key(ANONYMOUS, VERY_FRESH).await {
             Ok(known) => Ok(known.key.grants.clone()),
-            // The user exists from its first grant on.
+            // The anonymous user exists only once it has a grant.
             Err(error) if *error.code() == S3ErrorCode::AccessDenied => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -260,7 +264,8 @@ pub struct KeyInUse {
 }
 
 impl KeyInUse {
-    /// Fails if the key was removed. Its pass is that of its user, so the cluster would not notice.
+    /// Fails if the key was removed. The cluster would not notice, because the key's pass belongs to its
+    /// user.
     pub async fn check(&self) -> S3Result<()> {
         self.callers.key(&self.id, FRESH).await.map(drop)
     }

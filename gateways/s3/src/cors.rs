@@ -15,7 +15,7 @@ use crate::error::{InS3 as _, with_code};
 use crate::form::FromForm;
 use crate::sums::text;
 
-/// For this long, a browser sends no further preflight for the same URL.
+/// How long a browser may cache the preflight result for a URL.
 const PREFLIGHT_AGE_S: u32 = 600;
 
 /// The patterns of `--cors-origin`.
@@ -32,7 +32,8 @@ pub struct Page {
 }
 
 impl Origins {
-    /// `None` also for a page of the gateway's own origin, which needs no permission.
+    /// Returns the requesting page if its origin is listed. Returns `None` for a page of the gateway's own
+    /// origin too, which needs no permission.
     pub fn page<B>(&self, request: &Request<B>) -> Option<Page> {
         let headers = request.headers();
         let origin = text(headers, "origin").filter(|origin| cors::is_listed(&self.0, origin))?;
@@ -44,19 +45,20 @@ impl Origins {
         })
     }
 
-    /// Adds the headers of CORS to any answer, also to an error.
+    /// Adds the CORS headers to any response, including an error.
     pub fn share(&self, page: Option<&Page>, headers: &mut HeaderMap) {
         if let Some(page) = page {
             page.share(self, headers);
         }
-        // Also without an origin, or a cache would give a page the answer that lacks the headers.
+        // Set `Vary` even if the request has no origin, or a cache would give a page the response that lacks
+        // the headers.
         if !self.0.is_empty() {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
         }
     }
 }
 
-/// The answer to `OPTIONS`. It needs neither a key nor the cluster.
+/// Returns the response to `OPTIONS`. This needs neither a key nor the cluster.
 pub fn preflight(page: Option<&Page>, asked: &HeaderMap) -> S3Result<Response<Body>> {
     let method = text(asked, "access-control-request-method").filter(|_| asked.contains_key(header::ORIGIN));
     let Some(method) = method else {

@@ -1,4 +1,4 @@
-//! The errors of the cluster and of the core, as errors of S3.
+//! Converts errors from the cluster and the core into S3 errors.
 
 use eggs_client::{ClientError, Refusal};
 use eggs_transfer::Error as TransferError;
@@ -26,7 +26,7 @@ pub fn is_race(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(NotFound | Exists | Changed | IsDirectory | NotDirectory))
 }
 
-/// Whether a name was changed. It is no error if another client was faster.
+/// Returns whether a name was changed. Losing a race to another client is not an error.
 pub fn unless_race(changed: eggs_client::Result<()>) -> Result<bool, S3Error> {
     match changed {
         Err(error) if is_race(&error) => Ok(false),
@@ -34,7 +34,8 @@ pub fn unless_race(changed: eggs_client::Result<()>) -> Result<bool, S3Error> {
     }
 }
 
-/// Paths and addresses are for the log, not for clients. SDKs repeat a request after a status of 500 or 503.
+/// Converts a client error into an S3 error. Paths and addresses go to the log, not to clients. SDKs retry a
+/// request after status 500 or 503.
 pub fn failed(error: ClientError) -> S3Error {
     let ClientError::Refused { kind, reason, .. } = &error else {
         tracing::warn!(%error, "a request has failed");
@@ -45,7 +46,7 @@ pub fn failed(error: ClientError) -> S3Error {
         };
     };
     if error.is_full() {
-        // S3 has no code for it. SDKs do not repeat a request after this status.
+        // S3 has no error code for a full cluster. SDKs do not retry a request after this status.
         let mut full = with_code("InsufficientStorage", "the cluster is full".to_owned());
         full.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
         return full;
@@ -67,7 +68,8 @@ pub fn failed(error: ClientError) -> S3Error {
     with_code(code, reason.clone())
 }
 
-/// Why a body has failed. `s3s` keeps the types of these errors to itself.
+/// Converts a body error into an S3 error by inspecting its text, because `s3s` keeps these error types
+/// private.
 pub fn damaged(error: StdError) -> S3Error {
     match error.to_string() {
         text if text.contains("Sha256Mismatch") => with_code(
@@ -81,7 +83,8 @@ pub fn damaged(error: StdError) -> S3Error {
     }
 }
 
-/// Gives `?` the conversions that cannot be `From`, since all their types are of other crates.
+/// Provides conversions for `?` that cannot be `From` implementations, because all the types belong to other
+/// crates.
 pub trait InS3<T> {
     fn s3(self) -> Result<T, S3Error>;
 }
@@ -109,7 +112,7 @@ impl<T> InS3<T> for eggs_transfer::Result<T> {
     }
 }
 
-/// `None` if the name or inode is gone.
+/// Maps a missing name or inode to `None`.
 pub fn if_found<T>(result: eggs_client::Result<T>) -> Result<Option<T>, S3Error> {
     match result {
         Err(error) if error.is_not_found() => Ok(None),

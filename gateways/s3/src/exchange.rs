@@ -1,4 +1,4 @@
-//! What is found out about a request while `s3s` has it, and is needed for its answer.
+//! Information that is collected while `s3s` processes a request, and is needed for the response.
 
 use std::sync::OnceLock;
 

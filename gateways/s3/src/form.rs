@@ -1,6 +1,6 @@
-//! Turns an upload by HTML form into a `PutObject`, and the answer of that into what a browser expects.
+//! Converts an upload by HTML form into a `PutObject`, and its response into the one that a browser expects.
 //!
-//! The file passes through as it arrives, so a form takes no more memory than any other upload (S3-5).
+//! The file is streamed as it arrives, so a form takes no more memory than any other upload (S3-5).
 
 use std::ops::RangeInclusive;
 use std::pin::Pin;
@@ -33,11 +33,12 @@ use crate::operations::{BODY_BYTES_MAX, Query};
 use crate::signature::Signer;
 use crate::sums::text;
 
-/// An extension of the `PutObject`: its `Content-Length` is only the most that the file may have.
+/// A request extension that marks a `PutObject` whose `Content-Length` is only an upper bound on the file
+/// size.
 #[derive(Debug, Clone, Copy)]
 pub struct FromForm;
 
-/// What the answer needs of a form.
+/// The parts of a form that are needed to build the response.
 pub struct Receipt {
     form: Form,
     bucket: String,
@@ -78,7 +79,8 @@ pub async fn begin(
     Ok((Body::http_body_unsync(file), Receipt { form, bucket: address.bucket.clone(), key, url }))
 }
 
-/// Also returns how many bytes of the body there are from the beginning of the file on.
+/// Reads the fields before the file, and also returns the number of body bytes from the start of the file
+/// onwards.
 async fn read_fields(headers: &HeaderMap, body: &mut Body) -> S3Result<(Form, FileReader, u64)> {
     let length = text(headers, "content-length").and_then(|length| length.parse::<u64>().ok());
     let mut left = length.ok_or_else(|| s3_error!(MissingContentLength, "a form needs Content-Length"))?;
@@ -93,7 +95,7 @@ async fn read_fields(headers: &HeaderMap, body: &mut Body) -> S3Result<(Form, Fi
     Err(s3_error!(MalformedPOSTRequest, "the form ends before its file"))
 }
 
-/// Returns as whom the form acts, and the sizes that its file may have.
+/// Returns the identity that the form acts as, and the allowed sizes of its file.
 async fn authorize(form: &Form, callers: &Callers) -> S3Result<(Signer, RangeInclusive<u64>)> {
     let Some(signature) = form.signature().s3()? else {
         return Ok((Signer(ANONYMOUS.to_owned()), 0..=BODY_BYTES_MAX));
@@ -154,7 +156,8 @@ fn too_large(sizes: &RangeInclusive<u64>) -> S3Error {
     with_code("EntityTooLarge", format!("the file of this form has at most {} bytes", sizes.end()))
 }
 
-/// The file of a form. It ends without an error only if the form is whole, and its size is allowed (S3-4).
+/// The file of a form, as a body. The body ends without an error only if the form is complete and the file's
+/// size is allowed (S3-4).
 struct File {
     body: Body,
     reader: FileReader,
@@ -220,7 +223,7 @@ impl http_body::Body for File {
 }
 
 impl Receipt {
-    /// Makes the answer of the `PutObject` that of the form. An error stays as it is.
+    /// Converts the `PutObject` response into the form's response. Errors are left unchanged.
     pub fn answer(&self, mut response: Response<Body>) -> Response<Body> {
         if !response.status().is_success() {
             return response;
@@ -242,7 +245,7 @@ impl Receipt {
         response
     }
 
-    /// The URL with parameters that name the object.
+    /// Returns the redirect URL, with parameters that identify the object.
     fn redirect(&self, url: &str, etag: &str) -> String {
         let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
         let separator = if url.contains('?') { '&' } else { '?' };

@@ -1,6 +1,6 @@
-//! What every request passes: the guard's look at its signature, `signature`, `rewrite`, and in the parser of
-//! `s3s` the check of `access`. A preflight is answered at once, and `form` takes the place of the first two
-//! steps for an upload by form.
+//! The pipeline for every request: the guard's check of its signature, `signature`, `rewrite`, and the
+//! `access` check inside the parser of `s3s`. A preflight is answered immediately, and `form` replaces the
+//! first two steps for an upload by form.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,7 @@ use crate::signature::{Signer, Verdict, Verifier};
 use crate::sums::{Claims, Hasher, as_text, text};
 use crate::{form, rewrite};
 
-/// Stands for an operation with XML, whose name is not known before that is read.
+/// A placeholder for an operation with an XML body, whose name is not known until the body has been read.
 const ANY_CHANGE: Operation = Operation { name: "change anything", changes: true };
 
 pub struct Handler {
@@ -44,7 +44,7 @@ pub struct Handler {
     domains: Domains,
     origins: Origins,
     has_tls: bool,
-    /// Gives requests their ids, from a random start.
+    /// The next request id. Ids start from a random value.
     next_id: AtomicU64,
 }
 
@@ -91,7 +91,8 @@ impl Handler {
         self.verify_and_run(guard(parts, body, exchange)?, &address).await
     }
 
-    /// Answers the health checks of MinIO, which compose files have already. `None`: the request is not one.
+    /// Answers MinIO's health checks, which existing compose files already use. Returns `None` for any other
+    /// request.
     async fn health(&self, parts: &Parts) -> Option<S3Result<Response<Body>>> {
         let check = parts.uri.path().strip_prefix("/minio/health/")?;
         let is_signed = parts.uri.query().is_some_and(|query| query.contains("Signature="))
@@ -171,10 +172,10 @@ impl Handler {
     }
 }
 
-/// Changes what `s3s` writes otherwise than S3.
+/// Corrects the responses in which `s3s` differs from S3.
 fn mend(response: &mut Response<Body>, exchange: &Exchange, id: u64) {
     response.headers_mut().insert("x-amz-request-id", id.into());
-    // It does this for GET, but not for HEAD.
+    // `s3s` sets this status for GET, but not for HEAD.
     if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     }
@@ -199,7 +200,8 @@ fn response_of(error: S3Error) -> Response<Body> {
     })
 }
 
-/// `s3s` must never take a request for a form, so any line of the header counts.
+/// Returns whether a request is a form upload. Any value of the header counts, because `s3s` must never treat
+/// a request as a form.
 fn is_form(request: &Parts) -> bool {
     let mut types = request.headers.get_all(CONTENT_TYPE).iter();
     request.method == Method::POST && types.any(|kind| guard::is_form(kind.as_bytes()))
@@ -234,7 +236,8 @@ fn guard(mut parts: Parts, mut body: Guarded, exchange: &Exchange) -> S3Result<R
     Ok(Request::from_parts(parts, Body::http_body_unsync(body)))
 }
 
-/// Mounts make directories whose names S3 would not give to a new bucket.
+/// A lenient bucket name validator, because mounts create directories whose names S3 would not allow for a
+/// new bucket.
 struct Directories;
 
 impl NameValidation for Directories {

@@ -1,4 +1,5 @@
-//! The operations of S3. The guard has refused all others, and every promise that these do not keep.
+//! The supported S3 operations. The guard has already rejected all other operations, and any request for a
+//! guarantee that these do not provide.
 
 mod acl;
 mod buckets;
@@ -37,13 +38,13 @@ use crate::form::FromForm;
 use crate::rewrite::Hidden;
 use crate::sums::text;
 
-/// How long a request waits for memory, or for its turn to list. SDKs give up after a minute without an
-/// answer, and ask again after `SlowDown`.
+/// How long a request waits for memory, or for its turn to list. SDKs give up after a minute without a
+/// response, but retry after `SlowDown`.
 pub const WAIT_MAX: Duration = Duration::from_secs(45);
 /// In this region of S3, buckets have no location, and can be created again.
 pub const FIRST_REGION: &str = "us-east-1";
-/// Lists that are read at the same time. Each holds a few pages of entries, and must not wait for long
-/// transfers.
+/// Maximum number of concurrent listings. Each holds a few pages of entries, and must not have to wait for
+/// long transfers.
 const LISTS_MAX: usize = 32;
 
 /// The decoded parameters of a request.
@@ -95,14 +96,14 @@ impl Operations {
     }
 }
 
-/// What an operation has beside its input.
+/// The context of an operation, apart from its input.
 #[derive(Clone)]
 struct Call {
     caller: Arc<Caller>,
     key: KeyInUse,
     budget: Budget,
     lists: Arc<Semaphore>,
-    /// The memory of the input.
+    /// The memory reserved for the input.
     for_xml: Option<Arc<Reserved>>,
     region: Arc<str>,
     origins: Origins,
@@ -112,9 +113,9 @@ struct Call {
     query: Query,
     source_bucket: Option<Box<str>>,
     trailers: Option<TrailingHeaders>,
-    /// Headers of the answer, beside those of the output.
+    /// Response headers, in addition to the ones in the output.
     response_headers: HeaderMap,
-    /// What the handler needs to finish the answer.
+    /// Data that the handler needs to finish the response.
     response_extensions: Extensions,
 }
 
@@ -132,7 +133,8 @@ impl Call {
         text(&self.headers, name)
     }
 
-    /// The conditions in the headers whose names begin with `prefix`. `s3s` knows no lists of ETags.
+    /// Returns the conditions in the headers whose names begin with `prefix`. They are parsed here because
+    /// `s3s` does not support lists of ETags.
     fn conditions(&self, prefix: &str) -> Conditions<'_> {
         let header = |name| self.header(&[prefix, name].concat()).filter(|value| !value.is_empty());
         let time = |name| httpdate::parse_http_date(header(name)?).ok().map(seconds);
@@ -152,14 +154,14 @@ impl Call {
         }
     }
 
-    /// The caller stands for the owner of everything.
+    /// Returns the caller, who is reported as the owner of everything.
     fn owner(&self) -> Option<Owner> {
         let user = Some(self.caller.key.key.user.clone());
         Some(Owner { display_name: user.clone(), id: user })
     }
 }
 
-/// The size of a page: what the request asks for, but at most `max`.
+/// Returns the requested page size, capped at `max`.
 fn page_size(asked: Option<i32>, max: usize) -> S3Result<usize> {
     let asked = asked
         .map(usize::try_from)

@@ -1,5 +1,5 @@
-//! What unsigned requests may do in a directory. Only grants to the user `anonymous` decide that, and ACLs
-//! can merely repeat it.
+//! Determines what unsigned requests may do in a directory. Only grants to the user `anonymous` decide this,
+//! and ACLs can only restate it.
 
 use bytes::Bytes;
 use eggs_client::{InodeId, Time, UserRole};
@@ -16,7 +16,7 @@ pub enum Public {
     Writes,
 }
 
-/// By the grants on this directory and above it.
+/// Returns the public access to a directory, from the grants on it and on its ancestors.
 pub async fn of(callers: &Callers, caller: &Caller, directory: InodeId) -> S3Result<Public> {
     let grants = callers.public_grants().await?;
     if grants.is_empty() {
@@ -43,8 +43,8 @@ pub async fn is_private(callers: &Callers, caller: &Caller, directory: InodeId) 
     Ok(of(callers, caller, directory).await? == Public::Nothing)
 }
 
-/// Refuses `x-amz-acl: public-read` for a new object or bucket, unless that will be public anyway. The key of
-/// a bucket is empty.
+/// Rejects `x-amz-acl: public-read` for a new object or bucket, unless it will be public anyway. For a
+/// bucket, `key` is empty.
 pub async fn check_readable(callers: &Callers, caller: &Caller, bucket: &str, key: &str) -> S3Result<()> {
     let mut names = vec![Bytes::copy_from_slice(bucket.as_bytes())];
     names.extend(key::split(key).s3()?.0);

@@ -1,4 +1,4 @@
-//! Rewrites a verified request for the parser of `s3s`, which refuses or misreads some that S3 takes.
+//! Rewrites a verified request for the `s3s` parser, which rejects or misreads some requests that S3 accepts.
 
 use eggs_s3_core::{key, xml};
 use eggs_transfer::{Budget, Reserved};
@@ -14,17 +14,18 @@ use crate::operations::Query;
 use crate::sums::text;
 
 const COPY_SOURCE: &str = "x-amz-copy-source";
-/// Room for a list of 10,000 parts or 1,000 keys.
+/// Maximum size of an XML body, enough for a list of 10,000 parts or 1,000 keys.
 const XML_BYTES_MAX: u64 = 4 << 20;
 /// XML takes at most this many times its length while it is rewritten and parsed.
 const XML_GROWTH: u64 = 16;
 
-/// With one of these parameters, the body of a PUT on a key is XML.
+/// Parameters that mean that the body of a PUT on a key is XML.
 const XML_OF_OBJECTS: [&str; 4] = ["acl", "legal-hold", "retention", "tagging"];
 
-/// An object keeps these as they are, also `Expires: 0` and a file name in UTF-8.
+/// Headers that an object stores verbatim, including `Expires: 0` and a file name in UTF-8.
 const KEPT_AS_TEXT: [HeaderName; 3] = [header::CACHE_CONTROL, header::CONTENT_DISPOSITION, header::EXPIRES];
-/// RFC 9110 allows lists in these, and a read ignores a date or range that it cannot use.
+/// Read headers that are hidden from the parser, because RFC 9110 allows lists in them, and a read must
+/// ignore a date or range that it cannot use.
 const OF_READS: [HeaderName; 5] = [
     header::IF_MATCH,
     header::IF_NONE_MATCH,
@@ -32,14 +33,15 @@ const OF_READS: [HeaderName; 5] = [
     header::IF_UNMODIFIED_SINCE,
     header::RANGE,
 ];
-/// The signatures are verified already, and operations read the last one from the [`Query`].
+/// Parameters that are hidden from the parser. The signatures are already verified, and operations read the
+/// last one from the [`Query`].
 const HIDDEN_PARAMETERS: [&str; 3] = ["Signature", "X-Amz-Signature", "response-expires"];
 
-/// What the operation gets, and the parser does not see.
+/// The parts of a request that are passed to the operation but hidden from the parser.
 #[derive(Debug, Clone, Default)]
 pub struct Hidden {
     pub headers: HeaderMap,
-    /// The bucket of a copy's source, if the header has another name in its place.
+    /// The bucket of a copy's source, if the header was given a substitute name.
     pub source_bucket: Option<Box<str>>,
 }
 
@@ -60,7 +62,7 @@ pub fn head(request: &mut Parts) -> S3Result<()> {
     hide_parameters(&mut request.uri)
 }
 
-/// Removes a header. Several lines of it are one list.
+/// Removes a header, and returns its values joined into one list.
 fn take_joined(headers: &mut HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
     let lines = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>();
     let joined = lines.join(&b',');
@@ -68,7 +70,8 @@ fn take_joined(headers: &mut HeaderMap, name: &HeaderName) -> Option<HeaderValue
     HeaderValue::try_from(joined).ok()
 }
 
-/// The bucket of a copy's source if `s3s` would refuse its name, and a header that it takes.
+/// Returns the bucket of a copy's source if `s3s` would reject its name, with a substitute header that `s3s`
+/// accepts.
 fn odd_source(headers: &HeaderMap) -> Option<(Box<str>, HeaderValue)> {
     let source = text(headers, COPY_SOURCE)?.replace("%2F", "/");
     let (bucket, rest) = source.strip_prefix('/').unwrap_or(&source).split_once('/')?;
@@ -98,7 +101,7 @@ pub fn has_xml(request: &Parts, query: &Query) -> bool {
     }
 }
 
-/// Reads a body of XML. Returns it in plain form, and the memory for parsing it.
+/// Reads an XML body. Returns it in plain form, with the memory reserved for parsing it.
 pub async fn xml(headers: &HeaderMap, mut body: Body, budget: &Budget) -> S3Result<(Body, Reserved)> {
     let length_max = if headers.contains_key(header::TRANSFER_ENCODING) {
         XML_BYTES_MAX

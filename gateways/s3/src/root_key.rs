@@ -1,7 +1,9 @@
-//! An access key and first buckets from the gateway's settings, so that a container needs no script.
+//! Sets up an access key and initial buckets from the gateway's settings, so that a container needs no setup
+//! script.
 //!
-//! The cluster stores no secret that people have chosen. The gateway checks signatures with it, and then acts
-//! with an ordinary key of the user [`USER`]. So a start with another secret ends the former one.
+//! The cluster never stores a user-chosen secret. The gateway checks signatures with that secret, and then
+//! acts with an ordinary key of the user [`USER`]. Starting with a different secret therefore invalidates the
+//! previous one.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +13,8 @@ use eggs_proto::InodeId;
 use s3s::auth::SecretKey;
 
 const USER: &str = "s3-root";
-/// No flag has the secret, because all users can read a command line.
+/// The environment variable for the secret. There is no flag for it, because all users can read a command
+/// line.
 const SECRET_VARIABLE: &str = "EGGS_S3_SECRET_KEY";
 const SECRET_BYTES_MIN: usize = 8;
 const ID_BYTES_MAX: usize = 128;
@@ -22,13 +25,13 @@ pub struct RootKeyArgs {
     /// EGGS_S3_SECRET_KEY, or in a file
     #[arg(long, env = "EGGS_S3_ACCESS_KEY", hide_env_values = true, value_name = "ID")]
     s3_access_key: Option<String>,
-    /// A file that has this key
+    /// File that contains this access key
     #[arg(long, env = "EGGS_S3_ACCESS_KEY_FILE", value_name = "FILE")]
     s3_access_key_file: Option<PathBuf>,
-    /// A file that has its secret
+    /// File that contains its secret
     #[arg(long, env = "EGGS_S3_SECRET_KEY_FILE", value_name = "FILE")]
     s3_secret_key_file: Option<PathBuf>,
-    /// Buckets for that key, which each start makes if they are missing
+    /// Buckets for that key, created at each start if they are missing
     #[arg(long, env = "EGGS_S3_BUCKETS", value_name = "NAME,…", value_delimiter = ',')]
     s3_buckets: Vec<String>,
 }
@@ -40,7 +43,7 @@ pub struct RootKey {
     buckets: Vec<String>,
 }
 
-/// With the id of the key that stands for it in the cluster.
+/// A root key, with the id of the key that represents it in the cluster.
 #[derive(Debug)]
 pub struct Installed {
     pub key: RootKey,
@@ -48,7 +51,7 @@ pub struct Installed {
 }
 
 impl RootKeyArgs {
-    /// For a process with another working directory, and the same environment.
+    /// Returns the flags for a process with a different working directory and the same environment.
     pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
         let mut flags =
             self.s3_access_key.iter().map(|id| format!("--s3-access-key={id}").into()).collect::<Vec<_>>();
@@ -64,7 +67,7 @@ impl RootKeyArgs {
         Ok(flags)
     }
 
-    /// No error quotes the secret.
+    /// Reads and validates the key. Errors never include the secret.
     pub fn read(&self) -> Result<Option<RootKey>, String> {
         let id = from_file_or(self.s3_access_key_file.as_deref(), self.s3_access_key.clone())?;
         let secret = from_file_or(self.s3_secret_key_file.as_deref(), std::env::var(SECRET_VARIABLE).ok())?;
@@ -73,7 +76,7 @@ impl RootKeyArgs {
         if id.is_empty() && secret.is_empty() && buckets.is_empty() {
             return Ok(None);
         }
-        // A signature separates its parts by these.
+        // These characters separate the parts of a signature.
         let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/,=:".contains(&byte);
         if !(1..=ID_BYTES_MAX).contains(&id.len()) || !id.bytes().all(is_allowed) {
             return Err("EGGS_S3_ACCESS_KEY or --s3-access-key must have a name, without spaces and / , = :"
@@ -93,7 +96,7 @@ impl RootKeyArgs {
     }
 }
 
-/// Empty if there is neither.
+/// Returns the file's contents if a file is given, and otherwise `value` or an empty string.
 fn from_file_or(file: Option<&Path>, value: Option<String>) -> Result<String, String> {
     let Some(file) = file else { return Ok(value.unwrap_or_default()) };
     let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -101,7 +104,7 @@ fn from_file_or(file: Option<&Path>, value: Option<String>) -> Result<String, St
 }
 
 impl RootKey {
-    /// Makes the user, its key and the buckets, as far as they are missing. Needs the cluster secret.
+    /// Creates the user, its key and the buckets if they are missing. Needs the cluster secret.
     pub async fn install(&self, client: &Client) -> eggs_client::Result<Installed> {
         if client.accounts().await?.iter().all(|user| user.name != USER) {
             client.add_user_as(USER, UserRole::Admin.into()).await?;

@@ -1,4 +1,4 @@
-//! The port: TLS, and the limits on connections and on their silence (S3-5).
+//! The listener: TLS, connection limits and idle timeouts (S3-5).
 
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
@@ -31,14 +31,14 @@ use crate::root_key::{Installed, RootKey};
 
 /// Further connections wait in the queue of the kernel.
 const CONNECTIONS_MAX: usize = 1024;
-/// What a connection reads at once, which also limits the head of a request.
+/// The size of a connection's read buffer, which also limits the head of a request.
 const BUFFER_BYTES: usize = 128 << 10;
-/// A connection that ends reads on for this long. Unread bytes would reset it before its client has read the
-/// answer.
+/// How long a closing connection keeps reading. Unread bytes would reset the connection before the client has
+/// read the response.
 const LINGER: Duration = Duration::from_secs(2);
 /// How long requests may take after the gateway was told to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a failure to connect or to accept, such as too many open files.
+/// Delay after a failure to connect or to accept, such as too many open files.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum StartError {
     RootKey(String),
 }
 
-/// A gateway that has its port.
+/// A gateway that has bound its port.
 #[derive(Debug)]
 pub struct Gateway {
     listener: TcpListener,
@@ -81,7 +81,7 @@ impl Gateway {
         Ok(Gateway { listener, address, tls, settings: settings.clone(), root_key })
     }
 
-    /// For a program whose gateway is optional.
+    /// Binds a gateway if an address is given, for a program whose gateway is optional.
     pub async fn bind_if(
         address: Option<SocketAddr>,
         settings: &Settings,
@@ -94,7 +94,7 @@ impl Gateway {
         OptionFuture::from(address.map(|address| Gateway::bind(address, settings))).await.transpose()
     }
 
-    /// Serves beside a cluster or host in the same process, as soon as that answers.
+    /// Runs the gateway alongside a cluster or host in the same process, as soon as the cluster responds.
     pub fn spawn(self, cluster: ClientBuilder) -> Running {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
@@ -117,7 +117,8 @@ impl Gateway {
         self.address
     }
 
-    /// Whether its settings have an access key. Then it needs the cluster secret.
+    /// Returns whether the settings include an access key, in which case the gateway needs the cluster
+    /// secret.
     pub fn has_root_key(&self) -> bool {
         self.root_key.is_some()
     }
@@ -127,8 +128,8 @@ impl Gateway {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// The URL for S3 clients. If the gateway listens on all addresses, it has `host`, under which others
-    /// reach this machine.
+    /// Returns the URL for S3 clients. If the gateway listens on all addresses, the URL uses `host`, the name
+    /// by which others reach this machine.
     pub fn endpoint(&self, host: &str) -> String {
         if self.address.ip().is_unspecified() {
             format!("{}://{host}:{}", self.scheme(), self.address.port())
@@ -174,7 +175,8 @@ impl Gateway {
     }
 }
 
-/// Requests wait at the port meanwhile, so the first one finds its bucket.
+/// Installs the root key, retrying until it succeeds. Requests wait at the port meanwhile, so the first one
+/// finds its bucket.
 async fn install(key: &RootKey, client: &Client) -> Installed {
     loop {
         match key.install(client).await {
@@ -194,14 +196,14 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until the access key and the buckets of its settings exist, but only for a while, since the
-    /// cluster may lack its hosts.
+    /// Waits until the configured access key and buckets exist. The wait is bounded, because the cluster may
+    /// still lack its hosts.
     pub async fn await_buckets(&self) {
         const WAIT_MAX: Duration = Duration::from_secs(10);
         let _ = tokio::time::timeout(WAIT_MAX, self.installed.cancelled()).await;
     }
 
-    /// Lets its requests end.
+    /// Stops the gateway, letting requests in progress finish.
     pub async fn stop(self) {
         self.stop.cancel();
         let _ = self.task.await;
@@ -225,7 +227,8 @@ pub fn join(cluster: ClientBuilder) -> BoxFuture<'static, eggs_client::Result<Cl
     })
 }
 
-/// Unlike the ports of the cluster, this one also takes TLS 1.2, which some S3 clients need.
+/// Builds the TLS configuration. Unlike the cluster's ports, this one also accepts TLS 1.2, which some S3
+/// clients need.
 #[expect(
     deprecated,
     reason = "the provider with post-quantum key exchange takes many times as long to build"
@@ -260,7 +263,7 @@ async fn answer(
 ) {
     let service = service_fn(|request| Arc::clone(&handler).answer(request).map(Ok::<_, Infallible>).boxed());
     let mut http = http1::Builder::new();
-    // With `half_close`, an operation of several steps is not dropped in the middle when its client leaves.
+    // `half_close` keeps a multi-step operation from being dropped partway when its client disconnects.
     http.timer(TokioTimer::new())
         .header_read_timeout(SILENCE_MAX)
         .max_buf_size(BUFFER_BYTES)

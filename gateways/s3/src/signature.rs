@@ -17,8 +17,8 @@ use crate::callers::{ANONYMOUS, Callers};
 pub struct Signer(pub String);
 
 pub enum Verdict {
-    /// Its extensions have the [`Signer`], and the trailers if it has any. Its body is decoded, and fails if
-    /// it is not the signed one.
+    /// The verified request. Its extensions hold the [`Signer`] and any trailers. Its body is decoded, and
+    /// fails if it does not match the signature.
     Verified(Request<Body>),
     Refused(Response<Body>),
 }
@@ -52,7 +52,7 @@ impl Verifier {
     }
 }
 
-/// Takes every request that has no wrong signature, and returns it as the response.
+/// A route that accepts every request without an invalid signature, and returns the request as the response.
 struct Echo;
 
 impl S3 for Echo {}

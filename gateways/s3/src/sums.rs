@@ -18,7 +18,7 @@ pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(headers.get(name)?.as_bytes()).ok()
 }
 
-/// `s3s` leaves a header that is not text out of the signature.
+/// Returns all headers as text, and rejects non-text headers, which `s3s` would leave out of the signature.
 pub fn as_text(headers: &HeaderMap) -> S3Result<Vec<(&str, &str)>> {
     let all = headers.iter().map(|(name, value)| Ok((name.as_str(), std::str::from_utf8(value.as_bytes())?)));
     all.collect::<Result<_, std::str::Utf8Error>>()
@@ -58,15 +58,15 @@ impl Claims {
         Ok(Claims { md5, algorithm, value, is_trailing: trailer.is_some() })
     }
 
-    /// What `s3s` and the operations do not verify of a body: the checksums of XML, and a SHA-256 that is not
-    /// part of a signature.
+    /// Returns the claims about a body that neither `s3s` nor the operations verify: the checksums of XML,
+    /// and a SHA-256 that is not part of a signature.
     pub fn unverified(request: &Parts, query: &Query, signing: Signing) -> S3Result<Vec<Claims>> {
         let has = |parameter| query.iter().any(|(name, _)| name == parameter);
         let mut all = Vec::new();
         if has_xml(request, query) && !has("uploadId") && !has("uploads") {
             all.push(Claims::of(&request.headers)?);
         } else if has_xml(request, query) {
-            // The other checksums of such a request are those of an object.
+            // The other checksums of such a request describe the object, not the body.
             all.push(Claims { md5: Claims::of(&request.headers)?.md5, ..Claims::default() });
         }
         if let (Signing::Anonymous | Signing::Url, Some(hex)) =
@@ -155,19 +155,19 @@ impl Sums {
     }
 }
 
-/// The CRC of a file is S3's CRC32.
+/// Converts a file's CRC to a checksum. The file CRC is the same as S3's CRC32.
 pub fn of_file(crc: u32) -> Sum {
     Sum(Algorithm::Crc32, BASE64.encode(&crc.to_be_bytes()))
 }
 
-/// The ETag of an object that has parts with these ETags.
+/// Returns the ETag of an object whose parts have these ETags.
 pub fn etag_of_parts(etags: &[&str]) -> String {
     let mut hasher = Hasher::new(None);
     etags.iter().for_each(|etag| hasher.update(&HEXLOWER.decode(etag.as_bytes()).unwrap_or_default()));
     format!("{}-{}", hasher.finish().etag(), etags.len())
 }
 
-/// The checksum of the checksums of parts.
+/// Returns the checksum of the parts' checksums.
 pub fn composite(algorithm: Algorithm, values: &[String]) -> Option<Sum> {
     let mut hasher = Hasher::new(Some(algorithm));
     for value in values {
@@ -176,7 +176,8 @@ pub fn composite(algorithm: Algorithm, values: &[String]) -> Option<Sum> {
     hasher.finish().sum.map(|Sum(_, value)| Sum(algorithm, format!("{value}-{}", values.len())))
 }
 
-/// The CRC of all bytes of parts with these CRCs and sizes. `None`: the algorithm is no CRC.
+/// Combines the CRCs and sizes of parts into the CRC of the whole object. Returns `None` if the algorithm is
+/// not a CRC.
 pub fn whole(algorithm: Algorithm, values: &[String], sizes: &[u64]) -> Option<Sum> {
     let (crc, bytes) = match algorithm {
         Algorithm::Crc32 => (CrcAlgorithm::Crc32IsoHdlc, 4),
@@ -192,7 +193,7 @@ pub fn whole(algorithm: Algorithm, values: &[String], sizes: &[u64]) -> Option<S
     Some(Sum(algorithm, BASE64.encode(&all.to_be_bytes()[8 - bytes..])))
 }
 
-/// A structure of `s3s` with the field of a [`Sum`] filled in.
+/// Builds an `s3s` structure with the field for a [`Sum`] filled in.
 macro_rules! with_sum {
     ($sum:expr, $kind:ident { $($field:ident: $value:expr),* $(,)? }) => {{
         use eggs_s3_core::record::{Algorithm, Sum};

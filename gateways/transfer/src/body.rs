@@ -1,4 +1,4 @@
-//! The body of a request. It ends without an error only if all of it has arrived.
+//! Reads the body of a request. The body ends without an error only if all of it has arrived.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::{Error, Result};
 
-/// How long a client may neither send nor read.
+/// How long a client may go without sending or reading.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Measures how long something has been pending.
@@ -21,7 +21,7 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub struct Silence(Option<Pin<Box<Sleep>>>);
 
 impl Silence {
-    /// Passes `poll` on. `None`: it has been pending for [`SILENCE_MAX`].
+    /// Passes `poll` through, or returns `None` once it has been pending for [`SILENCE_MAX`].
     pub fn watch<T>(&mut self, cx: &mut Context<'_>, poll: Poll<T>) -> Poll<Option<T>> {
         if poll.is_ready() {
             self.0 = None;
@@ -32,19 +32,19 @@ impl Silence {
     }
 }
 
-/// What shows that a body is whole.
+/// How the completeness of a body is determined.
 #[derive(Debug, Clone, Copy)]
 enum End {
-    /// It has the declared number of bytes.
+    /// The body must have the declared number of bytes.
     Length(u64),
-    /// It ends without an error. Over HTTP/1, hyper reports every cut.
+    /// The body must end without an error. Over HTTP/1, hyper reports every truncation.
     Framing,
-    /// The flag END_STREAM of HTTP/2 has arrived. hyper also ends a body without an error when the client
-    /// resets the stream with the code NO_ERROR.
+    /// The HTTP/2 END_STREAM flag must have arrived. This is needed because hyper also ends a body without an
+    /// error when the client resets the stream with the code NO_ERROR.
     Flag,
 }
 
-/// Reads the body of a request, and fails if it is cut or its client falls silent.
+/// Reads the body of a request, and fails if it is truncated or the client stops sending.
 #[derive(Debug)]
 pub struct RequestBody<B> {
     body: B,

@@ -1,7 +1,7 @@
-//! A budget for the memory of transfers (S3-5).
+//! A memory budget for transfers (S3-5).
 //!
-//! A transfer waits only for the little that it needs. It gets more, which makes it faster, as long as half
-//! of the budget stays free. So a few slow clients cannot stop the others.
+//! A transfer waits only for the minimum that it needs. It gets extra memory, which makes it faster, as long
+//! as half of the budget stays free. A few slow clients therefore cannot block the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use tokio::time::timeout;
 
 use crate::{Error, Result};
 
-/// A request may take this much without asking, so small ones never queue behind large ones. The port's
-/// limits on connections and streams bound them.
+/// A request may use this much without a reservation, so small requests never queue behind large ones. The
+/// port's limits on connections and streams bound their total.
 const FREE_BYTES: u64 = 128 << 10;
-/// The spans of a new file while memory is scarce.
+/// The span length of a new file while memory is scarce.
 const SHORT_SPAN_BYTES: u64 = 8 << 20;
 
-/// Memory that transfers reserve, in the order in which they ask. Clones share it.
+/// Memory that transfers reserve in first-come, first-served order. Clones share the same budget.
 #[derive(Debug, Clone)]
 pub struct Budget {
     free_kib: Arc<Semaphore>,
@@ -61,8 +61,8 @@ impl Budget {
         Ok(reserved)
     }
 
-    /// Reserves the memory for writing a file of `size` bytes, and `more` bytes. Also returns how long its
-    /// spans may be.
+    /// Reserves the memory for writing a file of `size` bytes, plus `more` bytes. Also returns the maximum
+    /// span length.
     pub async fn for_writer(&self, directory: &Directory, size: u64, more: u64) -> Result<(Reserved, u64)> {
         let short = directory.short_span_bytes(size, SHORT_SPAN_BYTES);
         let long = directory.span_bytes_max();

@@ -15,19 +15,19 @@ use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
 use crate::{Budget, Error, Reserved, Result};
 
-/// The initial read-ahead. A range of up to this length is read at once.
+/// The initial read-ahead. A range of up to this length is read in one go.
 const AHEAD_BYTES_MIN: u64 = 1 << 20;
 const AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// What a stream fetches at once, unless its stripes are longer.
+/// The amount that a stream fetches at a time, unless its stripes are longer.
 const SEGMENT_BYTES_MAX: u64 = 8 << 20;
-/// What [`on_demand`] reads at once.
+/// The amount that [`on_demand`] reads at a time.
 const PART_BYTES: u64 = 4 << 20;
 
 /// The bytes of a response, in order.
 pub type Chunks<E = Error> = BoxStream<'static, Result<Bytes, E>>;
 
-/// Reads the first chunk, so that a file that cannot be read gets a status. A later failure can only cut the
-/// response off. Returns all chunks.
+/// Reads the first chunk up front, so that an unreadable file results in an error status. A later failure can
+/// only abort the response. Returns all chunks.
 pub async fn begin<E: Send + 'static>(mut chunks: Chunks<E>) -> Result<Chunks<E>, E> {
     let Some(first) = chunks.try_next().await? else { return Ok(stream::empty().boxed()) };
     Ok(stream::iter([Ok(first)]).chain(chunks).boxed())
@@ -51,8 +51,9 @@ pub fn with_read_ahead(budget: Budget, file: FileReader, range: Range<u64>) -> C
     ReadAhead::open(budget, file, range).map_ok(chunks).try_flatten_stream().boxed()
 }
 
-/// Reads one part when the client has taken the last one. This is slower, but a download that a browser has
-/// paused holds nothing of the budget. The port must bound the bytes that clients have not read (DA-3).
+/// Reads each part only after the client has taken the previous one. This is slower, but a download that a
+/// browser has paused holds none of the budget. The port must bound the bytes that clients have not read
+/// (DA-3).
 pub fn on_demand(budget: Budget, file: FileReader, range: Range<u64>) -> Chunks {
     let end = range.end;
     let parts = range.step_by(PART_BYTES as usize).map(move |start| start..end.min(start + PART_BYTES));
@@ -60,8 +61,8 @@ pub fn on_demand(budget: Budget, file: FileReader, range: Range<u64>) -> Chunks 
     parts.map_ok(|(bytes, _reserved)| bytes).boxed()
 }
 
-/// The memory of a stream of `length` bytes: its read-ahead, a segment that is given out, and one that has
-/// just begun.
+/// Returns the memory needed by a stream of `length` bytes: its read-ahead, a segment that is being sent, and
+/// one that has just started.
 pub fn memory(length: u64, ahead: u64, stripe: u64) -> u64 {
     length.min(ahead + 2 * ahead.min(SEGMENT_BYTES_MAX).max(stripe))
 }
@@ -73,7 +74,7 @@ async fn read_part(budget: Budget, file: FileReader, range: Range<u64>) -> Resul
     Ok((bytes, reserved))
 }
 
-/// Reads a short range at once, without joining its cells.
+/// Reads a short range in one go, without concatenating its cells.
 async fn read_chunks(budget: Budget, file: FileReader, range: Range<u64>) -> Result<Vec<Bytes>> {
     let length = range.end - range.start;
     let reserved = Arc::new(budget.reserve(length).await?);

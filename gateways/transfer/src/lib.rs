@@ -26,7 +26,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Why a transfer failed. Each gateway maps this to its own status and text.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The budget had no room in time. A retry can help.
+    /// No memory became available in time. A retry can help.
     #[error("too many transfers at a time")]
     Busy,
     /// The body of the request is incomplete.

@@ -51,7 +51,7 @@ impl Selection {
     }
 }
 
-/// A version never changes, so its id is a strong tag.
+/// Returns a file's ETag. A version never changes, so its id is a strong tag.
 fn etag(file: &FileReader) -> HeaderValue {
     ascii(format!("\"{:x}\"", file.inode().0))
 }
@@ -60,15 +60,15 @@ fn ascii(text: String) -> HeaderValue {
     HeaderValue::try_from(text).expect("printable ASCII is a valid header")
 }
 
-/// The range of a header `Range`. `None`: the header is ignored, as RFC 9110 allows for what is not one range
-/// of bytes. A range beyond the file is empty.
+/// Parses a `Range` header. Returns `None` if the header should be ignored, which RFC 9110 allows for
+/// anything other than a single byte range. A range beyond the file is empty.
 pub fn range_of(header: &str, size: u64) -> Option<Range<u64>> {
     let number = |text: &str| {
         (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))
             .then(|| text.parse().unwrap_or(u64::MAX))
     };
     match header.strip_prefix("bytes=")?.split_once('-')? {
-        // The end of an empty file is all of it, which no `Content-Range` can say.
+        // A suffix of an empty file is the whole file, which `Content-Range` cannot express.
         ("", last) if size == 0 && number(last)? > 0 => None,
         ("", last) => Some(size.saturating_sub(number(last)?)..size),
         (first, "") => Some(number(first)?..size),

@@ -10,7 +10,7 @@ use crate::{Budget, RequestBody, Result};
 /// directory of the entry: its policies decide how much memory the writer needs.
 ///
 /// # Errors
-/// If the budget has no room in time, the body is incomplete, or the cluster fails.
+/// Fails if no memory becomes available in time, the body is incomplete, or the cluster fails.
 pub async fn upload<B: Body<Data = Bytes> + Unpin>(
     budget: &Budget,
     parent: &Directory,

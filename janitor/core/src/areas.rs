@@ -1,26 +1,26 @@
-//! Marks a tree as an area, or takes the marks off, in waves of requests that can all be sent at once (ADR
+//! Marks a tree as an area, or clears the marks, in waves of requests that can be sent concurrently (ADR
 //! 0055).
 //!
-//! A pass goes from the top down. An inode that is moved meanwhile can get from what is still to do into what
-//! is done, so passes follow each other until one changes nothing. A janitor that ends leaves nothing but the
-//! marks, and the next one begins at the top.
+//! A pass works from the top down. An inode that is moved in the meantime can go from the unvisited part to
+//! the visited part, so passes are repeated until one changes nothing. A janitor that exits leaves no state
+//! other than the marks, and the next janitor starts at the top.
 
 use std::ops::Range;
 
 use eggs_proto::limits::MARK_ITSELF;
 use eggs_proto::pb;
 
-/// Steps in one wave.
+/// Maximum number of steps in one wave.
 const WAVE: usize = 64;
-/// Passes of one check. Writers may go on publishing files that need a check, but those have marks of their
-/// own.
+/// Maximum number of passes in one check. Writers may keep publishing files that need a check, but those
+/// files have their own marks.
 const CHECKS_MAX: u32 = 8;
 
 /// The work on one area.
 #[derive(Debug)]
 pub struct Marking {
     top: pb::MarkArea,
-    /// The last come first, so this grows with the depth of the tree and not with its size.
+    /// The pending steps, as a stack, so that it grows with the depth of the tree rather than its size.
     steps: Vec<pb::MarkArea>,
     has_changed: bool,
     passes: u32,
@@ -33,18 +33,19 @@ impl Marking {
         Marking { top, steps: Vec::new(), has_changed: true, passes: 0 }
     }
 
-    /// Passes over a tree that is marked, which report what reaches out of it (ADR 0077).
+    /// Creates passes over an already marked tree, which report references that reach outside it (ADR 0077).
     pub fn checking(area: &pb::Area) -> Marking {
         let top =
             pb::MarkArea { inode: area.directory, area: area.number, checks: true, ..Default::default() };
         Marking { top, ..Marking::new(area) }
     }
 
-    /// The next steps; none at the end. All must be [`Marking::answered`], in order, before the next call.
+    /// Returns the next steps, or an empty list at the end. Each must be passed to [`Marking::answered`], in
+    /// order, before the next call.
     pub fn next_wave(&mut self) -> Vec<pb::MarkArea> {
         let may_pass = !self.top.checks || self.passes < CHECKS_MAX;
         if self.steps.is_empty() && may_pass && std::mem::take(&mut self.has_changed) {
-            // Files that 0.3.0 has marked are open without a check, so the first pass looks at all.
+            // Files that 0.3.0 has marked are open without a check, so the first pass examines all files.
             self.top.checks_all = self.top.checks && self.passes == 0;
             self.passes += 1;
             self.steps.push(self.top.clone());
@@ -55,7 +56,7 @@ impl Marking {
         self.steps.split_off(self.steps.len().saturating_sub(1 + above.count()))
     }
 
-    /// Without a reply, the step is repeated.
+    /// Handles the reply to a step. If there was no reply, the step is repeated.
     pub fn answered(&mut self, step: pb::MarkArea, reply: Option<pb::MarkAreaReply>) {
         let Some(reply) = reply else { return self.steps.push(step) };
         self.has_changed |= reply.changed > 0;
@@ -66,14 +67,14 @@ impl Marking {
     }
 }
 
-/// The number of the marking after which an area must be checked now. An area of 0.3.0 has counted no
-/// marking.
+/// Returns the number of the marking for which an area is now due to be checked. An area from 0.3.0 has no
+/// marking count.
 pub fn marking_to_check(area: &pb::Area) -> Option<u32> {
     Some(area.markings.max(1))
         .filter(|&marking| area.state() == pb::AreaState::Marked && area.checked < marking)
 }
 
-/// Whether the ranges together have every byte of a file of this size.
+/// Returns whether the ranges together cover every byte of a file of this size.
 pub fn is_whole(mut ranges: Vec<Range<u64>>, size: u64) -> bool {
     ranges.sort_unstable_by_key(|range| range.start);
     let end = ranges.iter().fold(0, |end, range| if range.start <= end { range.end.max(end) } else { end });

@@ -1,8 +1,8 @@
-//! How much the collector has still to remove, and how long that takes.
+//! Estimates how much the collector still has to remove, and how long that will take.
 //!
-//! The collector holds only some hundred entries at a time. So when its work lasts, all that is due is
-//! counted beside it, which is much faster than removing. What is removed is subtracted, and the count is
-//! repeated from time to time. The result is an estimate for people, and decides nothing.
+//! The collector holds only a few hundred entries at a time. When its work takes a while, all due entries are
+//! therefore counted in parallel, which is much faster than removing them. Removed entries are subtracted,
+//! and the count is repeated periodically. The result is only for display, and affects no decisions.
 
 use std::time::Duration;
 
@@ -11,52 +11,55 @@ use eggs_proto::{Time, pb};
 use crate::collect::Sum;
 use crate::throttle::Rate;
 
-/// Work that ends sooner is not counted, so that the entries of a cluster that keeps up are read only once.
+/// Work that finishes sooner than this is not counted, so that a cluster that keeps up reads its entries only
+/// once.
 const COUNT_AFTER: Duration = Duration::from_secs(2);
-/// The next count waits this many times as long as the last one took …
+/// The delay before the next count, as a multiple of how long the last count took.
 const RECOUNT_FACTOR: u32 = 32;
-/// … or this many times, if it has failed …
+/// The delay after a failed count, as a multiple of how long that count took.
 const RETRY_FACTOR: u32 = 2;
-/// … and at least this long.
+/// The minimum delay between counts.
 const RECOUNT_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub struct Backlog {
     /// When the next count begins. `None` while the collector has no work.
     count_at: Option<Time>,
-    /// The last whole count, less what was removed since.
+    /// The last complete count, minus what has been removed since.
     counted: Option<Sum>,
     counting: Option<Count>,
     /// Entries per second, since the work began or continued.
     rate: Option<Rate>,
 }
 
-/// A count that is under way.
+/// A count in progress.
 #[derive(Debug, Default)]
 struct Count {
     began: Time,
-    /// What it has found so far, less what was removed.
+    /// The entries found so far, minus what has been removed.
     due: Sum,
 }
 
 impl Backlog {
-    /// The collector has found work, or continues it.
+    /// Records that the collector has found work, or is resuming it.
     pub fn begin(&mut self, now: Time) {
         self.count_at.get_or_insert(now.saturating_add(COUNT_AFTER));
         self.rate.get_or_insert_with(|| Rate::new(now));
     }
 
-    /// The collector has done all that was due.
+    /// Records that the collector has removed everything that was due.
     pub fn end(&mut self) {
         *self = Backlog::default();
     }
 
-    /// People have paused the collector. What was found stays due, and is counted again after the pause.
+    /// Records that an operator has paused the collector. The entries found stay due, and are counted again
+    /// after the pause.
     pub fn pause(&mut self) {
         *self = Backlog { counted: self.counted, counting: self.counting.take(), ..Backlog::default() };
     }
 
-    /// More may be due than was counted, for example because a policy keeps less now.
+    /// Schedules an early recount because more may be due than was counted, for example after a policy was
+    /// shortened.
     pub fn outdate(&mut self, now: Time) {
         let soon = now.saturating_add(COUNT_AFTER);
         self.count_at = self.count_at.map(|at| at.min(soon));
@@ -76,14 +79,14 @@ impl Backlog {
         self.counting.is_some() && self.count_at.is_some()
     }
 
-    /// The count has found an entry that is due.
+    /// Records a due entry that the count has found.
     pub fn found(&mut self, bytes: u64) {
         if let Some(count) = &mut self.counting {
             count.due.add(bytes);
         }
     }
 
-    /// The count has ended. If it `is_whole`, it has seen all entries.
+    /// Finishes the count. `is_whole` says whether it saw all entries.
     pub fn end_count(&mut self, is_whole: bool, now: Time) {
         let (Some(count), Some(count_at)) = (&self.counting, &mut self.count_at) else { return };
         let took = now.since(count.began);
@@ -95,7 +98,7 @@ impl Backlog {
         }
     }
 
-    /// The collector has removed an entry.
+    /// Records that the collector has removed an entry.
     pub fn removed(&mut self, bytes: u64, now: Time) {
         if self.counted.is_some_and(|counted| counted.entries == 1) {
             // If the work continues, more has become due since the count.
@@ -108,7 +111,7 @@ impl Backlog {
         }
     }
 
-    /// Adds what is due, and the time that it takes, to a task that says what is done.
+    /// Adds the remaining work and the estimated time to a task that already reports the completed work.
     pub fn report(&mut self, task: &mut pb::JanitorTask, now: Time) {
         let so_far = self.counting.as_ref().map(|count| count.due).unwrap_or_default();
         let whole = self.counted.filter(|counted| counted.entries >= so_far.entries);
@@ -132,7 +135,7 @@ mod tests {
         Time((1000 + second) * 1_000_000_000)
     }
 
-    /// The entries and bytes that are due, and the seconds that are left.
+    /// Returns the due entries and bytes, and the seconds remaining.
     fn told(backlog: &mut Backlog, now: Time) -> (u64, u64, u64) {
         let mut task = pb::JanitorTask { spans_done: 7, bytes_done: 9, ..pb::JanitorTask::default() };
         backlog.report(&mut task, now);
@@ -147,7 +150,7 @@ mod tests {
         (0..entries).for_each(|_| backlog.removed(10, now));
     }
 
-    /// Has removed 100 entries a second for three seconds, and has 900 left.
+    /// Returns a backlog that has removed 100 entries per second for three seconds, and has 900 left.
     fn counted() -> Backlog {
         let mut backlog = Backlog::default();
         backlog.begin(second(0));

@@ -1,9 +1,9 @@
 //! Decides which dead entries of a directory are removed, and how long the others stay.
 //!
-//! An entry is removed when policies and snapshots keep it no longer. Policies stop keeping it when its time
-//! is over (`keep`), or when enough newer versions of the name are there (`versions`). Snapshots keep it if
-//! it was visible at their instants. Under `versioning`, a version also stays for `noncurrent`. The
-//! collector, its dry run, `stat` and the simulation call the same function.
+//! An entry is removed once neither policies nor snapshots keep it. Policies stop keeping it when its time is
+//! over (`keep`), or when its name has enough newer versions (`versions`). Snapshots keep it if it was
+//! visible at their instants. Under `versioning`, a version also stays for `noncurrent`. The collector, its
+//! dry run, `stat` and the simulation all call the same function.
 
 mod rest;
 mod resume;
@@ -20,20 +20,20 @@ pub use eggs_client_core::retention::Verdict;
 pub use rest::Rests;
 pub use resume::{LastLook, LastLooks, Window};
 
-/// A directory is looked at again after 1/32 of the time for which it keeps entries, at the earliest. So an
-/// entry is read a few dozen times, and is removed a little late.
+/// A directory is revisited no sooner than after 1/32 of the time for which it keeps entries. An entry is
+/// therefore read a few dozen times, and is removed slightly late.
 const PARTS: u64 = 32;
 const HOUR: u64 = 3600 * 1_000_000_000;
 const DAY: u64 = 24 * HOUR;
-/// The longest time between two looks at a directory, since policies above it may change, and it may be
+/// The longest time between two visits to a directory, because policies above it may change, and it may be
 /// moved.
 const VISIT_MAX: u64 = 30 * DAY;
-/// A look at entries that this many different snapshots keep leaves no [`Outcome`] (JA-5).
+/// A visit leaves no [`Outcome`] if this many different snapshots keep its entries (JA-5).
 const HOLDERS_MAX: usize = 64;
-/// No look goes on from one that has postponed more entries (JA-5).
+/// A visit that has postponed more entries than this cannot be resumed from (JA-5).
 const POSTPONED_MAX: usize = 1024;
 
-/// The instants of snapshots, in order. Many snapshots have the same one.
+/// Returns the distinct instants of snapshots, in order. Many snapshots share an instant.
 pub fn instants(pins: &[Pin]) -> Vec<u64> {
     let instants: BTreeSet<u64> = pins.iter().map(|pin| pin.instant).collect();
     instants.into_iter().collect()
@@ -52,20 +52,20 @@ impl Sum {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    /// Takes one entry away, if there is one.
+    /// Subtracts one entry, if there is one.
     pub fn subtract(&mut self, bytes: u64) {
         self.entries = self.entries.saturating_sub(1);
         self.bytes = if self.entries == 0 { 0 } else { self.bytes.saturating_sub(bytes) };
     }
 }
 
-/// Directories whose sums are remembered (JA-5).
+/// Maximum number of directories whose sums are remembered (JA-5).
 const SUMS_MAX: usize = 1 << 16;
 
-/// How much only snapshots keep in each directory, as of the last look at it.
+/// How much data only snapshots keep in each directory, as of the last visit to it.
 #[derive(Debug, Default)]
 pub struct Pinned {
-    /// With the time of the next look, as `Visited` takes it.
+    /// Each directory's sum, with the time of its next visit in the form that `Visited` takes.
     directories: BTreeMap<InodeId, (Sum, Time)>,
     total: Sum,
 }
@@ -87,8 +87,8 @@ impl Pinned {
         }
     }
 
-    /// Forgets directories that were purged or that another janitor counts. `is_stale` gets each with the
-    /// time of its next look.
+    /// Forgets directories that were purged or that another janitor counts. `is_stale` receives each
+    /// directory with the time of its next visit.
     pub fn forget(&mut self, is_stale: impl Fn(InodeId, Time) -> bool) {
         let stale = self.directories.iter().filter(|&(&directory, &(_, next))| is_stale(directory, next));
         for directory in stale.map(|(&directory, _)| directory).collect::<Vec<_>>() {
@@ -97,10 +97,10 @@ impl Pinned {
     }
 }
 
-/// What a look has found of the entries that stay.
+/// A visit's findings about the entries that stay.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// Without its snapshots.
+    /// The retention rule, without its snapshots.
     rule: Rule,
     holders: Vec<Pin>,
     next: Time,
@@ -117,33 +117,36 @@ impl Outcome {
     }
 }
 
-/// A look at all dead entries of one directory. They must be passed in the order of names and deaths.
+/// A visit to all dead entries of one directory. The entries must be passed in order of name and time of
+/// death.
 #[derive(Debug)]
 pub struct Visit {
     rule: Rule,
     now: Time,
-    /// The last deaths of the present name. It is not known yet how many newer ones follow.
+    /// The most recent dead entries of the current name, for which the number of newer versions is not known
+    /// yet.
     waiting: VecDeque<Entry>,
-    /// At most this many deaths wait, since no policy counts more versions.
+    /// Maximum length of `waiting`, which is the most versions that any policy counts.
     versions_max: usize,
     /// The earliest time at which one of the entries that stay can be removed.
     next: Time,
-    /// The earliest time at which a policy or a snapshot stops keeping entries. The next look is not later.
+    /// The earliest time at which a policy or a snapshot stops keeping entries. The next visit happens no
+    /// later than this.
     changes_at: Time,
     /// The latest death so far.
     last_death: Time,
     /// The snapshots that keep entries.
     holders: Vec<Pin>,
     pub pinned: Sum,
-    /// The deaths and targets of entries that were due and are still there.
+    /// The death times and targets of entries that were due but are still there.
     postponed: BTreeSet<(u64, u64)>,
-    /// There may be others.
+    /// Whether there may be more postponed entries than `postponed` lists.
     has_postponed_more: bool,
-    /// The entries that stay.
+    /// Number of entries that stay.
     staying: u64,
-    /// Some stay only as versions, or because they are locked or lead to versions.
+    /// Whether some entries stay only as versions, or because they are locked or lead to versions.
     has_versions: bool,
-    /// Set if this look reads only the names that may have another verdict since that one.
+    /// The previous visit, if this visit reads only the names whose verdict may have changed since then.
     follows: Option<LastLook>,
 }
 
@@ -177,8 +180,8 @@ impl Visit {
         self.now
     }
 
-    /// What a look that has ended can hand to later ones. `None` if it may have skipped entries, or must be
-    /// repeated at once.
+    /// Returns the outcome of a finished visit, for use by later visits. Returns `None` if the visit may have
+    /// skipped entries, or must be repeated immediately.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let outcome = Outcome {
             rule: self.rule.without_pins(),
@@ -194,8 +197,8 @@ impl Visit {
         (is_whole && outcome.holds_at(self.now)).then_some(outcome)
     }
 
-    /// Takes the outcome of an earlier look at the same entries, unless policies, snapshots or time have
-    /// overtaken it.
+    /// Reuses the outcome of an earlier visit to the same entries, unless policies, snapshots or time have
+    /// made it obsolete.
     pub(crate) fn resume(&mut self, before: &Outcome, pins: &[Pin]) -> bool {
         let resumes = before.holds_at(self.now)
             && before.rule == self.rule.without_pins()
@@ -226,7 +229,7 @@ impl Visit {
         judged
     }
 
-    /// Ends the look, or a name in it, and returns the last entries.
+    /// Finishes the visit, or the current name, and returns the remaining entries.
     pub fn end(&mut self) -> Vec<(Entry, Verdict)> {
         let mut judged = Vec::with_capacity(self.waiting.len());
         while let Some(oldest) = self.waiting.pop_front() {
@@ -279,7 +282,7 @@ impl Visit {
     }
 
     /// Notes that a removed directory was due, and still has dead entries (GC-7). Versions there may stay
-    /// forever, so under versioning that is no reason to look again soon.
+    /// forever, so under versioning this does not trigger an early revisit.
     pub fn filled(&mut self, entry: &Entry) {
         if self.rule.noncurrent.times().all(|said| said.ends <= self.now) {
             return self.postpone_entry(entry);
@@ -293,8 +296,8 @@ impl Visit {
         self.has_versions = true;
     }
 
-    /// Only entries that died before this time can be removed. The verdicts on those do not depend on the
-    /// others.
+    /// Returns the time before which an entry must have died to be removable. The verdicts on such entries do
+    /// not depend on the other entries.
     pub fn due_before(&self) -> Time {
         if self.rule.counts_versions(self.now) {
             return self.now.next();
@@ -302,32 +305,33 @@ impl Visit {
         self.rule.kept_here_since(self.now).min(Time(self.now.0.saturating_sub(self.rule.grace_ns))).next()
     }
 
-    /// The rest of the look need not read entries that died at this time or later. Entries that stay matter
-    /// only for the time of the next look, and in a busy directory the first few of them make that as early
-    /// as it can be. What has died since the look began is left to the next one, so that a writer cannot keep
-    /// a look from ending.
+    /// Returns the death time from which the rest of the visit may skip entries. Entries that stay matter
+    /// only for scheduling the next visit, and in a busy directory the first few already make that as early
+    /// as possible. Entries that died after the visit began are left to the next one, so that a writer cannot
+    /// keep a visit from finishing.
     pub fn skips_since(&self) -> Time {
         if self.next() == self.soonest() { self.due_before() } else { self.now.next() }
     }
 
-    /// The time of the next look less the grace, as `Visited` takes it.
+    /// Returns the time of the next visit minus the grace period, in the form that `Visited` takes.
     pub fn next(&self) -> Time {
         self.look_for(self.next)
     }
 
-    /// What [`Visit::next`] is if an entry is postponed.
+    /// Returns the value that [`Visit::next`] has if an entry is postponed.
     pub fn soonest(&self) -> Time {
         self.look_for(self.now)
     }
 
-    /// The shortest time after which an entry that is made and dies now can be removed.
+    /// Returns the shortest time after which an entry that is created and deleted now can be removed.
     fn shortest(&self) -> u64 {
         let kept = self.now.since(self.rule.kept_here_since(self.now)).as_nanos();
         u64::try_from(kept).unwrap_or(u64::MAX).max(self.rule.grace_ns).min(VISIT_MAX)
     }
 
-    /// How soon versions are counted again, if a policy limits them. Each fsync of a database leaves one, so
-    /// that is every hour. It grows to a day in a directory where nothing dies any more.
+    /// Returns how soon versions are recounted if a policy limits them. Each fsync of a database leaves a
+    /// version, so the interval is an hour. It grows to a day in a directory where nothing is deleted any
+    /// more.
     fn versions_interval(&self) -> u64 {
         if self.rule.counts_versions(self.now) {
             (self.now.0.saturating_sub(self.last_death.0) / PARTS).clamp(HOUR, DAY)
@@ -345,8 +349,8 @@ impl Visit {
     }
 }
 
-/// An entry that can wait beside thousands of others: without extended attributes, and with copies of its
-/// texts, which would otherwise keep the whole page in memory (JA-5).
+/// Shrinks an entry so that thousands can be buffered. Drops its extended attributes, and copies its names,
+/// which would otherwise keep the whole page in memory (JA-5).
 fn slim(mut entry: Entry) -> Entry {
     let others = entry.came_from.iter_mut().chain(&mut entry.went_to);
     for name in others.map(|other| &mut other.name).chain([&mut entry.name]) {
@@ -358,7 +362,8 @@ fn slim(mut entry: Entry) -> Entry {
     entry
 }
 
-/// The bytes that the entry's file stores itself; 0 if it owns no file, or if the size is not known.
+/// Returns the bytes that the entry's file stores itself, or 0 if the entry owns no file or the size is
+/// unknown.
 pub fn size(entry: &Entry) -> u64 {
     let owns_file = entry.owned && !InodeId(entry.target).is_directory();
     // The space of a file with hard links is not freed while it has a name.

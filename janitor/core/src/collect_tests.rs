@@ -1,4 +1,4 @@
-//! Tests which dead entries go, and when a directory is looked at again.
+//! Tests which dead entries are removed, and when a directory is revisited.
 
 use eggs_client_core::retention::{Noncurrent, Said};
 
@@ -35,7 +35,7 @@ fn an_entry_goes_when_no_instant_of_it_is_kept() {
     assert_eq!(rule.judge(&lived(ago(90), ago(10)), 0, NOW), Verdict::Goes);
     assert_eq!(rule.judge(&lived(ago(90), ago(9)), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
     assert_eq!(rule.kept_since(NOW), ago(10));
-    // Nothing goes within the grace, however short a policy is.
+    // No entry is removed within the grace period, however short the policy is.
     let short = Rule { keep: always(0), ..rule };
     assert_eq!(short.judge(&lived(ago(90), NOW), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
     assert!(!short.keeps_all(NOW));
@@ -109,7 +109,7 @@ fn old_versions_are_counted_for_each_name() {
     let mut visit = Visit::new(rule(1000, 2), NOW);
     let entries = vec![dead("a", 9), dead("a", 8), dead("a", 7), dead("a", 6), dead("b", 9), dead("b", 8)];
     assert_eq!(gone(&mut visit, entries), [9, 8]);
-    // None stays but those of the last hour.
+    // Only entries from the last hour stay.
     let mut visit = Visit::new(rule(1000, 0), NOW);
     assert_eq!(gone(&mut visit, vec![dead("a", 2), dead("a", 0), dead("b", 3)]), [2, 3]);
 }
@@ -174,7 +174,7 @@ fn versions_are_counted_every_hour_while_files_are_replaced() {
 fn it_looks_again_when_less_is_kept() {
     let at = |visit: &Visit| visit.next().0 + HOUR - NOW.0;
     let tomorrow = Time(NOW.0 + DAY);
-    // People have set a policy a moment ago, and everything was kept until then.
+    // A policy was set a moment ago, and everything was kept until then.
     let changed = |value| vec![Said { ends: tomorrow, ..always(u64::MAX)[0] }, always(value)[0]];
     let all = u64::from(ALL_VERSIONS);
     let versions = vec![Said { value: all, ends: tomorrow, ..always(all)[0] }, always(5)[0]];
@@ -185,19 +185,19 @@ fn it_looks_again_when_less_is_kept() {
         assert!(rule.keeps_all(NOW) && !rule.keeps_all(tomorrow), "{rule:?}");
         assert_eq!(at(&Visit::new(rule, NOW)), DAY);
     }
-    // A directory has come from a place that keeps everything.
+    // The directory was moved here from a place that keeps everything.
     let left = Said { left: Time(NOW.0 - 1), ..always(u64::MAX)[0] };
     let moved = Rule { keep: vec![left, always(9 * HOUR)[0]], ..rule(1, ALL_VERSIONS) };
     assert_eq!(at(&Visit::new(moved, NOW)), 9 * HOUR);
-    // Without the snapshot the next look would be in two hours.
+    // The next visit would be in two hours if there were no snapshot.
     let pin = Pin { instant: ago(90).0 - 1, until: NOW.0 + HOUR + 1, ..Pin::default() };
     let mut visit = Visit::new(Rule { pins: vec![pin], ..rule(64, ALL_VERSIONS) }, NOW);
     assert_eq!(gone(&mut visit, vec![dead("a", 90)]), [0; 0]);
     assert_eq!(at(&visit), HOUR + 1);
 }
 
-/// What goes, when the next look is, and how many entries were read. They are given as (name, hours since the
-/// death).
+/// Returns the removed entries, the time of the next visit, and the number of entries read. `deaths` holds
+/// (name, hours since death) pairs.
 fn look(rule: &Rule, deaths: &BTreeSet<(u8, u64)>, skips: bool) -> (Vec<Entry>, Time, usize) {
     let mut entries: Vec<_> = deaths.iter().map(|&(name, hours)| (name, ago(hours))).collect();
     entries.sort_unstable();

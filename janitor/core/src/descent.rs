@@ -1,30 +1,32 @@
-//! In which order the collector looks at directories, so that a deleted tree goes in one round (GC-11).
+//! The order in which the collector visits directories, so that a deleted tree is removed in one round
+//! (GC-11).
 //!
-//! The name of a deleted directory can be removed only when that directory has no dead entries any more
-//! (GC-7). So where a look finds such a name due, the collector looks at that directory next, whenever its
-//! own look was planned. If that leaves it empty, the collector looks at the parent again. Several looks may
-//! be under way at the same time.
+//! The name of a deleted directory can be removed only when that directory has no dead entries left (GC-7).
+//! When a visit finds such a name due, the collector therefore visits that directory next, regardless of when
+//! its own visit was scheduled. If that leaves it empty, the collector visits the parent again. Several
+//! visits may be in progress at the same time.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::InodeId;
 
-/// The most directories that are remembered (JA-5). Others wait for their own looks.
+/// Maximum number of remembered directories (JA-5). Others wait for their own visits.
 const DIRECTORIES_MAX: usize = 1 << 18;
-/// The most deleted directories that one look reports.
+/// Maximum number of deleted directories that one visit reports.
 const FILLED_MAX: usize = 1 << 16;
 
-/// What a look at a directory has left.
+/// The entries that remain after a visit to a directory.
 #[derive(Debug, Default)]
 pub struct Left {
-    /// Whether it has removed all dead entries.
+    /// Whether the visit removed all dead entries.
     pub is_empty: bool,
     filled: BTreeSet<InodeId>,
 }
 
 impl Left {
-    /// The name of a deleted directory is due, and stays because that directory has dead entries.
+    /// Records that the name of a deleted directory is due, but stays because that directory has dead
+    /// entries.
     pub fn filled(&mut self, directory: InodeId) {
         if self.filled.len() < FILLED_MAX {
             self.filled.insert(directory);
@@ -34,15 +36,15 @@ impl Left {
 
 #[derive(Debug, Default)]
 struct Node {
-    /// The directory that has its name, once a look has reported that.
+    /// The directory that contains this directory's name, once a visit has reported it.
     parent: Option<InodeId>,
-    /// The directories whose parent it is …
+    /// The child directories.
     children: Vec<InodeId>,
-    /// … and how many of them are not done.
+    /// Number of children that are not done.
     waits_for: usize,
-    /// One of them has become empty since the last look.
+    /// Whether a child has become empty since the last visit.
     looks_again: bool,
-    /// When it is done: whether it is empty.
+    /// Whether the directory is empty, set once it is done.
     done: Option<bool>,
 }
 
@@ -50,7 +52,7 @@ struct Node {
 #[derive(Debug)]
 pub struct Descent {
     nodes: BTreeMap<InodeId, Node>,
-    /// The last one is next, so that one tree is finished before another is begun.
+    /// The directories that are ready, as a stack, so that one tree is finished before another is started.
     ready: Vec<InodeId>,
 }
 
@@ -64,20 +66,20 @@ impl Descent {
         Descent { nodes, ready }
     }
 
-    /// The directory to look at next. `None` if no directory is ready; the end of a look may make one ready.
+    /// Returns the next directory to visit, or `None` if none is ready. Finishing a visit may make one ready.
     pub fn take(&mut self) -> Option<InodeId> {
         self.ready.pop()
     }
 
-    /// The directories that are next, as far as that is known.
+    /// Returns the directories that come next, as far as they are known.
     pub fn upcoming(&self) -> impl Iterator<Item = InodeId> {
         self.ready.iter().rev().copied()
     }
 
-    /// A look has ended. If it has failed, `left` is the default.
+    /// Records a finished visit. If the visit failed, `left` is the default value.
     pub fn looked(&mut self, directory: InodeId, left: Left) {
         let Some(node) = self.nodes.get_mut(&directory) else { return };
-        // Children that are still there are remembered, so that they are not looked at for ever.
+        // Remember the children that are still there, so that they are not revisited forever.
         let (mut children, gone): (Vec<_>, Vec<_>) =
             std::mem::take(&mut node.children).into_iter().partition(|child| left.filled.contains(child));
         self.forget(gone);
@@ -96,7 +98,7 @@ impl Descent {
             node.parent = Some(directory);
             children.push(child);
             waits_for += usize::from(node.done.is_none());
-            // Its look was under way beside this one.
+            // The child's visit ran concurrently with this one.
             looks_again |= node.done == Some(true);
         }
         if let Some(node) = self.nodes.get_mut(&directory) {
@@ -105,8 +107,8 @@ impl Descent {
         self.settle(directory, left.is_empty);
     }
 
-    /// A directory that waits for no other is looked at again, or is done. Its parent may then wait for no
-    /// other.
+    /// Schedules another visit to a directory that has no pending children, or marks it as done. Its parent
+    /// may then have no pending children either.
     fn settle(&mut self, mut directory: InodeId, mut is_empty: bool) {
         while let Some(node) = self.nodes.get_mut(&directory).filter(|node| node.waits_for == 0) {
             if node.looks_again {
@@ -139,8 +141,8 @@ mod tests {
 
     use super::*;
 
-    /// Deleted directories with the names of those in them. The entries of `kept` directories cannot all be
-    /// removed.
+    /// A model of deleted directories, each with the names of its subdirectories. The entries of `kept`
+    /// directories cannot all be removed.
     struct Trees {
         names: BTreeMap<InodeId, Vec<InodeId>>,
         /// Directories that have dead files.
@@ -173,8 +175,8 @@ mod tests {
             Left { is_empty: self.is_empty(directory), filled }
         }
 
-        /// Up to four looks are under way, and `order` chooses the one that ends. Returns the number of
-        /// looks.
+        /// Runs a round with up to four concurrent visits, where `order` chooses which one finishes next.
+        /// Returns the number of visits.
         fn round(&mut self, due: Vec<InodeId>, order: &[Index]) -> usize {
             let mut descent = Descent::new(due);
             let mut under_way = Vec::new();
@@ -205,7 +207,7 @@ mod tests {
         }
     }
 
-    /// Looks at different times can see that, if people undelete and move directories between them.
+    /// Visits at different times can see such a cycle, if users undelete and move directories in between.
     #[test]
     fn directories_that_seem_to_be_in_each_other_end_the_round() {
         let mut trees = Trees::new(&[0, 1], BTreeSet::new());
@@ -214,8 +216,8 @@ mod tests {
     }
 
     proptest! {
-        /// GC-11: whichever directories are due beside the top, no name of an empty directory is left, and
-        /// the round ends soon.
+        /// GC-11: whichever directories are due besides the top, no name of an empty directory remains, and
+        /// the round finishes quickly.
         #[test]
         fn only_the_ways_to_what_is_kept_are_left(
             parents in prop::collection::vec(any::<Index>(), 1..40),

@@ -5,28 +5,29 @@ use std::collections::BTreeMap;
 use eggs_proto::{BlockServiceId, address, flags, pb, spread};
 use eggs_rules::hardware::Hardware;
 
-/// Whether a disk's blocks can be had.
+/// Whether a disk's blocks are available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
-    /// They can be read.
+    /// The blocks can be read.
     Here,
-    /// Not heard of, or its host says it has lost it, and nobody has given it up: it may come back.
+    /// The disk is offline: it has stopped reporting, or its host has lost it. It has not been written off,
+    /// so it may come back.
     Away,
-    /// Given up, or not known to the registry at all: its blocks are lost.
+    /// The disk is written off or unknown to the registry, so its blocks are lost.
     Gone,
 }
 
-/// What is known of one disk.
+/// The known state of one disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
     pub storage_class: u32,
     pub failure_domain: String,
-    /// The machine it is at, as its address names it.
+    /// The disk's machine, taken from its address.
     pub host: String,
     pub flags: u32,
     pub capacity_bytes: u64,
     pub available_bytes: u64,
-    /// Takes no writes, as its host says.
+    /// Whether the host reports that the disk accepts no writes.
     pub read_only: bool,
 }
 
@@ -49,22 +50,22 @@ impl Disk {
         match (flags::readable(self.flags), given_up) {
             (true, _) => Presence::Here,
             (false, true) => Presence::Gone,
-            // NO_READ alone: people have asked for a moment's peace.
+            // This includes `NO_READ` alone, which an operator sets to take a disk out of use temporarily.
             (false, false) => Presence::Away,
         }
     }
 
-    /// Its host has it and says so: neither silent nor lost.
+    /// Returns whether the disk's host is reporting it, so that it is neither stale nor lost.
     pub fn is_heard_of(&self) -> bool {
         self.flags & (flags::STALE | flags::LOST) == 0
     }
 
-    /// Nothing is to stay on it.
+    /// Returns whether all blocks must be moved off the disk.
     pub fn to_be_emptied(&self) -> bool {
         self.flags & flags::DECOMMISSIONED != 0
     }
 
-    /// New blocks may go there.
+    /// Returns whether new blocks may be placed on the disk.
     pub fn takes_blocks(&self) -> bool {
         flags::writable(self.flags) && !self.read_only
     }
@@ -79,7 +80,7 @@ impl Disk {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disks {
     all: BTreeMap<BlockServiceId, Disk>,
-    /// Of those that share one.
+    /// The drive of each disk that shares a drive with another.
     drives: BTreeMap<u64, u64>,
     hardware: Hardware,
 }
@@ -98,7 +99,7 @@ impl Disks {
         &self.hardware
     }
 
-    /// A number that is equal for the disks of one drive.
+    /// Returns a number that is the same for all disks on one drive.
     pub fn drive(&self, disk: u64) -> u64 {
         self.drives.get(&disk).copied().unwrap_or(disk)
     }
@@ -123,12 +124,12 @@ impl Disks {
         })
     }
 
-    /// How many of these blocks are on the drive of a disk.
+    /// Returns how many of these blocks are on the same drive as a disk.
     pub fn on_drive(&self, blocks: &[pb::Block], disk: u64) -> usize {
         blocks.iter().filter(|block| self.drive(block.block_service) == self.drive(disk)).count()
     }
 
-    /// `None`: the span has no blocks on disks.
+    /// Returns the shape of a span, or `None` if it has no blocks on disks.
     pub fn shape(&self, span: &pb::Span) -> Option<pb::Shape> {
         let domain_of = |disk| self.get(BlockServiceId(disk)).map(|disk| &disk.failure_domain);
         spread::shape_on_drives(span, domain_of, |disk| self.drive(disk)).map(|(shape, _)| shape)
@@ -138,13 +139,15 @@ impl Disks {
         self.all.get(&id)
     }
 
-    /// Whether there is such a disk here; 0, which is none, counts. One that there is not was forgotten, or
-    /// is newer than the map these are of: who forgets something for it asks for the map again first.
+    /// Returns whether the disk is known. The id 0, meaning no disk, counts as known. An unknown disk was
+    /// either forgotten or is newer than this map, so a caller must refresh the map before discarding
+    /// anything on that basis.
     pub fn knows(&self, id: BlockServiceId) -> bool {
         id.0 == 0 || self.all.contains_key(&id)
     }
 
-    /// One that is not known is gone: the registry forgets no disk that exists. See [`Disks::knows`].
+    /// Returns a disk's presence. An unknown disk counts as gone, because the registry never forgets a disk
+    /// that exists. See [`Disks::knows`].
     pub fn presence(&self, id: BlockServiceId) -> Presence {
         self.get(id).map_or(Presence::Gone, Disk::presence)
     }
@@ -165,8 +168,8 @@ impl Disks {
         self.all.is_empty()
     }
 
-    /// Whether, since these were looked at, another disk is to be emptied, or one that was to be emptied is
-    /// gone: what can be lost least is other spans now.
+    /// Returns whether, since this state was captured, another disk must be emptied, or a disk that was being
+    /// emptied is gone. Different spans are then the most at risk.
     pub fn are_overtaken(&self, now: &Disks) -> bool {
         now.to_be_emptied().any(|id| {
             let was = self.get(id).filter(|disk| disk.to_be_emptied()).map(Disk::presence);
@@ -174,7 +177,7 @@ impl Disks {
         })
     }
 
-    /// Those whose blocks are to be on other disks, in the order of their ids.
+    /// Returns the disks whose blocks must be moved to other disks, in id order.
     pub fn to_be_emptied(&self) -> impl Iterator<Item = BlockServiceId> {
         self.iter().filter(|(_, disk)| disk.to_be_emptied()).map(|(id, _)| id)
     }
@@ -202,17 +205,17 @@ pub(crate) mod tests {
         }
     }
 
-    /// Disks 1 …
+    /// Numbers the disks from 1.
     pub(crate) fn numbered(disks: impl IntoIterator<Item = Disk>) -> Disks {
         (1..).map(BlockServiceId).zip(disks).collect()
     }
 
-    /// Disks 1 … with these flags, in one domain.
+    /// Returns disks with these flags, numbered from 1, in one failure domain.
     pub(crate) fn disks(flags: &[u32]) -> Disks {
         numbered(flags.iter().map(|&flags| disk("a", flags)))
     }
 
-    /// Copies of one byte on these disks; block 100 + index.
+    /// Returns a span with copies of one byte on these disks. Each block's id is 100 plus its index.
     pub(crate) fn span(on: &[u64]) -> pb::Span {
         let block = |(block, &block_service)| pb::Block { block_service, block, ..pb::Block::default() };
         let parity = on.len() as u32 - 1;

@@ -1,31 +1,32 @@
-//! How hard the collector works (GC-10).
+//! Controls how hard the collector works (GC-10).
 //!
-//! All shards of a host wait while one of them reads or removes dead entries. So the collector begins with
-//! short steps and long pauses, which clients do not notice. Writers do not pause, and one of them can make
-//! dead entries much faster than that. So for every interval by which the collector is late, it doubles its
-//! effort: first its share of the time and the length of its steps, then the number of steps that are under
-//! way together.
+//! All shards of a host wait while one of them reads or removes dead entries. The collector therefore starts
+//! with short steps and long pauses, which clients do not notice. Writers do not pause, however, and one
+//! writer can create dead entries much faster than that. For every interval by which the collector is late,
+//! it doubles its effort: first its share of the time and the length of its steps, then the number of
+//! concurrent steps.
 //!
-//! Lateness alone would let the effort fall to the least whenever the collector has caught up, and the writer
-//! would get ahead again. So [`Momentum`] keeps the effort that the last rounds needed.
+//! Lateness alone would let the effort drop to the minimum whenever the collector has caught up, and the
+//! writer would get ahead again. [`Momentum`] therefore keeps the effort that the last rounds needed.
 
 use std::time::Duration;
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{Time, pb};
 
-/// The share of the time while nothing is late.
+/// The share of the time that the collector works while it is not late.
 const BUSY_PERCENT_MIN: u32 = 5;
-/// The shortest step. In much shorter ones, the request costs more than its entries.
+/// Minimum number of entries in a step. In much shorter steps, the request costs more than its entries.
 const STEP_ENTRIES_MIN: usize = 32;
 /// After this many doublings, steps are as long as requests can be, and further doublings add steps.
 const DOUBLINGS_OF_STEPS: u32 = (BATCH_OPS_MAX / STEP_ENTRIES_MIN).ilog2();
-/// At most 16 steps are under way on a host. Clients wait behind them, and the janitor holds their entries
-/// (JA-5).
+/// Limits the effort to 16 concurrent steps on a host. Clients wait behind them, and the janitor holds their
+/// entries in memory (JA-5).
 const DOUBLINGS_MAX: u32 = DOUBLINGS_OF_STEPS + 4;
-/// Health warns when the collector is this many intervals late. It has long worked as hard as it can by then.
+/// The health check warns when the collector is this many intervals late. By then it has long been at maximum
+/// effort.
 const BEHIND_INTERVALS: u32 = 60;
-/// The effort that is kept is halved after this many intervals in which no round has needed it.
+/// The retained effort is halved after this many intervals in which no round has needed it.
 const EASE_INTERVALS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,57 +35,57 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// While nothing is late.
+    /// The minimum effort, used while the collector is not late.
     pub const LEAST: Effort = Effort { doublings: 0 };
-    /// Also while disks are nearly full.
+    /// The maximum effort, also used while disks are nearly full.
     pub const MOST: Effort = Effort { doublings: DOUBLINGS_MAX };
 
-    /// This effort, doubled a number of times.
+    /// Returns this effort, doubled the given number of times.
     #[must_use]
     pub fn doubled(self, times: u32) -> Effort {
         Effort { doublings: self.doublings.saturating_add(times) }.min(Effort::MOST)
     }
 
-    /// The share of the time in which requests are under way.
+    /// Returns the share of the time in which requests are in flight.
     pub fn busy_percent(self) -> u32 {
         (BUSY_PERCENT_MIN << self.doublings).min(100)
     }
 
-    /// The most entries that one request removes.
+    /// Returns the maximum number of entries that one request removes.
     pub fn step_entries(self) -> usize {
         STEP_ENTRIES_MIN << self.doublings.min(DOUBLINGS_OF_STEPS)
     }
 
-    /// The most steps that are under way on one host, in one directory or in as many.
+    /// Returns the maximum number of concurrent steps on one host, whether in one directory or in several.
     pub fn steps(self) -> usize {
         1 << self.doublings.saturating_sub(DOUBLINGS_OF_STEPS)
     }
 
-    /// How many entries a look asks for at a time, while the collector looks at `directories` of the host.
-    /// These share the steps.
+    /// Returns how many entries a visit requests at a time, while the collector visits this many
+    /// `directories` on the host. The directories share the steps.
     pub fn page_entries(self, directories: usize) -> u32 {
         let steps = (self.steps() / directories.max(1)).max(1);
         u32::try_from(steps * self.step_entries()).unwrap_or(u32::MAX)
     }
 }
 
-/// The effort with which the collector removes in one interval what becomes due in one.
+/// The effort at which the collector removes entries as fast as they become due.
 #[derive(Debug, Default)]
 pub struct Momentum {
     kept: Effort,
     /// When work has last needed that effort.
     needed_at: Time,
-    /// Since when rounds have followed each other without a pause.
+    /// The start of the current run of back-to-back rounds.
     began: Option<Time>,
 }
 
 impl Momentum {
-    /// A round begins.
+    /// Records the start of a round.
     pub fn begin(&mut self, now: Time) {
         self.began.get_or_insert(now);
     }
 
-    /// A round has ended, and the next one does not follow at once.
+    /// Records the end of a round that is not immediately followed by another.
     pub fn end(&mut self, interval: Duration, now: Time) {
         if self.began.is_some_and(|began| now.since(began) >= interval / 2) {
             (self.kept, self.needed_at) = (self.effort(interval, now), now);
@@ -92,7 +93,7 @@ impl Momentum {
         self.began = None;
     }
 
-    /// Doubles with every interval for which the work lasts.
+    /// Returns the current effort, which doubles with every interval that the work lasts.
     pub fn effort(&self, interval: Duration, now: Time) -> Effort {
         let began = self.began.unwrap_or(now);
         let halvings = intervals_in(began.since(self.needed_at), interval) / EASE_INTERVALS;
@@ -114,33 +115,33 @@ pub struct Lateness {
 
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
-    /// Since when the directory that has waited longest is due.
+    /// When the longest-waiting directory became due.
     due_at: Time,
-    /// Since when the collector has had work. What became due while it was idle or paused is no reason to
-    /// hurry at once.
+    /// Since when the collector has had work. Entries that became due while it was idle or paused do not
+    /// raise the effort immediately.
     busy_since: Time,
 }
 
 impl Lateness {
-    /// The shards have said since when the first directory is due, if one is.
+    /// Records the shards' report of when the first directory became due, if any is due.
     pub fn found(&mut self, due_at: Option<Time>, now: Time) {
         let busy_since = self.waiting.map_or(now, |waiting| waiting.busy_since);
         self.waiting = due_at.map(|due_at| Waiting { due_at, busy_since });
     }
 
-    /// There is work of unknown age: people have asked for a look at directories, or a host has not said what
-    /// is due.
+    /// Records work of unknown age: a user has requested a visit to directories, or a host has not reported
+    /// what is due.
     pub fn asked(&mut self, now: Time) {
         self.waiting.get_or_insert(Waiting { due_at: now, busy_since: now });
     }
 
-    /// The collector is paused, or another janitor collects.
+    /// Records that the collector is paused, or that another janitor is collecting.
     pub fn stop(&mut self) {
         self.waiting = None;
     }
 
-    /// `interval` is the time between two rounds. A directory may wait that long for its round, and as long
-    /// in it, before it is late.
+    /// Returns the effort for the current lateness. `interval` is the time between two rounds. A directory
+    /// may wait that long for its round, and as long again during it, before it is late.
     pub fn effort(&self, interval: Duration, now: Time) -> Effort {
         Effort::LEAST.doubled(self.intervals(interval, now).saturating_sub(1))
     }
@@ -150,7 +151,7 @@ impl Lateness {
         intervals_in(now.since(since), interval)
     }
 
-    /// Adds to a task how late the collector is.
+    /// Adds the collector's lateness to a task.
     pub fn report(&self, task: &mut pb::JanitorTask, interval: Duration, now: Time) {
         task.seconds_late = self.waiting.map_or(0, |waiting| now.since(waiting.due_at).as_secs());
         task.falls_behind = self.intervals(interval, now) >= BEHIND_INTERVALS;
@@ -203,9 +204,9 @@ mod tests {
         assert_eq!(told(&lateness, second(9601)), (0, false));
     }
 
-    /// The most seconds that the collector is late in a day, and whether health warns at its end. The writer
-    /// makes `rate` dead entries a second. Each request waits 50 ms behind those of the writer, and an entry
-    /// takes 50 µs.
+    /// Simulates a day, and returns the collector's maximum lateness in seconds and whether the health check
+    /// warns at the end. The writer creates `rate` dead entries per second. Each request waits 50 ms behind
+    /// the writer's requests, and an entry takes 50 µs.
     fn day_beside_writer(rate: u64) -> (u64, bool) {
         let mut lateness = Lateness::default();
         let mut latest = 0;
@@ -236,8 +237,8 @@ mod tests {
         assert!(day_beside_writer(20_000).1);
     }
 
-    /// The most seconds for which an entry waits after the fifth minute, and the effort an hour after the
-    /// writer has stopped.
+    /// Simulates an hour, and returns the longest wait of an entry in seconds after the fifth minute, and the
+    /// effort an hour after the writer has stopped.
     fn hour_beside_writer(rate: u64) -> (u64, Effort) {
         let mut momentum = Momentum::default();
         let mut longest = 0;

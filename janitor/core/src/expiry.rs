@@ -12,15 +12,15 @@ use crate::places::Places;
 /// The value of `expire` that is in force in a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiry {
-    /// [`ALL_TIME`]: nothing expires.
+    /// The age at which files expire, or [`ALL_TIME`] if nothing expires.
     pub age_ns: u64,
-    /// When a former value stops counting. `Time::MAX` if none does.
+    /// When a previous value stops applying, or `Time::MAX` if there is no such value.
     pub changes_at: Time,
 }
 
 impl Expiry {
-    /// A former value counts for a day, and the longest wins. Nothing may be [`missing`](Places::missing) for
-    /// the directory.
+    /// Returns the effective value for a directory. A previous value applies for a day, and the longest value
+    /// wins. No data may be [`missing`](Places::missing) for the directory.
     pub fn of(places: &Places, directory: InodeId, now: Time) -> Expiry {
         let mut values = places.expire_values(directory);
         values.retain(|said| said.left == Time::MAX && said.ends > now);
@@ -31,7 +31,7 @@ impl Expiry {
     }
 }
 
-/// What becomes of a living entry.
+/// The expiry decision for a living entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Stays,

@@ -1,12 +1,13 @@
-//! Decides whether an exported tree is in a state that its bucket should get (TI-4).
+//! Decides whether an exported tree is in a state that should be copied to its bucket (TI-4).
 //!
-//! `rm -r` in a mount removes a tree name by name, and nothing announces that the top will go, too.
-//! `undelete` brings the top back first. A round in the middle of either would delete objects of a directory
-//! that was only lost. So a round waits while one may be running.
+//! `rm -r` in a mount removes a tree name by name, with no sign that the top will be removed too. `undelete`
+//! restores the top first. A round in the middle of either would delete the objects of a directory that was
+//! only lost. A round therefore waits while one of these may be running.
 //!
 //! A copy of a cluster has the exports of its original, and must leave their buckets alone.
 //!
-//! Each export has one janitor. An upload cannot be fenced, so janitors take turns by time (TI-5).
+//! Each export has one janitor. An upload cannot be fenced, so handover between janitors is based on time
+//! (TI-5).
 
 use std::time::Duration;
 
@@ -18,21 +19,22 @@ use crate::share::mix;
 /// A janitor ends its round when the registry has not confirmed for this long that the export is still its
 /// own.
 pub const TENURE: Duration = Duration::from_secs(10);
-/// A janitor waits this long after it has got an export. The rest beyond [`TENURE`] is for requests that are
-/// under way.
+/// A janitor waits this long after it is assigned an export. The margin beyond [`TENURE`] is for requests
+/// that are still in flight.
 pub const HANDOVER: Duration = Duration::from_secs(15);
 /// The time over which a tree that has just changed is watched.
 pub const WATCHED_FOR: Duration = Duration::from_secs(2);
-/// A tree may shrink for days, as a queue does. Its new files wait no longer than this.
+/// The longest that a round is delayed. A tree such as a queue may shrink for days, and its new files must
+/// not wait longer than this.
 pub const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The longest time over which a tree is watched after a deletion.
 const WATCHED_FOR_MAX: Duration = Duration::from_secs(60);
 
-/// Whether the janitor with this `boot` has the export with this `id`.
+/// Returns whether the export with this `id` is assigned to the janitor with this `boot`.
 ///
-/// The highest hash wins, so a janitor that comes or goes moves only its own exports. A first copy can take
-/// days.
+/// The highest hash wins, so a janitor that joins or leaves moves only its own exports. This matters because
+/// a first copy can take days.
 pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
     let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
     let sharing = members.filter(|member| member.upkeep_share.is_some());
@@ -48,8 +50,8 @@ pub fn has_company(map: &pb::ClusterMapReply) -> bool {
     map.janitor.as_ref().is_some_and(|janitor| janitor.members.len() > 1)
 }
 
-/// How long a tree is watched whose last deletion was `since_deletion` ago. A removal pauses while a shard
-/// elects a leader, so it gets a quarter of the `interval` between rounds to continue.
+/// Returns how long to watch a tree whose last deletion was `since_deletion` ago. A removal pauses while a
+/// shard elects a leader, so it gets a quarter of the `interval` between rounds to continue.
 pub fn watched_for(interval: Duration, since_deletion: Duration) -> Duration {
     let longest_pause = (interval / 4).clamp(WATCHED_FOR, WATCHED_FOR_MAX);
     if since_deletion < longest_pause { longest_pause } else { WATCHED_FOR }
@@ -70,10 +72,11 @@ pub fn is_in_transition(before: Entries, after: Entries) -> bool {
     shrinks || comes_back
 }
 
-/// Whether an export belongs to another copy of the cluster. `ours` are the birthmarks of this registry.
+/// Returns whether an export belongs to another copy of the cluster. `ours` are the fingerprints of this
+/// registry's stores.
 ///
-/// A copy has the same stores with other birthmarks. New hosts have new stores, so all hosts may be replaced
-/// between two rounds.
+/// A copy has the same stores with different fingerprints. New hosts have new stores, so all hosts may be
+/// replaced between two rounds.
 pub fn is_foreign(export: &pb::Export, ours: &[StoreBirthmark]) -> bool {
     if ours.iter().any(|mark| export.owner.contains(mark)) {
         return false;
@@ -86,7 +89,8 @@ pub fn is_foreign(export: &pb::Export, ours: &[StoreBirthmark]) -> bool {
 mod tests {
     use super::*;
 
-    /// The janitors of sixty exports. The janitor 1 is chosen, and those in `sharing` share upkeep.
+    /// Returns the janitors of sixty exports. Janitor 1 is the chosen one, and the janitors in `sharing`
+    /// share the maintenance work.
     fn assigned(sharing: &[u64]) -> Vec<u64> {
         let member = |boot| pb::JanitorMember {
             boot,

@@ -1,5 +1,6 @@
-//! Which janitor erases the garbage of a shard (JA-15), and what it leaves to the chosen one. Also the loans
-//! that a page of garbage lists: where they are returned, and what may be forgotten then (JA-12).
+//! Decides which janitor erases a shard's garbage (JA-15), and which findings it leaves to the chosen
+//! janitor. Also handles the shared references (loans) that a page of garbage lists: where they are returned,
+//! and what may then be forgotten (JA-12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +9,10 @@ use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::Share;
 
-/// The shards whose garbage the janitor with this `boot` erases.
+/// Returns the shards whose garbage the janitor with this `boot` erases.
 ///
-/// A map from before backups gives no horizon. Only the chosen janitor may act on one, since no backup begins
-/// without it (BK-2).
+/// A map from a version without backups provides no horizon. Only the chosen janitor may act on such a map,
+/// because no backup starts without that janitor (BK-2).
 pub fn share(map: &pb::ClusterMapReply, boot: u64) -> Share {
     if map.backup_settings.is_some() {
         return Share::of_upkeep(map, boot);
@@ -20,19 +21,19 @@ pub fn share(map: &pb::ClusterMapReply, boot: u64) -> Share {
     if is_chosen { Share::ALL } else { Share::NONE }
 }
 
-/// What rounds of garbage have found that only the chosen janitor acts on.
+/// Findings from garbage rounds that only the chosen janitor acts on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Referred {
     /// How often garbage has waited for a new backup.
     pub backups_wanted: u64,
-    /// The shards with marked versions. A restripe must keep out of a backup's round (BK-6).
+    /// The shards with marked versions. A restripe must not overlap a backup's round (BK-6).
     pub marked: BTreeSet<ShardId>,
-    /// A shard may have lost loans. One fsck checks all shards.
+    /// Whether a shard may have lost shared references (loans). One fsck checks all shards.
     pub is_unsure: bool,
 }
 
 impl Referred {
-    /// What these janitors have referred, together.
+    /// Combines the findings that these janitors have referred.
     pub fn of<'a>(reports: impl Iterator<Item = &'a pb::JanitorUpkeep>) -> Referred {
         let mut all = Referred::default();
         for report in reports {
@@ -50,17 +51,17 @@ impl Referred {
     }
 }
 
-/// Loans that one request returns.
+/// The shared references (loans) that one request returns.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Return {
     /// The shard of the lenders. If it purges some of them, it has new garbage.
     pub shard: ShardId,
     pub op: pb::ReturnLoans,
-    /// For the shard that has listed the loans, once `op` has succeeded.
+    /// The request for the shard that listed the loans, to be sent once `op` has succeeded.
     pub forget: pb::ForgetGarbage,
 }
 
-/// The requests that return these loans. They do not depend on each other.
+/// Builds the requests that return these loans. The requests are independent of each other.
 pub fn returns(loans: &[pb::GarbageLoan]) -> Vec<Return> {
     let mut shards = BTreeMap::<ShardId, Vec<pb::GarbageLoan>>::new();
     for &loan in loans {
@@ -78,7 +79,7 @@ pub fn returns(loans: &[pb::GarbageLoan]) -> Vec<Return> {
     returns
 }
 
-/// The file after which the next page begins. `None`: the page is empty, and the last one.
+/// Returns the file after which the next page starts, or `None` if the page is empty and therefore the last.
 pub fn last_file(page: &pb::ListGarbageReply) -> Option<InodeId> {
     let listed = page.blocks.last().map(|block| block.file).max(page.loans.last().map(|loan| loan.file));
     listed.max((page.looked_at != 0).then_some(page.looked_at)).map(InodeId)

@@ -1,8 +1,8 @@
-//! The gate: every step by which a janitor gives up blocks or redundancy is decided here (JA-20, ADR 0090).
+//! The gate, which decides every step by which a janitor gives up blocks or redundancy (JA-20, ADR 0090).
 //!
-//! The janitor and the simulation both call these functions, and do nothing of the kind without their
-//! consent. Tiering and collection are different: they follow policies that people have set, and the shards
-//! check each step (TI-1, GC-4).
+//! The janitor and the simulation both call these functions, and take no such step without their approval.
+//! Tiering and collection are different: they follow policies that users have set, and the shards check each
+//! step (TI-1, GC-4).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -82,8 +82,8 @@ fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServic
     missing > 0 && (has_spare_place || has_narrower_layout())
 }
 
-/// Whether a span may be stored again in this layout, and its present blocks be erased. It must then survive
-/// as many drives as it was written for, or else as many as the target asks for.
+/// Returns whether a span may be stored again in this layout, and its current blocks erased. The span must
+/// then survive the loss of as many drives as it was written for, or else as many as the target asks for.
 pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> bool {
     disks.shape(span).is_some_and(|shape| {
         let target = disks.hardware().goal(DiskPool::of_shape(&shape)).parity;
@@ -113,15 +113,15 @@ pub fn disposal(disk: BlockServiceId, disks: &Disks) -> Disposal {
     }
 }
 
-/// Whether blocks that no shard knows may be erased now. In a cluster that is in doubt, it may be the shards
-/// that are wrong.
+/// Returns whether blocks that no shard knows may be erased now. If the cluster's state is in doubt, the
+/// shards may be the ones that are wrong.
 pub fn allows_sweep(map: &pb::ClusterMapReply) -> bool {
     !DestructiveWork::Thinning.waits(map)
 }
 
-/// Whether the scrub of a disk may begin to erase the blocks that no shard knows. Only a backup that was made
-/// since the metadata last lost changes shows that no other backup names them. After a restore over a rival
-/// cluster, that cluster's blocks have their own sweep.
+/// Returns whether the scrub of a disk may start erasing the blocks that no shard knows. Only a backup made
+/// since the metadata last lost changes proves that no other backup refers to them. After a restore over a
+/// diverged cluster, that cluster's blocks have their own sweep.
 pub fn allows_sweep_of_disk(map: &pb::ClusterMapReply) -> bool {
     let mut places = backups::report(map).into_iter().flat_map(|report| &report.places);
     let has_rival_blocks = map.backup_settings.as_ref().is_some_and(|settings| settings.has_rival_blocks);
@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Equal drives with these flags, which hold large fitted spans of one layout.
+    /// Returns a map of identical drives with these flags, which hold large fitted spans of one layout.
     fn map(flags: &[u32], data: u32, parity: u32) -> pb::ClusterMapReply {
         let disk = |(id, &flags): (u64, &u32)| pb::BlockServiceInfo {
             id,

@@ -1,36 +1,36 @@
-//! Which files of a large directory tiering examines again (TI-6).
+//! Decides which files of a large directory tiering examines again (TI-6).
 //!
-//! To examine a file takes two requests. So a directory that has changed, or in which a file has come of age,
-//! gets only a glance: its listing shows which files are new or have reached the age of a policy. The listing
-//! does not show that a file got other spans. So a thorough look follows, after a time that grows with the
-//! directory.
+//! Examining a file takes two requests. A directory that has changed, or in which a file has reached a
+//! policy's age, therefore gets only a quick scan (a glance): its listing shows which files are new or have
+//! reached that age. The listing does not show that a file got different spans, so a thorough scan follows,
+//! after a time that grows with the directory.
 //!
-//! Where the directory has an index, a glance only skims: it lists the names that have changed, and those
-//! that its [`Agenda`] has for now.
+//! If the directory has an index, a glance only skims it, listing the names that have changed and the names
+//! that its [`Agenda`] has scheduled for now.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_proto::{InodeId, Time, pb};
 
-/// Thorough looks at one directory examine this many files for each interval. Smaller directories get no
-/// glances.
+/// Thorough scans of one directory are paced to examine this many files per interval. Smaller directories get
+/// no glances.
 const FILES_PER_INTERVAL: u64 = 1024;
 /// A directory with more unfinished files gets no glances (JA-5).
 pub const UNFINISHED_MAX: usize = 1024;
 /// A name may appear this much later than its time says.
 const LATE_NAMES: Duration = Duration::from_secs(10);
-/// The most names in an agenda (JA-5).
+/// Maximum number of names in an agenda (JA-5).
 const AGENDA_MAX: usize = 1 << 15;
-/// An agenda has one name for this many entries. So a listing that fills it again costs that much for each
-/// file that comes of age.
+/// An agenda holds one name per this many entries. A listing that refills it therefore costs this many
+/// entries for each file that becomes due.
 const ENTRIES_PER_NAME: u64 = 32;
 
-/// The names of a directory that have something to do soonest.
+/// The names in a directory that become due soonest.
 #[derive(Debug, Clone, Default)]
 pub struct Agenda {
     names: BTreeSet<(Time, Vec<u8>)>,
-    /// The earliest time of a name that had no room. Only a listing of all names finds it.
+    /// The earliest due time among the names that did not fit. Only a listing of all names finds them.
     ends_at: Option<Time>,
 }
 
@@ -42,7 +42,7 @@ impl Agenda {
         }
     }
 
-    /// When the next look is due.
+    /// Returns when the next scan is due.
     pub fn first_at(&self) -> Option<Time> {
         self.names.first().map(|&(at, _)| at).or(self.ends_at)
     }
@@ -54,18 +54,18 @@ impl Agenda {
     }
 }
 
-/// What the last look at a large directory has left.
+/// The state left by the last scan of a large directory.
 #[derive(Debug, Clone)]
 pub struct Glance {
     /// When the last listing of all names began.
     since: Time,
-    /// When the last look of any kind began.
+    /// When the last scan of any kind began.
     looked_at: Time,
     agenda: Agenda,
-    /// The most names that `agenda` keeps between looks.
+    /// Maximum number of names that `agenda` keeps between scans.
     room: usize,
     pub thorough_at: Time,
-    /// Files whose steps have failed, that a need keeps on the disks, or that have pieces.
+    /// Files whose steps have failed, that are still needed on the disks, or that have pieces.
     unfinished: BTreeSet<InodeId>,
 }
 
@@ -78,7 +78,8 @@ pub enum Sight {
 }
 
 impl Glance {
-    /// After a thorough look at this many files. `None` if the next look should be thorough, too.
+    /// Returns the state after a thorough scan of this many files, or `None` if the next scan should be
+    /// thorough too.
     pub fn after_thorough(began: Time, files: u64, interval: Duration) -> Option<Glance> {
         let intervals = u32::try_from(files / FILES_PER_INTERVAL).unwrap_or(u32::MAX);
         let thorough_at = began.saturating_add(interval.saturating_mul(intervals));
@@ -92,8 +93,8 @@ impl Glance {
         })
     }
 
-    /// A look may skim if it knows the names that have changed after this time. `None`: it must list all
-    /// names.
+    /// Returns the time after which a scan must know the changed names in order to skim, or `None` if it must
+    /// list all names.
     pub fn skims_since(&self, now: Time) -> Option<Time> {
         let since = Time(self.looked_at.0.saturating_sub(LATE_NAMES.as_secs() * 1_000_000_000));
         self.agenda.ends_at.is_none_or(|end| now < end).then_some(since)
@@ -108,22 +109,22 @@ impl Glance {
         (changed, agenda)
     }
 
-    /// Notes what skimming has left. `since` stays, since the next listing must find what has come of age
-    /// without room in the agenda.
+    /// Records the result of skimming. `since` is unchanged, because the next listing must find the files
+    /// that became due but did not fit in the agenda.
     pub fn skimmed(mut self, began: Time, unfinished: BTreeSet<InodeId>) -> Option<Glance> {
         self.unfinished.extend(unfinished);
         self.looked_at = began;
         (self.unfinished.len() < UNFINISHED_MAX).then_some(self)
     }
 
-    /// Keeps the agenda that a look has left.
+    /// Stores the agenda that a scan has produced.
     #[must_use]
     pub fn with_agenda(self, mut agenda: Agenda) -> Glance {
         agenda.shorten(self.room);
         Glance { agenda, ..self }
     }
 
-    /// Notes what a listing of all names has left.
+    /// Records the result of a listing of all names.
     pub fn looked(self, began: Time, unfinished: BTreeSet<InodeId>) -> Option<Glance> {
         (unfinished.len() < UNFINISHED_MAX).then_some(Glance {
             since: began,
@@ -185,7 +186,7 @@ mod tests {
         for name in (0..100u8).rev() {
             agenda.note(minute(200 + u64::from(name)), &[name]);
         }
-        // It has room for 64 names.
+        // The agenda holds 64 names.
         let mut glance = Glance::after_thorough(minute(100), 2048, MINUTE).unwrap().with_agenda(agenda);
         assert!(glance.skims_since(minute(201)).unwrap() < minute(100));
         let (names, mut agenda) = glance.skim([vec![2], vec![200]].into(), minute(201));
@@ -199,7 +200,8 @@ mod tests {
         let (names, agenda) = glance.skim(BTreeSet::new(), minute(263));
         assert_eq!((names.len(), agenda.first_at()), (61, Some(minute(264))));
 
-        // The listing finds a file that had no room, although it came of age just before the last look.
+        // The listing finds a file that did not fit in the agenda, although it became due just before the
+        // last scan.
         let glance = glance.skimmed(minute(263), BTreeSet::new()).unwrap();
         let tiers = pb::Tiers { cloud_ns: Some(minute(262).0), local_ns: None, spill: None };
         assert_eq!(glance.at(InodeId(1), minute(1), minute(1), &tiers, minute(264)), Sight::Examine);

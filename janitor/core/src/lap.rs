@@ -1,35 +1,37 @@
-//! Finds out that a janitor repairs far more slowly than the others, as behind a slow link (JA-19).
+//! Detects that a janitor repairs far more slowly than the others, for example because of a slow link
+//! (JA-19).
 //!
-//! Such a janitor adds little, and its reads fill the link that its host's shards need. Bytes alone do not
-//! show it, since one janitor may be at small files while others are at large ones. So its spans must also
-//! take long.
+//! Such a janitor contributes little, and its reads saturate the link that the shards on its host need.
+//! Comparing bytes alone is not enough, because one janitor may be working on small files while others work
+//! on large ones. A janitor therefore counts as slow only if its spans also take a long time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// A lap is much longer than a heartbeat, which is how old the others' counts are.
+/// Minimum length of a measurement window (a lap). This is much longer than the heartbeat interval, which is
+/// the age of the other janitors' counters.
 const LAP_MIN: Duration = Duration::from_secs(10);
-/// Blocks count when they are complete, so a lap lasts until a usual janitor has moved this many times what
-/// one has in flight.
+/// Blocks are only counted once they are complete, so a lap lasts until the median janitor has moved this
+/// many times the bytes that one janitor has in flight.
 const FLIGHTS_MIN: u64 = 3;
-/// A janitor is far behind if a usual one moves this many times its bytes, …
+/// A janitor is far behind if the median janitor moves this many times its bytes, and its spans are slow.
 const BEHIND_FACTOR: u64 = 4;
-/// … and its spans take longer than this on average.
+/// A janitor's spans are slow if they take longer than this on average.
 const SLOW_SPAN: Duration = Duration::from_secs(3);
 
-/// What the janitors have done until one instant.
+/// Progress counters of all janitors at one instant.
 #[derive(Debug, Clone, Default)]
 pub struct Standings {
     pub at: Time,
     pub own_spans: u64,
     pub own_bytes: u64,
-    /// By the boots of the others that have a share.
+    /// Bytes moved by each other janitor that has a share, keyed by boot id.
     pub others_bytes: BTreeMap<u64, u64>,
 }
 
-/// What a janitor works on at the same time.
+/// The amount of work that a janitor has in flight at once.
 #[derive(Debug, Clone, Copy)]
 pub struct Flight {
     pub spans: u32,
@@ -44,7 +46,8 @@ pub enum Lap {
 }
 
 impl Standings {
-    /// Judges the time since `start`, in all of which the janitor has had work and was not held back.
+    /// Evaluates this janitor's progress since `start`. The janitor must have had work, and must not have
+    /// been throttled, for that whole period.
     pub fn since(&self, start: &Standings, flight: Flight) -> Lap {
         let moved = |(boot, bytes): (&u64, &u64)| bytes.checked_sub(*start.others_bytes.get(boot)?);
         let mut others = self.others_bytes.iter().filter_map(moved).collect::<Vec<_>>();

@@ -1,7 +1,8 @@
-//! Decides when a quota is nearly full, and how much history a limit takes (GC-17, ADR 0078).
+//! Decides when a quota is nearly full, and how much history must be removed to meet a limit (GC-17, ADR
+//! 0078).
 //!
-//! The cut comes from the dead entries themselves. Stored totals only say when to count, so wrong totals
-//! destroy nothing.
+//! The cutoff is computed from the dead entries themselves. Stored totals only trigger the count, so wrong
+//! totals cannot destroy data.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,20 @@ use eggs_proto::{Date, Time};
 
 use crate::collect::size;
 
-/// A quota is reported from this use on.
+/// A quota is reported once its usage reaches this percentage.
 const NEARLY_FULL_PERCENT: u128 = 90;
-/// The most times of death that a count tells apart (JA-5). Beyond that, deaths that are close in time go
-/// together.
+/// Maximum number of distinct times of death that a count tracks (JA-5). Beyond this, deaths that are close
+/// in time are merged.
 const DEATHS_MAX: usize = 1 << 16;
 
-/// The use of a limit in percent, if it is nearly full. A limit of 0 with nothing in it is not.
+/// Returns the usage of a limit in percent, if it is nearly full. An unused limit of 0 does not count as
+/// nearly full.
 pub fn nearly_full(used: u64, limit: Option<u64>) -> Option<u128> {
     let percent = u128::from(used) * 100 / u128::from(limit?.max(1));
     (percent >= NEARLY_FULL_PERCENT).then_some(percent)
 }
 
-/// The entries that have died in one step of time.
+/// The entries that died within one time interval.
 #[derive(Debug, Clone, Copy, Default)]
 struct Deaths {
     last: Time,
@@ -33,12 +35,12 @@ struct Deaths {
 /// A count of the history below a directory.
 #[derive(Debug, Default)]
 pub struct History {
-    /// When the count began.
+    /// The time at which the count began.
     now: Time,
     bytes: u64,
-    /// What the limit cannot take.
+    /// Bytes that the limit cannot remove.
     fixed_bytes: u64,
-    /// The rest, by the time of death without its `shift` lowest bits.
+    /// Entries that the limit can remove, keyed by time of death without its `shift` lowest bits.
     removable: BTreeMap<u64, Deaths>,
     shift: u32,
 }
@@ -48,11 +50,11 @@ impl History {
         History { now, ..History::default() }
     }
 
-    /// Counts an entry with the verdict of its directory's `rule`. `entered_at` is that of the directory.
-    /// Returns whether the limit may take it.
+    /// Counts an entry, given the verdict of its directory's `rule`. `entered_at` is the time at which the
+    /// directory came under the limit. Returns whether the limit may remove the entry.
     ///
-    /// What only the grace keeps does not count: it goes anyway, and the parts of an upload must not push
-    /// real history out.
+    /// Entries that only the grace period keeps are not counted. They will be removed anyway, and the parts
+    /// of an upload must not displace real history.
     pub fn add(&mut self, entry: &Entry, verdict: &Verdict, rule: &Rule, entered_at: Time) -> bool {
         let died_at = Time(entry.died_at);
         let is_pinned = rule.pin(Time(entry.created_at), died_at).is_some();
@@ -83,16 +85,17 @@ impl History {
         step.bytes = step.bytes.saturating_add(deaths.bytes);
     }
 
-    /// What snapshots or object locks keep, or what was made before its directory came here.
+    /// Returns the bytes that snapshots or object locks keep, or that were created before their directory was
+    /// moved under the limit.
     pub fn fixed_bytes(&self) -> u64 {
         self.fixed_bytes
     }
 
-    /// The latest death that must go so that `limit` holds, or so that it holds as well as it can. `None`:
-    /// nothing must or can go.
+    /// Returns the time of death up to which entries must be removed to meet `limit`, or to get as close as
+    /// possible. Returns `None` if nothing needs to be removed, or nothing can be.
     ///
-    /// `bytes_max` is the size of the history by totals that were read after the count. People may have
-    /// purged meanwhile.
+    /// `bytes_max` is the size of the history according to totals read after the count, because users may
+    /// have purged entries in the meantime.
     pub fn cut(&self, limit: u64, bytes_max: u64) -> Option<Time> {
         let mut excess = self.bytes.min(bytes_max).saturating_sub(limit);
         let mut until = None;

@@ -1,4 +1,4 @@
-//! Tests the limit on history against a model that knows where each entry was made.
+//! Tests the history limit against a model that knows where each entry was created.
 
 use eggs_client_core::needs::history_limit::Cut;
 use eggs_client_core::retention::{Noncurrent, Places, Said};
@@ -12,7 +12,7 @@ use super::*;
 const NOW: Time = Time(1000);
 const GRACE: u64 = 50;
 const KEEP: u64 = 800;
-/// When the directories of [`Site`] were moved or removed.
+/// The time at which the directories of [`Site`] were moved or removed.
 const MOVED_AT: u64 = 600;
 
 /// The directories of the model. `Top` has the limit.
@@ -20,10 +20,10 @@ const MOVED_AT: u64 = 600;
 enum Site {
     Top = 1,
     Below,
-    /// From `Below` to `Top`.
+    /// Moved from `Below` to `Top`.
     MovedWithin,
     Removed,
-    /// It keeps nothing.
+    /// A directory with zero retention.
     Scratch,
     MovedIn,
     BelowMovedIn,
@@ -145,7 +145,7 @@ proptest! {
         prop_assert!(left_after(until.0) <= limit.max(left_after(u64::MAX)), "too little goes");
         prop_assert!(until.is_unset() || left_after(until.0 - 1) > limit, "too much goes");
 
-        // Also in directories that the count has not reached.
+        // The cutoff also applies in directories that the count did not visit.
         for dead in &all {
             let cut = Cut { top, until }.shorten(rule(dead), &places, dead.site.inode(), NOW);
             let is_taken = may_go(dead) && dead.died_at <= until.0 && dead.died_at + GRACE <= NOW.0;
@@ -215,7 +215,7 @@ fn a_large_history_is_counted_in_bounded_memory() {
         assert!(history.add(&entry, &Verdict::Stays(Time::MAX), &rule, Time::ZERO));
     }
     assert!(history.removable.len() <= DEATHS_MAX);
-    // Four deaths share a step.
+    // Each bucket contains four deaths.
     assert_eq!(history.cut(entries - 100, u64::MAX), Some(Time(103)));
     assert_eq!(history.cut(entries - 100, entries - 100), None, "a purge has made room");
 }

@@ -1,8 +1,8 @@
-//! When disks that are away are given up (JA-4).
+//! Decides when offline disks are written off (JA-4).
 //!
-//! What is away at once is counted by its causes: one broken drive is one, and so is a host that is away with
-//! all of its disks. More causes at once than [`Limits`] allow look like a network that was cut, and then
-//! nothing is given up.
+//! Simultaneous outages are counted by cause: one broken drive is one cause, and so is a host that is offline
+//! with all of its disks. More simultaneous causes than [`Limits`] allow suggest a network partition, in
+//! which case nothing is written off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,22 +12,25 @@ use eggs_proto::{BlockServiceId, Time, flags, pb};
 
 use crate::disks::{Disk, Disks, Presence};
 
-/// How much the janitor may give up by itself.
+/// Limits on what the janitor may write off automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// A disk that was away for this long is given up. None: people do that.
+    /// A disk that has been offline for this long is written off. With `None`, only operators write off
+    /// disks.
     pub after: Option<Duration>,
-    /// This many disks at once, …
+    /// Maximum number of disks that may be written off at once.
     pub disks: u32,
-    /// … or, in a large cluster, this share of all its disks, and of its hosts, in percent, if that is more.
+    /// Percentage of all disks, and of all hosts, that may be written off at once. In a large cluster this
+    /// applies if it allows more than `disks`.
     pub share_percent: u32,
-    /// Looks this far apart say nothing of the time between.
+    /// If two observations are at least this far apart, the disks' state between them is treated as unknown.
     pub apart: Duration,
 }
 
 impl Default for Limits {
-    /// Longer than a machine takes to restart and an operator to notice; so few that a cut network loses
-    /// nothing. A disk that is heard of is not missed for `STALE_AFTER`: closer looks see every return.
+    /// Waits longer than it takes a machine to restart and an operator to notice, and allows so few disks
+    /// that a network partition loses nothing. A disk that has reported is not marked as missing for
+    /// `STALE_AFTER`, so observations closer than that see every return.
     fn default() -> Limits {
         let after = Some(Duration::from_secs(15 * 60));
         Limits { after, disks: 2, share_percent: 2, apart: STALE_AFTER }
@@ -35,12 +38,12 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Disks that may be given up, and not be empty yet, in a cluster of `disks`.
+    /// Returns how many disks may be written off and not yet empty, in a cluster with `disks` disks.
     pub fn allowed(&self, disks: usize) -> usize {
         self.share(disks).max(self.disks as usize)
     }
 
-    /// Hosts that may be given up with all of their disks, in a cluster of `hosts`.
+    /// Returns how many hosts may be written off with all of their disks, in a cluster with `hosts` hosts.
     pub fn allowed_hosts(&self, hosts: usize) -> usize {
         self.share(hosts).max(1)
     }
@@ -49,8 +52,8 @@ impl Limits {
         all.saturating_mul(self.share_percent.min(100) as usize) / 100
     }
 
-    /// Whether `missing` may be given up together: the disks that are away, and those that were given up and
-    /// have blocks still.
+    /// Returns whether all of `missing` may be written off together. `missing` contains the offline disks,
+    /// and the written-off disks that still have blocks.
     fn allow(&self, disks: &Disks, missing: &BTreeSet<BlockServiceId>) -> bool {
         let allowed = self.allowed(disks.len());
         if missing.iter().map(|id| disks.drive(id.0)).collect::<BTreeSet<_>>().len() <= allowed {
@@ -60,12 +63,12 @@ impl Limits {
         let whole = hosts.values().filter(|host| host.is_away()).count();
         let causes: usize = hosts.values().map(|host| if host.is_away() { 1 } else { host.missing }).sum();
         let there: usize = hosts.values().map(|host| host.there).sum();
-        // Where most disks are away it is more likely the janitor that is cut off.
+        // If most disks are offline, it is more likely that the janitor itself is cut off.
         causes <= allowed && whole <= self.allowed_hosts(hosts.len()) && missing.len() < there
     }
 }
 
-/// The disks of one host, counted.
+/// Disk counts of one host.
 #[derive(Debug, Default)]
 struct HostDisks {
     missing: usize,
@@ -73,14 +76,14 @@ struct HostDisks {
 }
 
 impl HostDisks {
-    /// All of it, not just its only disk.
+    /// Returns whether the whole host is offline. A host with a single disk counts as a disk failure instead.
     fn is_away(&self) -> bool {
         self.there == 0 && self.missing > 1
     }
 }
 
-/// By failure domain and machine: disks of a rack are on several machines, and each disk of a machine may be
-/// a domain.
+/// Groups the disks by failure domain and machine. Both are needed, because a rack spans several machines,
+/// and each disk of a machine may be its own domain.
 fn hosts<'a>(
     disks: &'a Disks,
     missing: &BTreeSet<BlockServiceId>,
@@ -94,44 +97,47 @@ fn hosts<'a>(
     hosts
 }
 
-/// How many hosts have disks.
+/// Returns the number of hosts that have disks.
 pub fn count_hosts(disks: &Disks) -> usize {
     hosts(disks, &BTreeSet::new()).len()
 }
 
-/// What is to be done about disks that are away.
+/// The decision about the offline disks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// To be given up now.
+    /// Disks to write off now.
     pub give_up: Vec<BlockServiceId>,
-    /// Away for long enough, but more than may be given up: people have to say.
+    /// Disks that have been offline for long enough, but are too many to write off automatically. An operator
+    /// has to decide.
     pub too_many: Vec<BlockServiceId>,
-    /// For all that are away: when they will be given up, or why not.
+    /// For each offline disk, when it will be written off or why it will not be.
     pub outlooks: Vec<pb::RepairOutlook>,
 }
 
-/// Since when disks are away, as far as this watch has seen: it begins anew with every start of the janitor.
+/// Tracks since when each disk has been observed to be offline. Tracking starts again whenever the janitor
+/// starts.
 #[derive(Debug, Default)]
 pub struct Watch {
     since: BTreeMap<BlockServiceId, Time>,
     looked: Option<Time>,
 }
 
-/// A disk that may be lost. NO_READ without more is what people want: it is no sign of a loss. Neither is a
-/// bucket that is away.
+/// Returns whether a disk may be lost. `NO_READ` alone is set by operators and does not indicate a loss. An
+/// offline bucket does not indicate one either.
 pub fn silent(disk: &Disk) -> bool {
     disk.presence() == Presence::Away && !disk.is_heard_of() && !flags::is_bucket(disk.flags)
 }
 
 impl Watch {
-    /// Makes sure that a disk has at least this much time `left`, or all of its time if that is less.
+    /// Ensures that a disk has at least `left` until it is written off, or the full waiting time if that is
+    /// shorter.
     pub(crate) fn leave_time(&mut self, id: BlockServiceId, left: Duration, limits: &Limits, now: Time) {
         let passed_max = limits.after.unwrap_or_default().saturating_sub(left);
         self.since.entry(id).and_modify(|since| *since = now.saturating_sub(passed_max).max(*since));
     }
 
-    /// Looks at the disks as they are at `now`, of a clock that is never set. `given_up`: disks that are gone
-    /// and have blocks still; they count.
+    /// Observes the disks at `now`, which must come from a monotonic clock. `given_up` contains the
+    /// written-off disks that still have blocks, which count towards the limits.
     pub fn look(
         &mut self,
         disks: &Disks,
@@ -147,7 +153,8 @@ impl Watch {
         for (id, _) in disks.iter().filter(|(id, _)| away(id)) {
             self.since.entry(id).or_insert(now);
         }
-        // Those that wait count too: of a network that was cut, some disks are always the first to be missed.
+        // Disks that are still within their waiting time count too, because in a network partition some disks
+        // always go missing before the others.
         let missing = self.since.keys().chain(given_up).copied().collect();
         let hold = match limits.after {
             None => pb::RepairHold::Manual,
@@ -181,13 +188,13 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Each in a domain of its own, at one machine.
+    /// Returns disks on one machine, each in its own failure domain.
     fn disks(flags: &[u32]) -> Disks {
         let disk = |id: u64, flags| (BlockServiceId(id), disk(&id.to_string(), flags));
         (1u64..).zip(flags).map(|(id, &flags)| disk(id, flags)).collect()
     }
 
-    /// Disks with these flags on each host, numbered through.
+    /// Returns disks with the given flags on each host, numbered consecutively.
     fn on_hosts(hosts: &[&[u32]]) -> Disks {
         let flags =
             hosts.iter().enumerate().flat_map(|(host, flags)| flags.iter().map(move |&flags| (host, flags)));
@@ -265,7 +272,7 @@ mod tests {
         assert_eq!(look(&[LOST | DECOMMISSIONED, 0, 0, 0], limits(10, 1), 107), []);
     }
 
-    /// Whether what is away in these hosts for long is given up.
+    /// Returns whether the offline disks of these hosts are written off after the waiting time.
     fn given_up(hosts: &[&[u32]], given_up: &[u64]) -> bool {
         let mut watch = Watch::default();
         let disks = on_hosts(hosts);
@@ -290,7 +297,7 @@ mod tests {
         );
         assert!(!given_up(&[away, &[0, STALE, STALE, 0], there, there], &[]), "three causes");
         assert!(!given_up(&[&[STALE, STALE, STALE, 0], there, there], &[]), "the host is there: three disks");
-        // What a network that was cut looks like.
+        // These cases look like a network partition.
         assert!(!given_up(&[away, away, there, there, there, there], &[]), "two hosts");
         assert!(!given_up(&[gone, away, there, there, there], &[1, 2, 3, 4]), "one after the other");
         assert!(!given_up(&[away, there], &[]), "half of the cluster");
@@ -320,7 +327,7 @@ mod tests {
     }
 
     proptest! {
-        /// JA-4, whatever comes and goes.
+        /// JA-4, for any sequence of disks going offline and coming back.
         #[test]
         fn never_too_soon_nor_too_many(
             looks in prop::collection::vec((prop::collection::vec(0u32..32, 9), 0u64..8, 0u64..3), 1..40),
@@ -349,7 +356,8 @@ mod tests {
                 }
                 let missing = away_since.len() + given_up.len();
                 if !verdict.give_up.is_empty() && missing > max as usize {
-                    // Then it is one host and little else, and most disks are there.
+                    // The limit may be exceeded only for one host plus a few disks, while most disks are
+                    // online.
                     let silent = |flags: &&&[u32]| flags.iter().all(|flags| flags & (STALE | LOST) != 0);
                     let most = hosts.iter().filter(silent).map(|host| host.len()).max().unwrap_or(0);
                     prop_assert!(max > 0 && most > 1 && missing < most + max as usize, "{hosts:?}");

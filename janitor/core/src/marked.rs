@@ -1,7 +1,8 @@
 //! Decides which of the versions that writers have marked are restriped (JA-13).
 //!
-//! A writer marks a version that may keep much more alive than its size. The versions after it borrow from
-//! it, so plain spans for the last marked version of a file free the present one of all that came before.
+//! A writer marks a version that may keep much more data alive than its own size. Later versions borrow from
+//! it, so giving the last marked version of a file plain spans makes the current version independent of all
+//! earlier ones.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +12,15 @@ use eggs_proto::InodeId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     pub file: InodeId,
-    /// The same for all versions of a file.
+    /// Identifier shared by all versions of a file.
     pub identity: u64,
-    /// It was replaced, deleted or purged.
+    /// Whether the version was replaced, deleted or purged.
     pub is_dead: bool,
-    /// Other files borrow from it.
+    /// Whether other files borrow bytes from the version.
     pub is_lent: bool,
 }
 
-/// The versions that are worth restriping. `marks` has the oldest first.
+/// Returns the versions that are worth restriping. `marks` must be ordered oldest first.
 pub fn worth_restriping(marks: &[Mark]) -> BTreeSet<InodeId> {
     let mut identities = BTreeSet::new();
     let mut worth = BTreeSet::new();

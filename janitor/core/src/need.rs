@@ -1,4 +1,4 @@
-//! What one span needs (JA-1, JA-3).
+//! Determines the repair work that one span needs (JA-1, JA-3).
 
 use std::collections::BTreeSet;
 
@@ -7,36 +7,37 @@ use eggs_proto::{BlockId, BlockServiceId, pb};
 use crate::disks::{Disks, Presence};
 use crate::queue::Urgency;
 
-/// What is to be done about a span.
+/// The repair work for one span.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Need {
-    /// Indexes of the blocks that are to be made anew from the others, …
+    /// Indexes of the blocks to rebuild from the other blocks.
     pub rebuild: Vec<u32>,
-    /// … and of those that are to be copied.
+    /// Indexes of the blocks to copy.
     pub copy: Vec<u32>,
-    /// Blocks that cannot be had now and may come back: they are left where they are.
+    /// Indexes of the blocks that are offline and may come back. These blocks are left where they are.
     pub away: Vec<u32>,
-    /// Blocks of the span that its parity can spare, less those that cannot be had. Negative: it cannot be
-    /// read.
+    /// The span's parity minus the number of unavailable blocks. A negative value means that the span is
+    /// unreadable.
     pub redundancy: i32,
-    /// Blocks the span can be read without.
+    /// Number of parity blocks, which is how many blocks the span can be read without.
     pub parity: u32,
-    /// Bytes of one block.
+    /// Size of one block in bytes.
     pub block_bytes: u64,
-    /// Its copy in a bucket is bad, or the bucket is being emptied and the disks have all blocks. The policy
-    /// `cloud` makes another one.
+    /// Whether to drop the span's copy in a bucket, because the copy is bad, or because the bucket is being
+    /// emptied and the disks have all blocks. The `cloud` policy then creates a new copy.
     pub drops_copy: bool,
 }
 
 impl Need {
-    /// What a span needs. `bad`: blocks that are known to be missing or damaged although their disk is here.
+    /// Determines what a span needs. `bad` contains blocks that are known to be missing or damaged although
+    /// their disk is online.
     pub fn of(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Need {
         let part = |block: &pb::Block| {
             let service = BlockServiceId(block.block_service);
             let id = BlockId(block.block);
             let wanted_away = disks.get(service).is_none_or(crate::Disk::to_be_emptied);
             match disks.presence(service) {
-                // A bad block of a disk that is away is bad when it is back: better made anew now.
+                // A bad block on an offline disk will still be bad when the disk returns, so rebuild it now.
                 _ if bad.contains(&(service, id)) => Part::Lost,
                 Presence::Gone => Part::Lost,
                 Presence::Away => Part::Away,
@@ -53,7 +54,7 @@ impl Need {
         Need { drops_copy, ..need }
     }
 
-    /// The blocks on a disk that is here, moved to others.
+    /// Returns the work needed to move the span's blocks off an online disk.
     pub fn to_leave(span: &pb::Span, disks: &Disks, service: BlockServiceId) -> Need {
         Need::with(span, |block| match disks.presence(BlockServiceId(block.block_service)) {
             Presence::Here if block.block_service == service.0 => Part::ToMove,
@@ -83,24 +84,27 @@ impl Need {
         need
     }
 
-    /// There is something to be done.
+    /// Returns whether there is any work to do.
     pub fn any(&self) -> bool {
         !self.rebuild.is_empty() || !self.copy.is_empty() || self.drops_copy
     }
 
-    /// More blocks cannot be had than the parity makes up for: nothing can be rebuilt now.
+    /// Returns whether more blocks are unavailable than the parity covers, so that nothing can be rebuilt
+    /// now.
     pub fn lost(&self) -> bool {
         self.redundancy < 0
     }
 
-    /// The blocks to replace, lost ones first.
+    /// Returns the blocks to replace, lost ones first.
     pub fn replace(&self) -> impl Iterator<Item = u32> {
         self.rebuild.iter().chain(&self.copy).copied()
     }
 
-    /// Which blocks to replace in one step: the first of these that there is room for. All; without those
-    /// that can wait; one, so that a span that can lose none more can lose one again. `only_copies`: nothing
-    /// can be rebuilt.
+    /// Returns candidate sets of blocks to replace in one step. The caller uses the first set for which there
+    /// is space.
+    ///
+    /// The candidates are all blocks, then only the blocks to rebuild, then each single block, so that a span
+    /// without redundancy regains some. `only_copies` means that nothing can be rebuilt.
     pub fn steps(&self, only_copies: bool) -> Vec<Vec<u32>> {
         let rebuild = if only_copies { &[][..] } else { &self.rebuild };
         let all: Vec<u32> = rebuild.iter().chain(&self.copy).copied().collect();
@@ -114,12 +118,13 @@ impl Need {
         steps
     }
 
-    /// Bytes that will be written.
+    /// Returns the number of bytes that will be written.
     pub fn bytes(&self) -> u64 {
         self.block_bytes.saturating_mul((self.rebuild.len() + self.copy.len()) as u64)
     }
 
-    /// How urgent it is, in comparison (JA-2). `no_room`: it was tried, and there was none for it.
+    /// Returns the urgency of the repair relative to others (JA-2). `no_room` means that an earlier attempt
+    /// found no free space.
     pub fn urgency(&self, no_room: bool) -> Urgency {
         let only_to_move = self.rebuild.is_empty();
         Urgency { lost: self.lost(), no_room, redundancy: self.redundancy, only_to_move }
@@ -186,7 +191,8 @@ mod tests {
     }
 
     proptest! {
-        /// JA-1, JA-3: every block is in at most one list, and what is lost is so by the parity.
+        /// JA-1, JA-3: every block is in at most one list, and a span is lost exactly if it misses more
+        /// blocks than its parity.
         #[test]
         fn every_block_is_judged_once(data in 1u32..17, parity in 0u32..17, bits in prop::collection::vec(0u32..32, 32)) {
             let span = span(data, parity);

@@ -1,7 +1,8 @@
-//! How janitors finish one collection job together (JA-15).
+//! Tracks how several janitors complete one collection job together (JA-15).
 //!
-//! Each looks at the shards of its share, and reports a part when it is through. The chosen janitor ends the
-//! job once every shard is in some part. A part names its share, so it stays true when shares change.
+//! Each janitor scans the shards of its share, and reports a part when it has finished. The chosen janitor
+//! ends the job once every shard is covered by some part. A part records its share, so it stays valid when
+//! shares change.
 
 use eggs_proto::{ShardId, pb};
 
@@ -17,7 +18,8 @@ impl Parts {
         self.0.iter().any(|part| part.job == job && share_of(part) == share)
     }
 
-    /// Notes that all shards of a share were looked at. What was removed under an earlier share still counts.
+    /// Records that all shards of a share were scanned. Entries removed under an earlier share stay in the
+    /// totals.
     pub fn finish(&mut self, job: u64, share: Share, gone: Sum) {
         let before = self.0.iter().find(|part| part.job == job).copied().unwrap_or_default();
         let pb::JanitorShare { index, count } = share.into();
@@ -36,7 +38,7 @@ impl Parts {
         self.0.clone()
     }
 
-    /// What all janitors have removed for a job, if their parts cover every shard.
+    /// Returns the total that all janitors have removed for a job, if their parts cover every shard.
     pub fn whole<'a>(&'a self, job: u64, others: impl Iterator<Item = &'a pb::JanitorUpkeep>) -> Option<Sum> {
         let all = others.flat_map(|other| &other.parts).chain(&self.0);
         let parts = all.filter(|part| part.job == job).collect::<Vec<_>>();
@@ -72,7 +74,7 @@ mod tests {
         assert_eq!(own.whole(7, [reported(7, 1, 3), reported(6, 2, 3)].iter()), None);
         let whole = own.whole(7, [reported(7, 1, 3), reported(7, 2, 3)].iter());
         assert_eq!(whole, Some(Sum { entries: 3, bytes: 30 }));
-        // The third janitor has died, and the second has done its new share.
+        // The third janitor has died, and the second has finished its new share.
         assert_eq!(own.whole(7, [reported(7, 1, 2)].iter()), None);
         assert!(own.has(7, Share::new(0, 3)) && !own.has(7, Share::new(0, 2)));
         own.finish(7, Share::new(0, 2), ONE);

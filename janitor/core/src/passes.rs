@@ -1,8 +1,8 @@
-//! Decides from the shards' counts which spans are worth listing to spread or refit them, without reading a
-//! file (JA-9).
+//! Decides from the shards' counts which spans are worth listing for spreading or refitting, without reading
+//! any file (JA-9).
 //!
-//! A pass lists the files of one shape. On three hosts nearly every span is crowded for good, so most shapes
-//! never get one. Times are those since the janitor started.
+//! A pass lists the files of one shape. On three hosts nearly every span is permanently crowded, so most
+//! shapes never get a pass. Times are measured from the start of the janitor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,13 +15,15 @@ use crate::{Share, refit};
 /// The pause before a shape is listed again. It doubles while passes move nothing.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Whether the disks that take blocks have a better place or layout for every span of this shape.
+/// Returns whether the disks that accept blocks offer a better placement or layout for every span of this
+/// shape.
 pub fn is_movable(shape: &pb::Shape, disks: &Disks) -> bool {
     let can_be_evened = shape.can_be_evened(&in_domains(shape, disks, has_room));
     can_be_evened && !disks.hardware().needs_crowding(shape) || refit::is_due(shape, disks)
 }
 
-/// Whether they may have one for some: that depends on which disks have the span's blocks.
+/// Returns whether some spans of this shape may have a better placement. That depends on which disks store a
+/// span's blocks.
 fn may_be_movable(shape: &pb::Shape, disks: &Disks) -> bool {
     let is_here = |disk: &Disk| disk.presence() == Presence::Here;
     let mut on_drives = BTreeMap::<u64, u32>::new();
@@ -38,8 +40,8 @@ pub(crate) fn has_room(disk: &Disk) -> bool {
     spread::has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
 }
 
-/// How many such disks of the shape's class each failure domain has. For a fitted one, those of one drive
-/// count once.
+/// Returns, for each failure domain, the number of disks of the shape's class that satisfy `counts`. For a
+/// fitted shape, disks on the same drive count once.
 fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) -> Vec<u32> {
     let mut domains: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for (id, disk) in
@@ -51,15 +53,16 @@ fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) 
     domains.values().map(|places| places.len() as u32).collect()
 }
 
-/// What a pass has done.
+/// The result of a pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub has_moved: bool,
-    /// Every shard answered, no move failed that must be tried again, and nothing more urgent came between.
+    /// Whether the pass was complete: every shard replied, no failed move needs a retry, and no more urgent
+    /// work interrupted it.
     pub is_whole: bool,
 }
 
-/// The passes since a disk has last begun to take blocks.
+/// The passes made since a disk last started to accept blocks.
 #[derive(Debug)]
 pub struct Passes {
     pause_max: Duration,
@@ -70,9 +73,9 @@ pub struct Passes {
 #[derive(Debug)]
 struct Past {
     shape: pb::Shape,
-    /// The fewest spans that the shape has had since the pass began.
+    /// The lowest span count that the shape has had since the pass began.
     spans: u64,
-    /// The spans that it had then, if the pass has moved none.
+    /// The span count at the start of the pass, if the pass moved no span.
     unmoved: Option<u64>,
     ended: Duration,
     pause: Duration,
@@ -80,12 +83,14 @@ struct Past {
 }
 
 impl Passes {
-    /// `pause_max`: the longest time before spans that could not be moved are tried again.
+    /// Creates an empty record of passes. `pause_max` is the longest time before spans that could not be
+    /// moved are retried.
     pub fn new(pause_max: Duration) -> Passes {
         Passes { pause_max, takers: BTreeSet::new(), past: Vec::new() }
     }
 
-    /// The shape to list now, if any. Urgent ones come first, and only they do not wait for repairs.
+    /// Returns the shape to list now, if any. Urgent shapes come first, and all others wait for repairs to
+    /// finish.
     pub fn next<'a>(
         &mut self,
         counts: &'a pb::SpanCounts,
@@ -110,14 +115,15 @@ impl Passes {
         let due = all.filter(|(shape, count)| {
             (refit::is_urgent(shape, disks) || !is_repairing) && is_due(shape, count.spans)
         });
-        // Of equals the one that has waited longest, so that none starves.
+        // On a tie, pick the shape that has waited longest, so that none starves.
         let ended =
             |shape: &pb::Shape| self.past.iter().find(|past| past.shape == *shape).map(|past| past.ended);
         due.min_by_key(|(shape, _)| (!refit::is_urgent(shape, disks), ended(shape))).map(|(_, count)| count)
     }
 
-    /// The files that a pass takes. If no janitor has moved exposed spans since the last pass began, it takes
-    /// those of all shares, because their janitor may not reach the disks.
+    /// Returns the share of files that a pass covers. If no janitor has moved exposed spans since the last
+    /// pass began, the pass covers all shares, because the janitor that owns the spans may be unable to reach
+    /// the disks.
     pub fn share(&self, count: &pb::ShapeCount, own: Share) -> Share {
         let past = self.past.iter().find(|past| count.shape.as_ref() == Some(&past.shape));
         let unmoved = past.filter(|past| past.shape.is_exposed()).and_then(|past| past.unmoved);
@@ -136,7 +142,7 @@ impl Passes {
         });
     }
 
-    /// Notes the end of the pass that [`Passes::next`] has asked for with `count`.
+    /// Records the end of the pass for `count`, which [`Passes::next`] returned.
     pub fn end(&mut self, count: &pb::ShapeCount, outcome: Outcome, now: Duration) {
         let shape = count.shape.clone().unwrap_or_default();
         let before =
@@ -155,12 +161,12 @@ mod tests {
     use super::*;
     use crate::disks::tests::{disk, numbered};
 
-    /// Hosts with three disks each, and these flags.
+    /// Returns hosts with three disks each, and the given flags.
     fn hosts(flags: &[u32]) -> Disks {
         numbered((0..).zip(flags).flat_map(|(host, &flags)| vec![disk(&format!("{host}"), flags); 3]))
     }
 
-    /// Spans of RS(4,2), by their blocks in each domain.
+    /// Returns counts of RS(4,2) spans, by their number of blocks in each domain.
     fn counts(shapes: &[(&[u32], u64)]) -> pb::SpanCounts {
         let count = |&(in_domains, spans): &(&[u32], u64)| {
             let in_domains = in_domains.to_vec();
@@ -179,7 +185,8 @@ mod tests {
         pb::SpanCounts { shapes: shapes.iter().map(count).collect(), needed: Vec::new(), root_policies: None }
     }
 
-    /// The passes of 100 s, none of which moves anything: the second, and the most blocks in one domain.
+    /// Simulates 100 s of passes that move nothing. Returns each pass's time in seconds, and its shape's
+    /// highest block count in one domain.
     fn passes(at: impl Fn(u64) -> (pb::SpanCounts, Disks), is_repairing: bool) -> Vec<(u64, u32)> {
         let mut passes = Passes::new(Duration::from_secs(40));
         let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! Spans that wait for repair, the most urgent first, and not more than so many (JA-2, JA-5).
+//! A bounded queue of spans that wait for repair, the most urgent first (JA-2, JA-5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,8 +6,8 @@ use eggs_proto::{BlockServiceId, InodeId};
 
 use crate::disks::Disks;
 
-/// Spans the queue remembers. Those that do not fit are found again by the next look at the disks they are
-/// on; at 50 bytes each this is a few MiB.
+/// Capacity of the queue. Spans that do not fit are found again by the next scan of their disks. At 50 bytes
+/// per span, this is a few MiB.
 pub const QUEUE_MAX: usize = 65_536;
 
 /// A span of a file.
@@ -17,21 +17,22 @@ pub struct SpanKey {
     pub offset: u64,
 }
 
-/// How urgent a repair is: less is more urgent. What cannot be read comes last: nothing can be done for it
-/// now, and finding that out takes long.
+/// The urgency of a repair. Smaller values are more urgent. Unreadable spans come last, because nothing can
+/// be done for them now and finding that out is slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
-    /// More blocks cannot be had than the parity makes up for.
+    /// Whether more blocks are unavailable than the parity covers.
     pub lost: bool,
-    /// There was no room for it: many such spans are not to hold up what there is room for.
+    /// Whether an earlier attempt found no free space. Such spans must not delay the spans for which there is
+    /// space.
     pub no_room: bool,
-    /// Blocks the span can lose before it cannot be read.
+    /// Number of blocks that the span can lose before it becomes unreadable.
     pub redundancy: i32,
-    /// It has lost nothing: its disk is to be emptied.
+    /// Whether the span has lost nothing, and only has blocks on a disk that is being emptied.
     pub only_to_move: bool,
 }
 
-/// A bounded queue of spans; each is in it once.
+/// A bounded queue that contains each span at most once.
 #[derive(Debug)]
 pub struct Queue {
     by_urgency: BTreeSet<(Urgency, SpanKey)>,
@@ -47,13 +48,13 @@ impl Default for Queue {
 }
 
 impl Queue {
-    /// With room for `max` spans, at least one.
+    /// Creates a queue with a capacity of `max` spans, but at least one.
     pub fn new(max: usize) -> Queue {
         Queue { by_urgency: BTreeSet::new(), urgencies: BTreeMap::new(), max: max.max(1), dropped: 0 }
     }
 
-    /// Adds a span, or changes how urgent it is. When it is full the least urgent one leaves, which may be
-    /// this: which one that was.
+    /// Adds a span, or updates its urgency. If the queue is full, evicts and returns the least urgent span,
+    /// which may be the new one.
     pub fn offer(&mut self, key: SpanKey, urgency: Urgency) -> Option<SpanKey> {
         if let Some(before) = self.urgencies.insert(key, urgency) {
             self.by_urgency.remove(&(before, key));
@@ -68,14 +69,14 @@ impl Queue {
         Some(least)
     }
 
-    /// Takes the most urgent one.
+    /// Removes and returns the most urgent span.
     pub fn pop(&mut self) -> Option<(SpanKey, Urgency)> {
         let (urgency, key) = self.by_urgency.pop_first()?;
         self.urgencies.remove(&key);
         Some((key, urgency))
     }
 
-    /// How urgent the most urgent one is.
+    /// Returns the urgency of the most urgent span.
     pub fn first(&self) -> Option<Urgency> {
         self.by_urgency.first().map(|&(urgency, _)| urgency)
     }
@@ -88,14 +89,14 @@ impl Queue {
         self.by_urgency.is_empty()
     }
 
-    /// Spans that had no room since this was asked last: they have to be looked for again.
+    /// Returns the number of spans evicted since the last call. These spans have to be found again by a scan.
     pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
     }
 }
 
-/// Spans that there was no room for, as long as the same disks take blocks. Those that do not fit are tried
-/// in their turn again (JA-5).
+/// Spans for which no disk had free space, remembered while the same disks accept blocks. Spans that do not
+/// fit into this set are retried at their normal priority (JA-5).
 #[derive(Debug, Clone)]
 pub struct NoRoom {
     spans: BTreeSet<SpanKey>,
@@ -110,12 +111,12 @@ impl Default for NoRoom {
 }
 
 impl NoRoom {
-    /// Remembers `max` spans.
+    /// Creates a set that remembers up to `max` spans.
     pub fn new(max: usize) -> NoRoom {
         NoRoom { spans: BTreeSet::new(), takers: BTreeSet::new(), max }
     }
 
-    /// Looks at the disks: when others take blocks, there may be room.
+    /// Clears the set if different disks now accept blocks, because there may be free space again.
     pub fn look(&mut self, disks: &Disks) {
         let takers = disks.iter().filter(|(_, disk)| disk.takes_blocks()).map(|(id, _)| id).collect();
         if self.takers != takers {
@@ -124,12 +125,12 @@ impl NoRoom {
         }
     }
 
-    /// There was no room for this one; whether that is new.
+    /// Records that there was no free space for a span. Returns whether the span was newly added.
     pub fn insert(&mut self, key: SpanKey) -> bool {
         self.spans.len() < self.max && self.spans.insert(key)
     }
 
-    /// There was.
+    /// Forgets a span for which free space was found.
     pub fn remove(&mut self, key: SpanKey) {
         self.spans.remove(&key);
     }
@@ -209,7 +210,8 @@ mod tests {
     }
 
     proptest! {
-        /// JA-2, JA-5: what stays is the most urgent of what was offered, in order, and what left is counted.
+        /// JA-2, JA-5: the queue keeps the most urgent of the offered spans in order, and counts the evicted
+        /// ones.
         #[test]
         fn the_most_urgent_stay(offers in prop::collection::vec((-2i32..4, any::<bool>()), 0..200), max in 1usize..50) {
             let mut queue = Queue::new(max);

@@ -1,6 +1,7 @@
-//! Which disks are fuller than the others, and what moves where (JA-7).
+//! Decides which disks are fuller than the others, and which blocks move where (JA-7).
 //!
-//! Every janitor makes the same plan from the map, and moves its part of the bytes from among its own files.
+//! Every janitor computes the same plan from the map, and moves its part of the bytes by choosing among its
+//! own files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,31 +11,32 @@ use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 use crate::disks::{Disk, Disks, Presence};
 use crate::{Share, SpanKey};
 
-/// In parts per thousand of a disk. A disk that is so much fuller than its class on the whole is relieved …
+/// Rebalancing of a disk starts when it is this much fuller than its class's average, in parts per thousand.
 pub const FULLER: u64 = 50;
-/// … until it is no more than this above. The distance keeps it from going to and fro.
+/// Rebalancing of a disk stops when it is at most this far above the average, in parts per thousand. The gap
+/// to `FULLER` prevents oscillation.
 pub const RELIEVED: u64 = 10;
-/// The most spans that a janitor moves for one plan, so that no more than this is remembered.
+/// Maximum number of spans that a janitor moves for one plan, which bounds its memory use.
 const SPANS_MAX: usize = 4096;
-/// The most files of its share that a janitor looks at for one plan, however few of them can move.
+/// Maximum number of files of its share that a janitor examines for one plan, however few of them can move.
 const FILES_MAX: usize = 4 * SPANS_MAX;
-/// A disk on which nothing could move is listed again when takers or shares have changed, or else not before
-/// this time.
+/// Minimum time before a disk on which nothing could move is listed again, unless the target disks or the
+/// shares change.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(3600);
 
-/// A disk that gives blocks, and those that may take them.
+/// A source disk to move blocks from, and the disks that may receive them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub from: BlockServiceId,
-    /// In the order of their ids.
+    /// The target disks, sorted by id.
     pub to: Vec<BlockServiceId>,
-    /// Until it has given so much, the takers together have room for as much.
+    /// Number of bytes to move. The target disks together have space for this much.
     pub bytes: u64,
 }
 
 impl Plan {
-    /// The disks of the plan that still take blocks, and none once the giver is relieved. Other janitors move
-    /// blocks meanwhile.
+    /// Returns the plan's target disks that still accept blocks, or none once the source disk is balanced.
+    /// Other janitors move blocks concurrently.
     pub fn takers(&self, disks: &Disks) -> Vec<BlockServiceId> {
         let Some(giver) = disks.get(self.from) else { return Vec::new() };
         let class = classes(disks).remove(&giver.storage_class).unwrap_or_default();
@@ -46,11 +48,11 @@ impl Plan {
     }
 }
 
-/// The disks that take part, by storage class.
+/// Returns the disks that take part in rebalancing, by storage class.
 fn classes(disks: &Disks) -> BTreeMap<u32, Vec<(BlockServiceId, &Disk)>> {
     let mut classes: BTreeMap<u32, Vec<(BlockServiceId, &Disk)>> = BTreeMap::new();
     for (id, disk) in disks.iter() {
-        // How full a read-only disk is nobody says; what leaves it could not be erased there.
+        // A read-only disk's usage is unknown, and blocks moved off it could not be erased there.
         let counts = disk.presence() == Presence::Here && !disk.to_be_emptied() && !disk.read_only;
         if counts && disk.capacity_bytes > 0 {
             classes.entry(disk.storage_class).or_default().push((id, disk));
@@ -59,7 +61,7 @@ fn classes(disks: &Disks) -> BTreeMap<u32, Vec<(BlockServiceId, &Disk)>> {
     classes
 }
 
-/// The fullness of a class as a whole.
+/// Returns the fullness of a class as a whole.
 fn mean(class: &[(BlockServiceId, &Disk)]) -> u64 {
     let filled: u128 = class.iter().map(|(_, disk)| u128::from(disk.filled_bytes())).sum();
     let capacity: u128 = class.iter().map(|(_, disk)| u128::from(disk.capacity_bytes)).sum();
@@ -70,7 +72,8 @@ fn takers(class: &[(BlockServiceId, &Disk)], mean: u64) -> impl Iterator<Item = 
     class.iter().filter(move |(_, disk)| disk.takes_blocks() && fullness(disk) < mean).map(|(id, _)| *id)
 }
 
-/// The fullest disk that is too full, in comparison with its class; None: all is even, or nothing can move.
+/// Returns a plan for the fullest disk that is too full compared with its class. Returns `None` if the disks
+/// are balanced, or nothing can move.
 pub fn plan(disks: &Disks) -> Option<Plan> {
     let classes = classes(disks);
     let plans = classes.values().filter_map(|class| plan_class(class));
@@ -102,14 +105,14 @@ fn plan_class(class: &[(BlockServiceId, &Disk)]) -> Option<(u64, Plan)> {
 pub struct Cursor {
     shard: u8,
     after: InodeId,
-    /// Something was chosen since the cursor was at the beginning.
+    /// Whether a span was chosen since the cursor was last at the beginning.
     has_chosen: bool,
-    /// A shard was left out since then.
+    /// Whether a shard was skipped since the cursor was last at the beginning.
     has_gap: bool,
     fruitless: Option<Fruitless>,
 }
 
-/// A pass over the whole disk that has chosen nothing.
+/// A pass over the whole disk that found no span to move.
 #[derive(Debug, Clone)]
 struct Fruitless {
     at: Time,
@@ -128,7 +131,7 @@ pub struct Choice<'a> {
     files: usize,
     is_at_end: bool,
     pub spans: Vec<SpanKey>,
-    /// The bytes that leave the disk with them.
+    /// Number of bytes that moving `spans` takes off the disk.
     pub bytes: u64,
 }
 
@@ -145,7 +148,8 @@ impl<'a> Choice<'a> {
         Choice { plan, share, cursor, now, files: 0, is_at_end, spans: Vec::new(), bytes: 0 }
     }
 
-    /// The shard to list, and the file after which to list it. `None` when the choice is made.
+    /// Returns the shard to list, and the file after which to start. Returns `None` once the selection is
+    /// complete.
     pub fn next_page(&mut self) -> Option<(ShardId, InodeId)> {
         while !self.is_made() && !self.share.meets(ShardId(self.cursor.shard)) {
             self.end_of_shard();
@@ -153,12 +157,12 @@ impl<'a> Choice<'a> {
         (!self.is_made()).then_some((ShardId(self.cursor.shard), self.cursor.after))
     }
 
-    /// Whether the spans of a listed file are needed.
+    /// Returns whether the spans of a listed file must be read.
     pub fn reads(&self, file: &pb::ServiceFile) -> bool {
         file.published && self.share.has_some_of(file)
     }
 
-    /// Chooses among the spans of the next file that it [`reads`](Choice::reads).
+    /// Chooses among the spans of the next file accepted by [`reads`](Choice::reads).
     pub fn offer(&mut self, file: &pb::ServiceFile, spans: &[pb::Span], disks: &Disks) {
         let Plan { from, to, .. } = self.plan;
         for span in spans {
@@ -184,7 +188,7 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// Leaves out the rest of a shard that does not answer.
+    /// Skips the rest of a shard that does not reply.
     pub fn skip_shard(&mut self) {
         self.cursor.has_gap = true;
         self.end_of_shard();
@@ -213,8 +217,9 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// Whether a block of a span can move from a disk to one of these: to one that has no block of the span, and
-/// where it shares its failure domain and its drive with no more of them than now (JA-7).
+/// Returns whether a span's block can move from the disk `from` to one of the disks in `to`. The target must
+/// have no block of the span, and the block must not end up sharing its failure domain or drive with more of
+/// the span's blocks than now (JA-7).
 pub fn can_move(span: &pb::Span, disks: &Disks, from: BlockServiceId, to: &[BlockServiceId]) -> bool {
     let blocks = span.blocks.as_ref().map_or(&[][..], |blocks| &blocks.blocks);
     let domain = |id: BlockServiceId| disks.get(id).map(|disk| &disk.failure_domain);
@@ -232,7 +237,7 @@ pub fn can_move(span: &pb::Span, disks: &Disks, from: BlockServiceId, to: &[Bloc
     })
 }
 
-/// In parts per thousand.
+/// Returns how full a disk is, in parts per thousand.
 pub fn fullness(disk: &Disk) -> u64 {
     let part = u128::from(disk.filled_bytes()) * 1000 / u128::from(disk.capacity_bytes.max(1));
     u64::try_from(part).unwrap_or(u64::MAX)
@@ -303,8 +308,8 @@ mod tests {
         assert!(!can(&[1, 3], 3, &[]));
     }
 
-    /// Chooses as a janitor does, on disk 1 with `files` files in shard 9. Each has a block of 100 bytes
-    /// there, and one on `beside`. Also returns the number of listed files.
+    /// Runs the selection as a janitor does, on disk 1 with `files` files in shard 9. Each file has a block
+    /// of 100 bytes there, and one on `beside`. Returns the chosen spans and the number of listed files.
     fn choose(mut choice: Choice<'_>, files: u64, beside: u64) -> (Vec<SpanKey>, usize) {
         let blocks = [1, beside].map(|block_service| pb::Block { block_service, ..Default::default() });
         let blocks = pb::Blocks { blocks: blocks.to_vec(), stripes: 1, cell_size: 100, ..Default::default() };
@@ -395,7 +400,7 @@ mod tests {
     }
 
     proptest! {
-        /// JA-7: plans that are carried out come to an end, and none makes a taker fuller than the giver.
+        /// JA-7: executing plans terminates, and no plan makes a target disk fuller than the source.
         #[test]
         fn it_comes_to_rest(mut filled in prop::collection::vec(0u64..=1000, 2..12)) {
             for _ in 0..200 {
@@ -403,7 +408,7 @@ mod tests {
                 let Some(plan) = plan(&disks(&all)) else { return Ok(()) };
                 prop_assert!(plan.bytes > 0);
                 let from = plan.from.0 as usize - 1;
-                // The emptiest taker gets it.
+                // The emptiest target disk receives the bytes.
                 let to = plan.to.iter().map(|id| id.0 as usize - 1).min_by_key(|&at| filled[at]).unwrap();
                 let parts = (plan.bytes / 1000).clamp(1, (filled[from] - filled[to]).div_ceil(2));
                 filled[from] -= parts;

@@ -1,5 +1,5 @@
-//! Decides which fitted spans are coded again, and how (JA-17). Moving a block is cheaper, so it goes first
-//! where it is enough.
+//! Decides which fitted spans are re-encoded, and with which layout (JA-17). Moving a block is cheaper, so a
+//! move is preferred where it is enough.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,19 @@ use crate::gate;
 use crate::need::Need;
 use crate::spread::step;
 
-/// Whether the drives have a better layout for spans of this shape.
+/// Returns whether the drives allow a better layout for spans of this shape.
 pub fn is_due(shape: &pb::Shape, disks: &Disks) -> bool {
     better_for(shape, shape.nominal_size(), 0, disks.hardware()).is_some()
 }
 
-/// Whether spans of this shape survive less than they could. They do not wait for repairs.
+/// Returns whether spans of this shape survive fewer failures than they could. Such spans do not wait for
+/// repairs.
 pub fn is_urgent(shape: &pb::Shape, disks: &Disks) -> bool {
     shape.is_exposed() || disks.hardware().is_weak(shape)
 }
 
-/// The better layout that a span should get now. `bad`: as for [`Need::of`].
+/// Returns the better layout that a span should get now, if any. `bad` has the same meaning as in
+/// [`Need::of`].
 pub fn better(
     span: &pb::Span,
     disks: &Disks,
@@ -37,19 +39,20 @@ pub fn better(
         .then_some(layout)
 }
 
-/// The layout for a span with a block for which a repair has found no place.
+/// Returns a narrower layout for a span with a block for which a repair found no disk.
 pub fn narrower(span: &pb::Span, disks: &Disks, parity_min: u32) -> Option<pb::SpanLayout> {
     let layout = disks.hardware().narrower(&disks.shape(span)?, span.size, parity_min)?.layout;
     gate::allows_layout(span, layout, disks).then_some(layout)
 }
 
-/// Whether the claims on a span must be read before it gets this layout.
+/// Returns whether `layout` has less parity than the span, in which case the claims on the span must be read
+/// first.
 pub fn lowers_parity(span: &pb::Span, layout: pb::SpanLayout) -> bool {
     span.blocks.as_ref().is_some_and(|blocks| layout.parity < blocks.parity)
 }
 
-/// The parity that a span must keep, by the quotas of the places that need it. A lock asks for all that the
-/// drives allow.
+/// Returns the parity that a span must keep, according to the quotas of the directories that need it. A lock
+/// requires as much as the drives allow.
 pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
     let Some(shape) = disks.shape(span) else { return 0 };
     let asked = |claim: &Claim| match &claim.policies {
@@ -59,7 +62,7 @@ pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
     claims.iter().map(asked).max().unwrap_or(0).min(shape.parity)
 }
 
-/// The most that the places which need a span leave to the cluster.
+/// Returns the most freedom in fitting that all directories which need a span leave to the cluster.
 pub fn fit_max(claims: &[Claim]) -> pb::Fit {
     let places = claims.iter().filter_map(|claim| claim.policies.as_ref());
     places

@@ -1,4 +1,4 @@
-//! Which files can lose no other block, because disks are away or lost.
+//! Finds the files that cannot survive the loss of another block, because disks are offline or lost.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::disks::{Disk, Disks, Presence};
 use crate::lost::silent;
 use crate::need::Need;
 
-/// The disks whose blocks cannot be read: those that are away, and those that were given up and are not
+/// Returns the disks whose blocks cannot be read: offline disks, and written-off disks that are not in
 /// `empty` yet.
 pub fn missing(disks: &Disks, empty: &BTreeSet<BlockServiceId>) -> BTreeSet<BlockServiceId> {
     let is_missing = |id: BlockServiceId, disk: &Disk| match disk.presence() {
@@ -19,9 +19,11 @@ pub fn missing(disks: &Disks, empty: &BTreeSet<BlockServiceId>) -> BTreeSet<Bloc
     disks.iter().filter(|&(id, disk)| is_missing(id, disk)).map(|(id, _)| id).collect()
 }
 
-/// The redundancy of a file with blocks on the disk `at`, if none is left: 0, or less if the file cannot be
-/// read. `None` if some is left, or if the file counts at another disk: one on several of the `missing` disks
-/// counts at the first.
+/// Returns the redundancy of a file with blocks on the disk `at`, if none is left: 0, or negative if the file
+/// is unreadable.
+///
+/// Returns `None` if redundancy remains, or if the file is counted for another disk. A file on several of the
+/// `missing` disks is counted for the first one.
 pub fn none_left(
     spans: &[pb::Span],
     at: BlockServiceId,

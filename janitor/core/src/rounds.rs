@@ -1,44 +1,44 @@
-//! Decides when the janitor begins a round of [spreading](crate::spread) below level 3, where the shards list
-//! no under-spread spans.
+//! Decides when the janitor begins a round of [spreading](crate::spread) below level 3, where the shards do
+//! not list under-spread spans.
 //!
-//! A round reads every span, so it runs seldom: at the start, after an interval, and when spans can be spread
-//! better than before. Times are those since the janitor started.
+//! A round reads every span, so it runs rarely: at startup, after an interval, and when spans can be spread
+//! better than before. Times are measured from the start of the janitor.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::disks::{Disk, Disks};
 
-/// A round begins when the failure domains have not changed for this long, because the disks of a host come
-/// one after the other.
+/// A round begins once the failure domains have not changed for this long, because the disks of a host appear
+/// one after another.
 const SETTLE: Duration = Duration::from_secs(5);
-/// A round that has left something out is repeated after this time.
+/// An incomplete round is repeated after this time.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// Failure domains, each with a storage class that it has.
+/// A set of storage class and failure domain pairs.
 type Domains = BTreeSet<(u32, String)>;
 
-/// What has changed since the last round.
+/// Tracks the changes since the last round.
 #[derive(Debug)]
 pub struct Rounds {
     interval: Duration,
-    /// All failure domains, and those with a disk that takes new blocks.
+    /// All failure domains. `taking` contains only the domains with a disk that accepts new blocks.
     all: Domains,
     taking: Domains,
     /// The time of the last change that no round has followed yet.
     changed: Option<Duration>,
-    /// A round follows a change, and none has ended since that has left nothing out.
+    /// Whether a change has triggered a round, and no complete round has ended since.
     follows_change: bool,
-    /// A disk is silent, so that a change is to come.
+    /// Whether a disk has stopped reporting, which means that a change is coming.
     is_disk_away: bool,
-    /// A round has left crowded spans until repairs have ended.
+    /// Whether a round has postponed crowded spans until repairs end.
     is_postponed: bool,
     /// The end of the last round.
     last: Option<Duration>,
 }
 
 impl Rounds {
-    /// `interval`: the longest time between two rounds.
+    /// Creates the schedule. `interval` is the longest time between two rounds.
     pub fn new(interval: Duration) -> Rounds {
         let all = Domains::new();
         let taking = Domains::new();
@@ -54,12 +54,12 @@ impl Rounds {
         }
     }
 
-    /// Takes in the disks as they are now. Call it during rounds, too.
+    /// Records the current state of the disks. Call this during rounds too.
     pub fn see(&mut self, disks: &Disks, now: Duration) {
         let all = domains(disks, |_| true);
         let taking = domains(disks, Disk::takes_blocks);
-        // What was written while a failure domain took no blocks is crowded into the others. So a round
-        // follows its return.
+        // Spans written while a failure domain accepted no blocks are crowded into the other domains, so the
+        // domain's return triggers a round.
         if all != self.all || !taking.is_subset(&self.taking) {
             self.changed = Some(now);
         }
@@ -76,7 +76,7 @@ impl Rounds {
         has_settled || self.last.is_some_and(|ended| now.saturating_sub(ended) >= pause)
     }
 
-    /// Notes that a round has left crowded spans, because they give way to repairs.
+    /// Records that a round has skipped crowded spans, because repairs take priority.
     pub fn postpone(&mut self) {
         self.is_postponed = true;
     }
@@ -86,13 +86,13 @@ impl Rounds {
         !is_repairing && std::mem::take(&mut self.is_postponed)
     }
 
-    /// `is_whole`: the round has left out no shard and no exposed span.
+    /// Records the end of a round. `is_whole` means that the round skipped no shard and no exposed span.
     pub fn end(&mut self, now: Duration, is_whole: bool) {
         self.last = Some(now);
         self.follows_change &= !is_whole;
     }
 
-    /// Whether files may depend on one failure domain that a round would spread.
+    /// Returns whether a round is outstanding, so that files may still depend on a single failure domain.
     pub fn is_owed(&self) -> bool {
         self.is_disk_away || self.changed.is_some() || self.follows_change
     }
@@ -113,8 +113,8 @@ mod tests {
     use super::*;
     use crate::disks::tests::disk;
 
-    /// The seconds at which rounds begin in 200 s. Each takes 20 s, and the interval is 100 s. `hosts` has
-    /// the flags of each host at a second.
+    /// Returns the seconds at which rounds begin within 200 s. Each round takes 20 s, and the interval is 100
+    /// s. `hosts` returns the flags of each host at a given second.
     fn begins(hosts: impl Fn(u64) -> Vec<u32>, fails: Range<u64>) -> Vec<u64> {
         let mut rounds = Rounds::new(Duration::from_secs(100));
         let mut begun = Vec::new();

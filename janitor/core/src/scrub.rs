@@ -1,10 +1,10 @@
-//! When a file is looked at again, and how fast all of them have to be.
+//! Decides when a file is scrubbed again, and how fast scrubbing must run.
 //!
-//! Every block is to be looked at once per period. All files become due together, at each multiple of half
-//! the period, so that drives can sleep in between. At the pace below, going round everything takes at most
-//! two fifths of a period. So no file waits for longer than nine tenths of it, and what a restart or a slow
-//! hour costs has a tenth to spare. When a file was looked at last is kept with the file, so a janitor that
-//! starts goes on where the last one was.
+//! Every block must be checked once per period. All files become due together, at each multiple of half the
+//! period, so that drives can sleep in between. At the rate computed below, a full round takes at most two
+//! fifths of a period. No file therefore waits longer than nine tenths of a period, which leaves a tenth for
+//! restarts and slow hours. The time of the last scrub is stored with each file, so a starting janitor
+//! continues where the previous one stopped.
 
 use std::time::Duration;
 
@@ -13,38 +13,40 @@ use eggs_proto::{InodeId, Time, pb};
 
 use crate::Share;
 
-/// A period shorter than this cannot be meant.
+/// The shortest scrub period that is accepted. A shorter one must be a mistake.
 pub const PERIOD_MIN: Duration = Duration::from_secs(10);
-/// A small cluster is looked at in little time, not as slowly as its period would allow.
+/// Minimum scrub rate in bytes per second, so that a small cluster is scrubbed quickly instead of as slowly
+/// as its period allows.
 const PACE_MIN: u64 = 1 << 20;
 
-/// Whether a file is to be looked at. `scrubbed_at`: unset when it never was; then it is due as one that was
-/// found right when it was made.
+/// Returns whether a file is due for scrubbing. `scrubbed_at` is unset if the file was never scrubbed, in
+/// which case it counts as verified at its creation.
 pub fn due(scrubbed_at: Time, created_at: Time, period: Duration, now: Time) -> bool {
     let half_ns = (period / 2).as_nanos().max(1);
     let scrub_of = |at: Time| u128::from(at.0) / half_ns;
     scrub_of(found_right(scrubbed_at, created_at, now)) < scrub_of(now)
 }
 
-/// It has not been looked at for longer than it should be.
+/// Returns whether a file has gone unscrubbed for longer than the period.
 pub fn overdue(scrubbed_at: Time, created_at: Time, period: Duration, now: Time) -> bool {
     now.since(found_right(scrubbed_at, created_at, now)) > period
 }
 
-/// When a file was found right, or made. A time that is not yet says nothing: a clock was wrong.
+/// Returns when a file was last verified or created. A time in the future is ignored, because it comes from a
+/// wrong clock.
 fn found_right(scrubbed_at: Time, created_at: Time, now: Time) -> Time {
     let believed = |at: Time| if at > now.saturating_add(CLOCK_AHEAD_MAX) { Time(0) } else { at };
     believed(scrubbed_at).max(believed(created_at))
 }
 
-/// Bytes per second to look at when the disks hold so many: all in two fifths of the period.
+/// Returns the scrub rate in bytes per second that covers `stored_bytes` in two fifths of the period.
 pub fn pace(stored_bytes: u64, period: Duration) -> u64 {
     let ms = period.max(PERIOD_MIN).as_millis();
     let pace = u128::from(stored_bytes) * 1000 * 5 / (ms * 2);
     u64::try_from(pace).unwrap_or(u64::MAX).max(PACE_MIN)
 }
 
-/// How far a round is, and what the last whole one found.
+/// Progress and findings of a scrub round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Round {
     pub files: u64,
@@ -53,16 +55,17 @@ pub struct Round {
     pub blocks_bad: u64,
     /// Files of the janitor's own share that were [`overdue`].
     pub files_overdue: u64,
-    /// The janitor also checks overdue files of other shares. Their janitor may not reach the disks.
+    /// Whether the janitor also checks overdue files of other shares, whose own janitor may be unable to
+    /// reach the disks.
     pub helps: bool,
-    /// The file that was looked at longest ago, when the round passed it: no file waits since before. Unset:
-    /// none yet.
+    /// The oldest verification time among the files that the round has passed. No file has been waiting since
+    /// earlier. Unset until the first file.
     pub oldest: Time,
 }
 
 impl Round {
-    /// The round after this one. A janitor that is behind itself does not help: after a long stop, all would
-    /// check the same files.
+    /// Returns the state for the next round. A janitor that is itself behind does not help others, because
+    /// after a long outage all janitors would check the same files.
     pub fn next(&self) -> Round {
         Round { helps: self.files_overdue == 0, ..Round::default() }
     }
@@ -83,7 +86,7 @@ impl Round {
         is_due
     }
 
-    /// A file was passed; `at`: when it was found right, just now perhaps.
+    /// Records that the round has passed a file. `at` is when the file was last verified, which may be now.
     pub fn pass(&mut self, at: Time) {
         self.files += 1;
         if self.oldest.is_unset() || at < self.oldest {
@@ -154,7 +157,7 @@ mod tests {
     }
 
     proptest! {
-        /// At this pace a round takes at most two fifths of the period.
+        /// A round at the computed pace takes at most two fifths of the period.
         #[test]
         fn a_round_is_fast_enough(stored in 0u64..u64::MAX / 4, seconds in 10u64..100_000_000) {
             let pace = pace(stored, Duration::from_secs(seconds));

@@ -1,7 +1,8 @@
-//! Spares the collector a look at a large directory in which nothing has changed or become due (GC-15).
+//! Lets the collector skip scanning a large directory in which nothing has changed or become due (GC-15).
 //!
-//! A directory is looked at regularly even if snapshots or `versions` keep all its dead entries, because more
-//! may have died. Its totals say whether any have. This can only put a removal off, and never causes one.
+//! A directory is scanned regularly even if snapshots or `versions` keep all of its dead entries, because
+//! more entries may have died. The directory's totals show whether any have. Skipping can only delay a
+//! removal, and never causes one.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,13 @@ use eggs_proto::{InodeId, Time, pb};
 
 use crate::collect::{Outcome, Visit};
 
-/// With fewer entries, a look costs little more than the question whether it is needed.
+/// Minimum number of entries in a large directory. With fewer, a scan costs little more than checking whether
+/// it is needed.
 pub const LARGE_ENTRIES: u64 = 1024;
-/// The most directories that are remembered (JA-5). Others are read at every look.
+/// Maximum number of directories that are remembered (JA-5). Other directories are read on every scan.
 const DIRECTORIES_MAX: usize = 1024;
 
-/// Differs after every change of a name in the directory, and after a purge of a file there.
+/// A value that changes whenever a name in the directory changes, or a file there is purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     changed_at: Time,
@@ -22,14 +24,14 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// `None` if the directory's totals do not tell.
+    /// Returns the stamp from a directory's totals, or `None` if the totals do not provide one.
     pub fn of(report: &pb::TotalsReport) -> Option<Stamp> {
         let own = report.own.filter(|own| own.changed_at != 0 && !report.is_counting)?;
         Some(Stamp { changed_at: Time(own.changed_at), past_files: own.past_files })
     }
 }
 
-/// The outcomes of the last looks at large directories.
+/// The outcomes of the last scans of large directories.
 #[derive(Debug, Default)]
 pub struct Settled(BTreeMap<InodeId, (Stamp, Outcome)>);
 
@@ -38,18 +40,18 @@ impl Settled {
         self.0.contains_key(&directory)
     }
 
-    /// Remembers a look that has read to the end. `stamp` was read after it.
+    /// Remembers the outcome of a complete scan. `stamp` must have been read after the scan.
     pub fn remember(&mut self, directory: InodeId, stamp: Stamp, visit: &Visit) {
         self.0.retain(|_, (_, outcome)| outcome.holds_at(visit.now()));
-        // The look may have missed a change that was under way when it began.
+        // The scan may have missed a change that was in progress when it began.
         let is_quiet = stamp.changed_at.0.saturating_add(visit.rule().grace_ns) <= visit.now().0;
         if let Some(outcome) = visit.outcome().filter(|_| is_quiet && self.0.len() < DIRECTORIES_MAX) {
             self.0.insert(directory, (stamp, outcome));
         }
     }
 
-    /// Gives a new look the outcome of the last one, if reading the entries would give the same. `pins` are
-    /// all snapshots.
+    /// Reuses the outcome of the last scan for `visit`, if reading the entries would give the same result.
+    /// `pins` are all snapshots.
     pub fn resume(
         &mut self,
         directory: InodeId,
@@ -98,7 +100,8 @@ mod tests {
         )
     }
 
-    /// A look in hour 100, under `keep=20h`. A snapshot keeps one entry, and the other is due in hour 110.
+    /// Returns a scan in hour 100, under `keep=20h`. A snapshot keeps one entry, and the other is due in hour
+    /// 110.
     fn looked() -> Visit {
         let mut visit = visit(100, 20, &[pin(5)]);
         for (created, died) in [(1, 9), (80, 90)] {

@@ -1,5 +1,5 @@
-//! Which files a janitor looks after (JA-10), when it may call a disk empty (JA-11), and when it asks to be
-//! relieved.
+//! Decides which files a janitor is responsible for (JA-10), when it may declare a disk empty (JA-11), and
+//! when it asks to hand its share to others.
 //!
 //! The registry only numbers the janitors. Files are divided by a hash of their id, because a large directory
 //! is on one shard.
@@ -11,23 +11,24 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::SpanKey;
 
-/// The most janitors that divide the files of one shard. Each of them lists all of its files, so this bounds
-/// what a shard pays.
+/// Maximum number of janitors that divide the files of one shard. Each of them lists all of the shard's
+/// files, so this bounds the load on a shard.
 const JANITORS_PER_SHARD_MAX: u32 = 8;
 /// A file with more blocks than this on a disk is divided by span, so that a few huge files keep all its
 /// janitors busy.
 const LONG_FILE_BLOCKS: u32 = 16;
-/// A janitor is stuck when all of its repairs have failed for this long. A restart of a host takes less.
+/// A janitor is stuck when all of its repairs have failed for this long. Restarting a host takes less time.
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
 pub const STUCK_FOR: Duration = Duration::from_secs(120);
-/// A janitor that was far too slow asks for a share again after this time at the latest. Each try makes all
-/// janitors search again.
+/// A janitor that was far too slow asks for a share again after this time at the latest. Each attempt makes
+/// all janitors search again.
 const SLOW_FOR: Duration = Duration::from_secs(3600);
 /// A span that has made a janitor stuck does not do so again for this long. After that it is handed over
 /// again, because the other janitors may have recovered.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(3600);
-/// The most spans that are remembered. A janitor that fails at more becomes stuck as usual.
+/// Maximum number of handed-over spans that are remembered. A janitor that fails on more spans becomes stuck
+/// as usual.
 const HANDED_OVER_MAX: usize = 64;
 
 /// The part of all files that one janitor repairs, scrubs and moves.
@@ -41,15 +42,15 @@ impl Share {
     pub const NONE: Share = Share { index: 0, count: 0 };
     pub const ALL: Share = Share { index: 0, count: 1 };
 
-    /// Part `index` of `count`, or none if there is no such part.
+    /// Returns share `index` of `count`, or the empty share if `index` is out of range.
     pub fn new(index: u32, count: u32) -> Share {
         if index < count { Share { index, count } } else { Share::NONE }
     }
 
-    /// The share that the registry has given to the janitor with this `boot`.
+    /// Returns the share that the registry has assigned to the janitor with this `boot`.
     pub fn of(map: &pb::ClusterMapReply, boot: u64) -> Share {
         let Some(janitor) = &map.janitor else { return Share::NONE };
-        // A registry of 0.2.0 lists no members, and hears only the chosen janitor.
+        // A 0.2.0 registry lists no members, and accepts reports only from the chosen janitor.
         if janitor.members.is_empty() && janitor.alive && janitor.boot == boot {
             return Share::ALL;
         }
@@ -59,10 +60,11 @@ impl Share {
             .map_or(Share::NONE, |share| Share::new(share.index, share.count))
     }
 
-    /// The share of collection, tiering, totals and exports that the janitor with this `boot` has (JA-15).
+    /// Returns the share of collection, tiering, totals and exports that is assigned to the janitor with this
+    /// `boot` (JA-15).
     pub fn of_upkeep(map: &pb::ClusterMapReply, boot: u64) -> Share {
         let Some(janitor) = &map.janitor else { return Share::NONE };
-        // The registry or the chosen janitor is of 0.3.0 or earlier.
+        // The registry or the chosen janitor runs 0.3.0 or earlier.
         if janitor.members.iter().all(|member| member.upkeep_share.is_none()) {
             return if janitor.alive && janitor.boot == boot { Share::ALL } else { Share::NONE };
         }
@@ -72,13 +74,14 @@ impl Share {
             .map_or(Share::NONE, |share| Share::new(share.index, share.count))
     }
 
-    /// For work that is divided by whole shards: each shard is in exactly one share. `ListDue` divides in the
-    /// same way.
+    /// Returns whether this share owns a shard, for work that is divided by whole shards. Each shard is in
+    /// exactly one share. `ListDue` divides shards in the same way.
     pub fn owns(self, shard: ShardId) -> bool {
         u32::from(shard.0).checked_rem(self.count) == Some(self.index)
     }
 
-    /// For work in which every janitor must list everything: only the first few janitors take part.
+    /// Returns the share for work in which every participant must list everything. Only the first few
+    /// janitors take part in such work.
     #[must_use]
     pub fn among_few(self) -> Share {
         Share::new(self.index, self.per_shard())
@@ -94,7 +97,8 @@ impl Share {
         self.count.min(JANITORS_PER_SHARD_MAX)
     }
 
-    /// The first janitor also finds out whether a disk is empty.
+    /// Returns whether this is the first janitor's share. That janitor also determines whether a disk is
+    /// empty.
     pub fn is_first(self) -> bool {
         self.count > 0 && self.index == 0
     }
@@ -128,7 +132,7 @@ impl Share {
         amount.div_ceil(u64::from(self.count()))
     }
 
-    /// What `bytes` count as against a rate that is meant for all janitors together (JA-6).
+    /// Returns how much `bytes` count against a rate limit that applies to all janitors together (JA-6).
     pub fn charge(self, bytes: u64) -> u64 {
         bytes.saturating_mul(u64::from(self.count()))
     }
@@ -158,8 +162,9 @@ pub(crate) fn mix(number: u64) -> u64 {
 
 /// One janitor's search of the shards' index for a disk that should be emptied.
 ///
-/// The findings of several janitors are never added up to "empty", since shares change at any time. The first
-/// janitor looks at the files of all shares instead, until it meets one (JA-11).
+/// The results of several janitors are never combined to conclude that a disk is empty, because shares can
+/// change at any time. Instead, the first janitor examines the files of all shares until it finds one
+/// (JA-11).
 #[derive(Debug, Clone)]
 pub struct Search {
     share: Share,
@@ -187,7 +192,7 @@ impl Search {
             return true;
         }
         self.has_found |= file.published;
-        // Only its spans tell whether a file in writing still needs the disk.
+        // For a file that is still being written, only its spans show whether it still needs the disk.
         !file.published && self.share.is_first()
     }
 
@@ -197,7 +202,8 @@ impl Search {
         self.share.has_span(file, offset)
     }
 
-    /// Notes that the disk may have more: a shard has not answered, or a writer must be awaited.
+    /// Records that the disk may have more blocks, because a shard has not replied or a writer has yet to
+    /// finish.
     pub fn doubt(&mut self) {
         self.is_in_doubt = true;
     }
@@ -207,17 +213,19 @@ impl Search {
         self.has_found
     }
 
-    /// Whether the disk is empty, once all that [`Search::lists`] asks for was listed.
+    /// Returns whether the disk is empty. Only valid once everything that [`Search::lists`] requires has been
+    /// listed.
     pub fn is_empty(&self) -> bool {
         self.share.is_first() && !self.has_found && !self.is_in_doubt
     }
 }
 
-/// Notices that a janitor's repairs get nowhere, for example because it reaches the registry but no disks.
+/// Detects that a janitor's repairs make no progress, for example because it can reach the registry but no
+/// disks.
 #[derive(Debug, Clone, Default)]
 pub struct Headway {
     failing_since: Option<Time>,
-    /// Spans that have failed since then.
+    /// Spans that have failed since `failing_since`.
     failing: BTreeSet<SpanKey>,
     stuck_at: Option<Time>,
     slow_at: Option<Time>,
@@ -231,14 +239,14 @@ impl Headway {
         self.stuck_at = None;
     }
 
-    /// Nothing fails any more, because nothing is left to try.
+    /// Resets the failure tracking, because there is nothing left to try.
     pub fn pause(&mut self) {
         self.failing_since = None;
         self.failing.clear();
     }
 
-    /// A span that is back after it was handed over does not count, since the others did no better. It would
-    /// rotate the shares for ever.
+    /// Records a failed repair. A span that returns after being handed over is ignored, because the other
+    /// janitors failed on it too. Counting it would rotate the shares forever.
     pub fn span_failed(&mut self, span: SpanKey, now: Time) {
         self.handed_over.retain(|_, at| now.since(*at) < HANDED_OVER_FOR);
         if self.handed_over.contains_key(&span) && !self.is_stuck(now) {
@@ -258,12 +266,12 @@ impl Headway {
         }
     }
 
-    /// Its repairs succeed, but far too slowly (JA-19).
+    /// Records that the janitor's repairs succeed, but far too slowly (JA-19).
     pub fn fell_behind(&mut self, now: Time) {
         self.slow_at = Some(now);
     }
 
-    /// It is no longer too slow for a share, because the repair has ended or no other janitor could do it.
+    /// Clears the slow state, because the repair has ended or no other janitor could do it.
     pub fn forget_lag(&mut self) {
         self.slow_at = None;
     }
@@ -272,7 +280,7 @@ impl Headway {
         self.slow_at.is_some_and(|at| now.since(at) < SLOW_FOR)
     }
 
-    /// Whether it asks the registry to give its share to others.
+    /// Returns whether the janitor asks the registry to give its share to others.
     pub fn wants_relief(&self, now: Time) -> bool {
         self.is_stuck(now) || self.is_slow(now)
     }

@@ -84,8 +84,8 @@ fn a_janitor_is_stuck_for_a_while_when_nothing_succeeds() {
     assert!(!headway.is_stuck(again), "it gets the whole time again");
 }
 
-/// How often a janitor becomes stuck in `time`, if it tries `spans` spans every ten seconds while it is not,
-/// and all fail.
+/// Returns how often a janitor becomes stuck within `time`. While not stuck, it tries `spans` spans every ten
+/// seconds, and all of them fail.
 fn times_stuck(spans: usize, time: Duration) -> usize {
     let mut headway = Headway::default();
     let mut times = 0;

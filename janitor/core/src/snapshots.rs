@@ -1,8 +1,8 @@
-//! Snapshots that the janitor makes. With `daily=7` there is one for each of the last seven days, of its
-//! first instant in UTC. Only the first snapshot of a new policy is of the time when the janitor finds the
-//! policy.
+//! Snapshots that the janitor takes. With `daily=7` there is one for each of the last seven days, at the
+//! day's first instant in UTC. Only the first snapshot of a new policy uses the time at which the janitor
+//! finds the policy.
 //!
-//! Each ends when its time is over, so 7 means seven days, however often the janitor was away.
+//! Each snapshot expires after its period, so 7 means seven days, however often the janitor was offline.
 
 use std::time::Duration;
 
@@ -20,11 +20,12 @@ pub fn day(now: Time) -> u64 {
     now.0 / DAY
 }
 
-/// The snapshot of this day or week that a directory should have, if its policy has `count` for the word.
-/// `None` if the policy asks for no snapshots.
+/// Returns the snapshot that a directory should have for the current day or week, if its policy sets `word`
+/// to `count`. Returns `None` if the policy asks for no snapshots.
 ///
-/// If the day or week began longer than `reach` ago, the snapshot is of now: when it began, the directory
-/// perhaps did not exist, and people who have just set the policy expect their files in it.
+/// If the day or week began more than `reach` ago, the snapshot is taken at `now`. The directory may not have
+/// existed at the start of the period, and users who have just set the policy expect their files in the
+/// snapshot.
 pub fn due(directory: InodeId, word: Word, count: u64, now: Time, reach: Duration) -> Option<Pin> {
     let (period, begins) = match word {
         Word::Daily => (DAY, now.0 - now.0 % DAY),
@@ -45,14 +46,14 @@ pub fn due(directory: InodeId, word: Word, count: u64, now: Time, reach: Duratio
     })
 }
 
-/// What the registry must be sent for a snapshot that is [`due`], if anything. `existing` has its name at its
-/// directory.
+/// Returns the snapshot to send to the registry for one that is [`due`], if any. `existing` is the snapshot
+/// with the same name and directory.
 pub fn to_put(due: Pin, existing: Option<&Pin>, is_locked: bool) -> Option<Pin> {
     let locked_until = if is_locked { due.until } else { 0 };
     match existing {
         None => Some(Pin { locked_until, ..due }),
-        // `locked` was set since. The policy decides how long, because any writer can have made a snapshot of
-        // this name.
+        // `locked` was set after the snapshot was taken. The policy determines the lock's duration, because
+        // any writer could have created a snapshot with this name.
         Some(existing) if is_locked && !existing.is_locked() => {
             Some(Pin { locked_until, ..existing.clone() })
         }

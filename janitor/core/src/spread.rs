@@ -1,13 +1,14 @@
-//! Which spans are under-spread, and what moves where so that they are less so (JA-8).
+//! Finds under-spread spans, and decides which blocks to move where to improve them (JA-8).
 //!
-//! A span's blocks are to be on different disks in different failure domains. Where a cluster has fewer
-//! domains than a span has blocks, they are to be spread evenly. How far a span is from that is the number of
-//! pairs of blocks that share a domain. A move takes a block out of a domain with `n` of them to one with at
-//! most `n - 2`: it takes `n - 1` pairs away and adds at most `n - 2`. So whichever disk of those the shard
-//! takes, there are fewer pairs, and it comes to rest; where nobody has any two domains that differ by two,
-//! nothing moves.
+//! A span's blocks should be on different disks in different failure domains. If a cluster has fewer domains
+//! than a span has blocks, the blocks should be spread evenly. The distance from that goal is the number of
+//! pairs of blocks that share a domain. A move takes a block from a domain with `n` blocks to one with at
+//! most `n - 2`, which removes `n - 1` pairs and adds at most `n - 2`. Whichever of the target disks the
+//! shard picks, the number of pairs falls, so the process terminates. Nothing moves once no two domains
+//! differ by two blocks.
 //!
-//! Drives with several disks are then evened in the same way, as far as that makes no pair in a domain.
+//! Drives with several disks are then evened out in the same way, as long as that creates no pair in a
+//! domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,16 +21,16 @@ use crate::need::Need;
 use crate::passes::{has_room, is_movable};
 use crate::rebalance::fullness;
 
-/// What blocks of a span share that should not.
+/// A disk or failure domain that several blocks of a span share, although they should not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SharedPart<'a> {
     Disk(BlockServiceId),
     FailureDomain(&'a str),
 }
 
-/// Why a span is under-spread: a disk that has several of its blocks or else a failure domain that has, and
-/// their indexes. `None`: it is not. Of disks that nobody knows (`domain_of` gives `None`) the domain is
-/// unknown, not shared.
+/// Returns why a span is under-spread: a disk, or otherwise a failure domain, that has several of its blocks,
+/// together with their indexes. Returns `None` if the span is not under-spread. Unknown disks, for which
+/// `domain_of` returns `None`, are not considered to share a domain.
 pub fn shared<'a>(
     blocks: &pb::Blocks,
     domain_of: impl Fn(BlockServiceId) -> Option<&'a str>,
@@ -42,7 +43,7 @@ pub fn shared<'a>(
             places.entry(place).or_default().push(index);
         }
     }
-    // In the order of places: disks come first.
+    // The map is sorted, so disks come before failure domains.
     places.into_iter().find(|(_, there)| there.len() > 1)
 }
 
@@ -50,17 +51,17 @@ fn domain_of(disks: &Disks, disk: BlockServiceId) -> Option<&str> {
     disks.get(disk).map(|disk| &disk.failure_domain[..])
 }
 
-/// One block that is to move, to any of these disks.
+/// A block to move, and the disks that it may move to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockMove {
     pub need: Need,
-    /// In the order of their ids; not empty.
+    /// The target disks, sorted by id. Never empty.
     pub to: Vec<BlockServiceId>,
 }
 
-/// What makes a span less under-spread. `None`: nothing does, or it has something to repair first, or blocks
-/// that cannot be had now. `bad`: blocks that are known, or said, to be missing or damaged although their
-/// disk is here.
+/// Returns a move that improves the spread of a span. Returns `None` if no move does, if the span needs
+/// repair first, or if some of its blocks are unavailable. `bad` contains blocks that are known or reported
+/// to be missing or damaged although their disk is online.
 pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Option<BlockMove> {
     let need = Need::of(span, disks, bad);
     if need.any() || !need.away.is_empty() {
@@ -80,7 +81,7 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
     let on_drive = |disk: u64| disks.on_drive(blocks, disk);
     let best_move = |crowd: &dyn Fn(u64) -> usize, allows: &dyn Fn(u64, u64) -> bool| {
         let holders = (0u32..).zip(blocks.iter().map(|block| block.block_service));
-        // Of several the last: parity moves rather than data.
+        // On a tie, pick the last block, so that parity moves rather than data.
         let (index, from) = holders.max_by_key(|&(index, disk)| (crowd(disk), on_drive(disk), index))?;
         let giver = disks.get(BlockServiceId(from))?;
         let takes = |to: u64, disk: &Disk| {
@@ -98,23 +99,24 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
     best_move(&in_domain, &|_, _| true).or_else(|| best_move(&on_drive, &makes_no_pair))
 }
 
-/// A disk that is down to its reserve keeps it for new blocks, unless the source is as full. Spreading must
-/// not stop short of the reserve, or the disk would count as having room for good.
+/// Returns whether `disk` has space for a block. A disk that is down to its reserve keeps the reserve for new
+/// blocks, unless the source is at least as full. Spreading must not stop short of the reserve, or the disk
+/// would count as having free space forever.
 fn fits(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
     let is_emptier = disk.takes_blocks() && fullness(disk) <= fullness(from);
     disk.available_bytes >= block_bytes && (has_room(disk) || is_emptier)
 }
 
-/// Whether a span would be lost with one failure domain.
+/// Returns whether the loss of one failure domain would lose the span.
 pub fn is_exposed(span: &pb::Span, disks: &Disks) -> bool {
     disks.shape(span).is_some_and(|shape| shape.is_exposed())
 }
 
-/// Numbers of spans that have blocks.
+/// Counts of the spans that have blocks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     pub spans: u64,
-    /// The two kinds of under-spread ones: see [`spread`].
+    /// `crowded` and `exposed` count the two kinds of under-spread spans. See [`spread`].
     pub crowded: u64,
     pub exposed: u64,
     /// The spans that can be spread better now, or get a better layout.
@@ -122,7 +124,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// From the counts of the shards.
+    /// Builds the tally from the shards' counts.
     pub fn of(counts: &pb::SpanCounts, disks: &Disks) -> Tally {
         let mut tally = Tally::default();
         for (shape, spans) in
@@ -133,7 +135,7 @@ impl Tally {
         tally
     }
 
-    /// Adds a span that was read, and has moved if it could.
+    /// Adds a span that was read, and was already moved if that was possible.
     pub fn add(&mut self, span: &pb::Span, disks: &Disks) {
         if let Some(shape) = disks.shape(span) {
             self.count(&shape, 1, false);
@@ -165,7 +167,7 @@ impl fmt::Display for Tally {
     }
 }
 
-// The names of 0.2.0.
+// Names kept for compatibility with 0.2.0.
 #[doc(hidden)]
 pub use self::{BlockMove as Step, SharedPart as Place};
 
@@ -177,7 +179,7 @@ mod tests {
     use super::*;
     use crate::disks::tests::{disk, numbered, span};
 
-    /// Disks 1 … in these domains.
+    /// Returns disks in the given domains, numbered from 1.
     fn disks(domains: &[(&str, u32)]) -> Disks {
         numbered(domains.iter().map(|(domain, flags)| disk(domain, *flags)))
     }
@@ -271,7 +273,7 @@ mod tests {
         eggs_proto::spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk))).unwrap().0
     }
 
-    /// Pairs of blocks on a disk, and in a domain.
+    /// Returns the number of block pairs that share a disk, and the number that share a domain.
     fn pairs(span: &pb::Span, disks: &Disks) -> (usize, usize) {
         let blocks = &span.blocks.as_ref().unwrap().blocks;
         let pairs = || {
@@ -284,7 +286,8 @@ mod tests {
     }
 
     proptest! {
-        /// JA-9: a shape says whether a span can move, and what it survives, as the span itself does.
+        /// JA-9: a shape agrees with the span itself on whether the span can move, and on which failures it
+        /// survives.
         #[test]
         fn a_shape_says_what_the_span_does(
             domains in prop::collection::vec((0u8..5, prop::bool::weighted(0.1)), 12),
@@ -309,8 +312,8 @@ mod tests {
             prop_assert_eq!((shape.spare_domains() + 1, shape.spare_disks() as usize), (fewest, parity));
         }
 
-        /// JA-8: wherever the shard puts the block, fewer share a domain or a disk, and no more the other; at
-        /// rest no domain with room has two blocks less than another.
+        /// JA-8: wherever the shard puts the block, fewer pairs share a domain or a disk, and neither count
+        /// rises. At the end, no domain with free space has two blocks fewer than another.
         #[test]
         fn every_move_makes_it_better_and_it_comes_to_rest(
             domains in prop::collection::vec((0u8..6, any::<bool>()), 1..20),

@@ -1,28 +1,28 @@
-//! How fast: bytes per second, and a share of the disks' time (JA-6).
+//! Rate limits: bytes per second, and a share of the disks' time (JA-6).
 
 use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// What may be taken at once after a rest, in time: short enough that nobody notices, long enough for one
-/// block.
+/// The burst allowed after an idle period, as a duration at the full rate. It is short enough to go
+/// unnoticed, and long enough for one block.
 const BURST: Duration = Duration::from_secs(1);
 const NS: u128 = 1_000_000_000;
 
-/// A bucket of tokens: bytes that may be moved.
+/// A token bucket whose tokens are bytes that may be moved.
 ///
-/// What is more than the bucket holds is let through when the bucket is full enough, and paid for after: so a
-/// block that is larger than a second's bytes gets through too.
+/// A request larger than the bucket is admitted when the bucket is full enough, and paid for afterwards. A
+/// block larger than one second's bytes therefore still gets through.
 #[derive(Debug, Clone)]
 pub struct Throttle {
-    /// 0: no limit.
+    /// The rate limit, or 0 for no limit.
     bytes_per_second: u64,
-    /// When everything taken so far is paid for.
+    /// The time at which all bytes taken so far are paid for.
     paid_until: Time,
 }
 
 impl Throttle {
-    /// `bytes_per_second` 0: no limit.
+    /// Creates a throttle. A `bytes_per_second` of 0 means no limit.
     pub fn new(bytes_per_second: u64) -> Throttle {
         Throttle { bytes_per_second, paid_until: Time(0) }
     }
@@ -31,12 +31,12 @@ impl Throttle {
         self.bytes_per_second
     }
 
-    /// What was taken stays taken.
+    /// Changes the rate. Bytes that were already taken stay charged.
     pub fn set_rate(&mut self, bytes_per_second: u64) {
         self.bytes_per_second = bytes_per_second;
     }
 
-    /// Takes leave to move `bytes`: how long to wait before.
+    /// Reserves `bytes`, and returns how long to wait before moving them.
     pub fn take(&mut self, bytes: u64, now: Time) -> Duration {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;
@@ -48,7 +48,7 @@ impl Throttle {
         from.since(now)
     }
 
-    /// Of what was taken, this was not moved.
+    /// Refunds bytes that were reserved but not moved.
     pub fn give_back(&mut self, bytes: u64) {
         let costs = u128::from(bytes) * NS / u128::from(self.bytes_per_second.max(1));
         let costs = u64::try_from(costs).unwrap_or(u64::MAX);
@@ -60,15 +60,15 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// How long to leave the disks alone after they were busy for `busy`, so that no more than `percent` of their
-/// time goes to the janitor. 100 and more: no rest; 0 counts as 1.
+/// Returns how long to leave the disks idle after they were busy for `busy`, so that the janitor uses at most
+/// `percent` of their time. Values of 100 or more mean no pause, and 0 counts as 1.
 pub fn rest_after(busy: Duration, percent: u32) -> Duration {
     let percent = percent.clamp(1, 100);
     busy.saturating_mul(100 - percent) / percent
 }
 
-/// Whether repair should yield, by what a host was asked for in some time (JA-18). Users who ask for far less
-/// than repair gets, or for next to nothing, are not held up by it.
+/// Returns whether repair should yield to users, based on the bytes requested from a host during `time`
+/// (JA-18). Repair does not delay users who request far less than repair gets, or almost nothing.
 pub fn are_users_busy(users_bytes: u64, upkeep_bytes: u64, time: Duration) -> bool {
     const BYTES_PER_SECOND_MIN: f64 = 500_000.0;
     const UPKEEP_FACTOR: u64 = 10;
@@ -76,12 +76,13 @@ pub fn are_users_busy(users_bytes: u64, upkeep_bytes: u64, time: Duration) -> bo
         && users_bytes >= upkeep_bytes / UPKEEP_FACTOR
 }
 
-/// How long the rest takes at this rate; None: it does not get on.
+/// Returns how long the remaining bytes take at this rate, or `None` if the rate is zero.
 pub fn time_left(bytes_left: u64, bytes_per_second: u64) -> Option<Duration> {
     (bytes_per_second > 0).then(|| Duration::from_secs(bytes_left.div_ceil(bytes_per_second)))
 }
 
-/// Bytes or entries per second, from what was done lately: half of what counts is not older than `HALF_LIFE`.
+/// A moving average of bytes or entries per second. Half of its weight comes from the last `HALF_LIFE`
+/// seconds.
 #[derive(Debug, Clone, Default)]
 pub struct Rate {
     amount: f64,
@@ -97,7 +98,7 @@ const STEADY_HALF_LIFE: f64 = 120.0;
 const STEADY_SECONDS_MIN: f64 = 9.0;
 
 impl Rate {
-    /// Since `now`.
+    /// Creates a rate that is measured from `now`.
     pub fn new(now: Time) -> Rate {
         Rate { at: now, ..Rate::default() }
     }
@@ -188,8 +189,8 @@ mod tests {
     }
 
     proptest! {
-        /// JA-6: what starts in any time is at most what the rate allows for it, a burst, and the last one
-        /// taken.
+        /// JA-6: the bytes started in any period are at most what the rate allows for it, plus a burst and
+        /// the last request.
         #[test]
         fn never_more_than_the_rate_allows(
             takes in prop::collection::vec((1u64..5000, 0u64..3 * SECOND), 1..60), rate in 1u64..10_000,

@@ -1,5 +1,5 @@
-//! When a span is copied to a bucket, when it leaves the disks or returns to them, and how much may be sent
-//! in a day.
+//! Decides when a span is copied to a bucket, when it leaves the disks or returns to them, and how much may
+//! be sent in a day.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use eggs_rules::hardware::FitRequest;
 use crate::disks::{Disk, Disks, Presence};
 use crate::snapshots::day;
 
-/// Shorter spans stay on the disks: they take little room, and each read of them would be a request to the
+/// Spans shorter than this stay on the disks. They use little space, and each read would be a request to the
 /// cloud.
 pub const DROPPED_BYTES_MIN: u32 = 1 << 20;
 /// Spans leave the disks of a class early if they are this full, in percent.
@@ -24,16 +24,17 @@ const PART_BYTES: u64 = 8 << 20;
 /// Rounds that find nothing to do are followed by a pause of this many times their length.
 const IDLE_TIMES: u32 = 10;
 
-/// The pauses between rounds. Rounds that are all long and idle take a tenth of the time. A single long one,
-/// such as the daily walk, does not delay the next.
+/// Computes the pauses between rounds. A series of long idle rounds takes a tenth of the time. A single long
+/// round, such as the daily walk, does not delay the next.
 #[derive(Debug, Default)]
 pub struct Pace {
-    /// The length of the round before, if that was idle.
+    /// The length of the previous round, if it was idle.
     idle_before: Duration,
 }
 
 impl Pace {
-    /// `idle_for` is the length of a round that has found nothing to do, and zero for any other.
+    /// Returns the pause after a round. `idle_for` is the round's length if it found nothing to do, and zero
+    /// otherwise.
     pub fn pause_after(&mut self, idle_for: Duration, interval: Duration) -> Duration {
         let before = std::mem::replace(&mut self.idle_before, idle_for);
         interval.max(idle_for.min(before) * IDLE_TIMES)
@@ -67,7 +68,7 @@ pub fn leaves_disks(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BT
     is_on_disks && span.size >= DROPPED_BYTES_MIN && tiers.drops_at().is_some_and(is_due)
 }
 
-/// What is due for a span of a file that was published `age` ago.
+/// Returns the step that is due for a span of a file that was published `age` ago.
 pub fn next_step(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTreeSet<u32>) -> Option<Step> {
     let is_reached = |limit: u64| age.as_nanos() >= u128::from(limit);
     let leaves = leaves_disks(span, age, tiers, full);
@@ -78,18 +79,20 @@ pub fn next_step(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTree
     }
 }
 
-/// Whether a span is only in a bucket, and all buckets are being drained. One that is merely away is waited
-/// for.
+/// Returns whether a span must return to the disks, because it is only in a bucket and all buckets are being
+/// drained. A bucket that is merely offline is waited for.
 pub fn returns_to_disks(span: &pb::Span, disks: &Disks) -> bool {
     span.is_object()
         && span.all_blocks().all(|object| disks.is_bucket(BlockServiceId(object.block_service)))
         && disks.iter().all(|(_, disk)| !flags::is_bucket(disk.flags) || disk.to_be_emptied())
 }
 
-/// How a span that returns is stored. `root` has the policies of the root directory.
+/// Returns how a span is stored when it returns to the disks. `root` contains the policies of the root
+/// directory.
 ///
 /// # Errors
-/// Why it has no room. This is known before the object is read, for which a cloud charges.
+/// Returns the reason if the disks have no space for the span. This is checked before the object is read,
+/// because cloud providers charge for reads.
 pub fn storage_on_return(
     size: u32,
     claims: &[Claim],
@@ -120,7 +123,7 @@ pub fn storage_on_return(
     Ok(storage)
 }
 
-/// What this janitor has sent to buckets on one day (UTC).
+/// The bytes and requests that this janitor has sent to buckets on one day (UTC).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Spent {
     day: u64,
@@ -129,7 +132,7 @@ pub struct Spent {
 }
 
 impl Spent {
-    /// What the other janitors have reported for today.
+    /// Returns the sum that the other janitors have reported for today.
     pub fn of_others<'a>(others: impl Iterator<Item = &'a pb::JanitorUpkeep>, now: Time) -> Spent {
         let mut sum = Spent { day: day(now), ..Spent::default() };
         for other in others.filter(|other| other.day == day(now)) {

@@ -1,9 +1,9 @@
-//! Carries changed totals up to the root (TO-2), in waves of requests that can all be sent at once.
+//! Propagates changed totals up to the root (TO-2), in waves of requests that can be sent concurrently.
 //!
-//! First, awaited children learn where they are counted, and old directories are counted a little further.
-//! Then each report goes to its directory, which answers with its own, until the root has answered. Only then
-//! the inodes stop being unpropagated. So a janitor that ends at any point leaves nothing that the next one
-//! would not find.
+//! First, awaited children learn which directory counts them, and the counting of old directories advances a
+//! little. Then each report goes to its directory, which replies with its own report, until the root has
+//! replied. Only then are the inodes marked as propagated. If a janitor stops at any point, the next one
+//! therefore finds all of the remaining work.
 //!
 //! Each janitor lists the marks of its own shards, and climbs through any shard. Reports have versions, so
 //! climbs may overlap (TO-3).
@@ -16,17 +16,21 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::Share;
 
-/// Steps that one climb counts in a directory. Its totals are propagated after each climb.
+/// Maximum number of counting steps in one directory per climb. The directory's totals are propagated after
+/// each climb.
 const COUNTING_STEPS: u32 = 16;
-/// More than any tree has levels. While directories are moved, their reports can lead in a circle.
+/// Limit on the number of waves, higher than the depth of any tree. While directories are being moved, their
+/// reports can form a cycle.
 const WAVES_MAX: u32 = 1 << 16;
 
-/// Up to when changes have reached the root. Readers of stored totals learn their age from this.
+/// Tracks the instant up to which changes have reached the root. Readers of stored totals learn the totals'
+/// age from this.
 #[derive(Debug, Default)]
 pub struct Propagated {
     /// The share of the last complete round, and the instant up to which that round has found all changes.
     own: Option<(Share, Time)>,
-    /// Of all shards, as a map has said. A new leader of the registry learns it again from the heartbeats.
+    /// The instant for all shards, as reported by a map. A new registry leader learns it again from the
+    /// heartbeats.
     all: Time,
 }
 
@@ -37,7 +41,7 @@ impl Propagated {
         self.own = Some((share, current_to));
     }
 
-    /// The part of a heartbeat. A round says nothing about the shards of another share.
+    /// Returns the progress to include in a heartbeat. A round only counts for the share that it covered.
     pub fn report(&mut self, share: Share, map: &pb::ClusterMapReply) -> pb::TotalsProgress {
         let in_map = map.janitor.as_ref().map_or(0, |janitor| janitor.totals_current_to);
         self.all = self.all.max(Time(in_map));
@@ -50,7 +54,7 @@ impl Propagated {
 #[derive(Debug, Default)]
 pub struct Climb {
     awaited: Vec<pb::CountIn>,
-    /// Reports that their directories do not have yet.
+    /// Reports that have not been sent to their directories yet.
     waiting: BTreeMap<InodeId, pb::TotalsReport>,
     /// The last report of each inode that was passed on.
     passed: BTreeMap<InodeId, pb::TotalsReport>,
@@ -70,8 +74,8 @@ impl Climb {
         Climb { awaited: page.awaited, waiting, unpropagated, ..Climb::default() }
     }
 
-    /// The next operations, each with an inode of its shard; none at the end. All must be [`Climb::answered`]
-    /// before the next call.
+    /// Returns the next operations, each with an inode that identifies its shard. An empty result means that
+    /// the climb has ended. Every reply must be passed to [`Climb::answered`] before the next call.
     pub fn next_wave(&mut self) -> Vec<(InodeId, Op)> {
         self.waves += 1;
         if !self.is_propagating {
@@ -96,7 +100,7 @@ impl Climb {
             .collect()
     }
 
-    /// Takes the answer to an operation of the last wave, or `None` if there was none.
+    /// Handles the reply to an operation of the last wave. `None` means that no reply arrived.
     pub fn answered(&mut self, answer: Option<Answer>) {
         match answer {
             Some(Answer::Totals(report)) => {
@@ -105,19 +109,20 @@ impl Climb {
                     *known = report;
                 }
             }
-            // Asking again would not help a damaged row, and the others must not wait for it.
+            // A retry would not help with a damaged row, and the other inodes must not wait for it.
             Some(Answer::Error(error)) => self.has_failed |= error.code != ShardError::Malformed.code(),
             Some(_) => {}
             None => self.has_failed = true,
         }
     }
 
-    /// Whether it has counted old entries, so that the next climb probably has more of them.
+    /// Returns whether this climb counted old entries, in which case the next climb probably has more to
+    /// count.
     pub fn has_counted(&self) -> bool {
         self.has_counted && !self.has_failed
     }
 
-    /// After the last wave: whether the root has all that the page has listed.
+    /// Returns whether everything that the page listed has reached the root. Only valid after the last wave.
     pub fn is_complete(&self) -> bool {
         !self.has_counted && !self.has_failed
     }
@@ -133,7 +138,7 @@ impl Climb {
     }
 
     fn propagate(&mut self) -> Vec<(InodeId, Op)> {
-        // A directory whose child is propagated now will have a later report.
+        // Skip a directory whose child is propagated now, because it will get a newer report.
         let above = self.waiting.values().map(|report| InodeId(report.counted_in)).collect::<BTreeSet<_>>();
         let is_circle = self.waiting.keys().all(|inode| above.contains(inode));
         let mut wave = Vec::new();
@@ -160,8 +165,8 @@ mod tests {
         pb::TotalsReport { inode, counted_in, version: 1, ..Default::default() }
     }
 
-    /// Runs a climb over directories of which `parent` says where they are. Returns the names of its
-    /// operations.
+    /// Runs a climb over directories whose parents are given by `parent`. Returns the names of the operations
+    /// sent.
     fn run(
         unpropagated: impl Iterator<Item = u64>,
         parent: fn(u64) -> u64,

@@ -1,5 +1,5 @@
-//! Checks what reaches out of an area, and rewrites the files that would give outside contents away (AR-5,
-//! AR-6, ADR 0077).
+//! Checks the references that point out of an area, and rewrites the files that would leak outside contents
+//! (AR-5, AR-6, ADR 0077).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,13 +16,15 @@ use crate::context::Context;
 use crate::repair::scan::FILES_IN_FLIGHT;
 use crate::restripe::version::{Outcome, make_plain};
 
-/// Areas that are checked at the same time, so that a small one does not wait for the files of a large one.
+/// Number of areas that are checked concurrently, so that a small area does not wait for the files of a large
+/// one.
 const AREAS_AT_ONCE: usize = 8;
-/// A file that reads from more files outside its area is rewritten without a look at the others.
+/// A file that borrows from more than this many files outside its area is rewritten without examining the
+/// rest.
 const OUTSIDE_MAX: usize = 1024;
 /// A check remembers this many purged lenders, and gives up after as many files that it cannot rewrite.
 const FILES_KEPT_MAX: usize = 1 << 20;
-/// A check ends if no step is answered for this long. A hold ends sooner.
+/// A check ends if no step gets a reply for this long. Delegations expire sooner.
 const STALLED_MAX: Duration = Duration::from_secs(10);
 const STEP_PAUSE: Duration = Duration::from_millis(50);
 /// A check that has ended early begins again after this time.
@@ -39,7 +41,8 @@ pub(super) async fn run(context: &Context, mut due: watch::Receiver<Vec<pb::Area
             else => return,
         };
         if let Some(number) = ended {
-            // The list is from before that end, so only the next one starts checks.
+            // The current list predates the end of this check, so wait for the next list before starting
+            // checks.
             numbers.remove(&number);
             continue;
         }
@@ -52,7 +55,7 @@ pub(super) async fn run(context: &Context, mut due: watch::Receiver<Vec<pb::Area
     }
 }
 
-/// Returns the number of the area.
+/// Checks an area and reports the result to the registry. Returns the number of the area.
 async fn check_and_report(context: &Context, area: pb::Area, mut due: watch::Receiver<Vec<pb::Area>>) -> u64 {
     let marking = marking_to_check(&area);
     let work = async {
@@ -73,7 +76,8 @@ async fn check_and_report(context: &Context, area: pb::Area, mut due: watch::Rec
     area.number
 }
 
-/// Checks a tree that is marked, and returns what it cannot rewrite. After an error, another try may succeed.
+/// Checks a marked tree, and returns the files that could not be rewritten. After an error, a retry may
+/// succeed.
 pub(crate) async fn tree(context: &Context, area: &pb::Area) -> Result<Option<pb::UncheckedFiles>> {
     let mut check = Check {
         context,
@@ -116,10 +120,10 @@ struct Check<'a> {
     area: &'a pb::Area,
     /// The purged lenders that were checked.
     purged: BTreeSet<InodeId>,
-    /// The files that cannot be rewritten, and what to say of the first one.
+    /// The files that cannot be rewritten. `first` contains the message for the first one.
     failed: BTreeSet<u64>,
     first: String,
-    /// An error that may pass. The check goes on with the other files, and is repeated.
+    /// A transient error, if one occurred. The check continues with the other files, and is then repeated.
     setback: Option<ClientError>,
 }
 
@@ -164,7 +168,7 @@ impl Check<'_> {
         changed
     }
 
-    /// Whether a purged lender is met for the first time, as far as this remembers.
+    /// Returns whether a purged lender is seen for the first time, as far as the bounded set remembers.
     fn is_new(&mut self, lender: InodeId) -> bool {
         if self.purged.len() == FILES_KEPT_MAX {
             self.purged.clear();
@@ -212,11 +216,11 @@ async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Resu
     answer.map_or(Ok(0), |(_, reply)| reply.map(|reply| reply.changed))
 }
 
-/// Checks a file that was published with lenders which may be outside its areas. Afterwards the file has no
-/// mark for that.
+/// Checks a file that was published with lenders which may be outside its areas, and clears the file's mark
+/// for that.
 ///
-/// It leaves an area that is being marked for a later round, because the lenders may be about to get that
-/// mark.
+/// An area that is still being marked is left for a later round, because the lenders may be about to get the
+/// area's mark.
 pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Result<()> {
     let file = InodeId(marked.file);
     let areas =
@@ -244,21 +248,23 @@ pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Res
 }
 
 enum Verdict {
-    /// Its readers could fetch bytes from outside the area that are not in the file.
+    /// Readers of the file could fetch bytes from outside the area that are not part of the file.
     GivesAway,
-    /// `purged`: the lenders inside the area that have pieces, and no entry by which a check would meet them.
+    /// The file leaks nothing. `purged` contains the lenders inside the area that have pieces, but no entry
+    /// through which a check would find them.
     Harmless { purged: Vec<InodeId> },
 }
 
-/// A lender inside the area has a check of its own. One outside is harmless if the file has all of it, and
-/// the same holds for its lenders.
+/// Decides whether a file leaks data from outside the area. A lender inside the area is checked separately. A
+/// lender outside is harmless if the file contains all of it, and the same is true for that lender's own
+/// lenders.
 async fn judge(context: &Context, file: InodeId, area: u64) -> Result<Verdict> {
     let mut waiting = vec![file];
     let mut outside = BTreeSet::new();
     let mut purged = Vec::new();
     while let Some(borrower) = waiting.pop() {
         for (lender, ranges) in context.upkeep.borrowed_ranges(borrower).await? {
-            // A lender goes when its borrower is restriped.
+            // A lender can disappear when its borrower is restriped.
             let Some(found) = context.upkeep.attributes_of(lender).await? else { continue };
             let has_pieces = found.own_size.is_some();
             if found.areas.contains(&area) {
@@ -283,7 +289,7 @@ async fn rewrite(context: &Context, borrower: &pb::Borrower, top: InodeId) -> Re
         Ok(Outcome::Spared(need)) => {
             Err(ClientError::Invalid(format!("it would lose redundancy that is needed: {}", need.name())))
         }
-        // It was purged meanwhile.
+        // The file was purged in the meantime.
         Err(_) if context.upkeep.attributes_of(file).await?.is_none() => Ok(()),
         Err(error) => Err(error),
     }

@@ -1,6 +1,6 @@
-//! The rounds of a bucket. It needs the contents of the files, too, so each round makes a snapshot of `/`,
-//! copies the spans that the bucket lacks, and then cuts (BK-6). Between rounds it follows the logs, so that
-//! the stores need not keep them.
+//! Backup rounds for a bucket. A bucket also needs the contents of the files, so each round takes a snapshot
+//! of `/`, copies the spans that the bucket lacks, and then makes a cut (BK-6). Between rounds the task
+//! follows the logs, so that the stores need not keep them.
 
 use std::time::Duration;
 
@@ -20,16 +20,16 @@ use crate::context::Context;
 
 /// The time from one cut to the next, while anything changes.
 const CUT_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after a round that has failed. It begins with the shorter time, and doubles while rounds fail.
+/// The first pause after a failed round. The pause doubles while rounds keep failing.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// An idle bucket has a round this often, so that old cuts go.
+/// Interval between rounds for an idle bucket, so that old cuts are removed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
-/// If the last round was longer, most spans are copied before the snapshot is made. So restriping waits only
-/// briefly.
+/// If the last round took longer than this, most spans are copied before the snapshot is taken, so that
+/// restriping is blocked only briefly.
 const SHORT_ROUND: Duration = Duration::from_secs(60);
 
-/// Does not end.
+/// Runs the backups to the configured bucket. Never returns.
 pub(super) async fn run(context: &Context) {
     loop {
         let map = context.map.get();
@@ -51,15 +51,15 @@ pub(super) async fn run(context: &Context) {
             () = context.until(|map| bucket_id(map) != Some(id)) => {}
         }
         context.backups.forget(id);
-        // The bucket may be away for long, and the snapshot keeps all files of the cluster. After a failure,
-        // the loop tries again.
+        // The bucket may be offline for a long time, and the snapshot keeps all files of the cluster, so
+        // remove the snapshot first. After a failure, the loop tries again.
         let _ = snapshot::remove_all_but(context, &[]).await;
         clear(context, id).await;
     }
 }
 
-/// Removes the backups of a bucket that is no longer a place, since its objects are erased from now on. It
-/// tries until the bucket has left the cluster, or the cluster has a bucket for backups again.
+/// Removes the backups from a bucket that is no longer a backup target, since its objects are erased from now
+/// on. Retries until the bucket has left the cluster, or the cluster has a bucket for backups again.
 async fn clear(context: &Context, id: BlockServiceId) {
     while let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
         tracing::warn!(bucket = %id, %error, "the backups in the bucket are not removed yet");
@@ -117,7 +117,7 @@ async fn round(
         Some(writer) => writer,
         None => {
             let opened = open(context, id, keep(&map)).await?;
-            // The round may take hours, and the bucket answers again.
+            // The bucket is responding again, so clear the problem now. The round may take hours.
             context.backups.end_problem(id);
             writer.insert(opened)
         }
@@ -130,7 +130,7 @@ async fn round(
     }
     writer.follow(context).await?;
     if may_be_long && !writer.has_contents(asked_at(&map)) {
-        // The second pass reports what has failed.
+        // Failures are reported by the second pass.
         let _ = copy(context, writer, before, context.now()).await?;
     }
     let _no_restripes = context.backups.restripes.write().await;
@@ -155,7 +155,7 @@ async fn round(
     copied.map(drop).map_err(BackupError::Contents)
 }
 
-/// Whether a file that the last backup has whole lacks a copy now, as after a restripe.
+/// Returns whether a file that is complete in the last backup now lacks a copy, for example after a restripe.
 async fn has_lost_copies(context: &Context, writer: &BackupWriter<ServedPlace>) -> Result<bool, BackupError> {
     let complete_at = writer.complete_at();
     if complete_at.is_unset() {
@@ -166,8 +166,8 @@ async fn has_lost_copies(context: &Context, writer: &BackupWriter<ServedPlace>) 
     lacks.map_err(|error| BackupError::Source(error.to_string()))
 }
 
-/// Makes a snapshot, and gives the bucket all contents as of its instant. The inner error says why some are
-/// missing.
+/// Takes a snapshot, and copies all contents as of its instant to the bucket. The inner error explains why
+/// some contents are missing.
 async fn complete(
     context: &Context,
     writer: &mut BackupWriter<ServedPlace>,
@@ -175,7 +175,7 @@ async fn complete(
     not_before: Time,
 ) -> Result<Result<Time, String>, BackupError> {
     let instant = snapshot::make(context, not_before).await?;
-    // No file may be published before that instant any more.
+    // Wait until no more files can be published before that instant.
     writer.read_until_closed(context, instant).await?;
     let copied = copy(context, writer, before, instant).await?;
     Ok(copied.map(|()| instant))
@@ -195,7 +195,7 @@ async fn copy(
         is_done.notify_one();
         Ok(copied)
     };
-    // A writer must not be interrupted, so this ends by itself.
+    // A writer must not be cancelled, so this future ends by itself once copying is done.
     let following = async {
         while tokio::time::timeout(INTERVAL, is_done.notified()).await.is_err() {
             follow(context, writer).await?;
@@ -205,8 +205,8 @@ async fn copy(
     tokio::try_join!(copying, following).map(|(copied, ())| copied)
 }
 
-/// Returns when a round is due: at `next` or later if something has changed, and at once if people ask. `map`
-/// is from before the last one.
+/// Returns when a round is due: at `next` or later if something has changed, and immediately if a user
+/// requests one. `map` must be from before the last round.
 async fn follow_until_due(
     context: &Context,
     id: BlockServiceId,
@@ -225,7 +225,7 @@ async fn follow_until_due(
     follow_until(context, writer, map, next).await
 }
 
-/// Follows the logs until `next`, or until people ask for a round.
+/// Follows the logs until `next`, or until a user requests a round.
 async fn follow_until(
     context: &Context,
     writer: &mut BackupWriter<ServedPlace>,
@@ -244,7 +244,7 @@ async fn follow_until(
     Ok(())
 }
 
-/// A cluster that does not answer now may do so at the cut.
+/// Follows the logs, ignoring errors from the cluster, which may be responding again by the time of the cut.
 async fn follow(context: &Context, writer: &mut BackupWriter<ServedPlace>) -> Result<(), BackupError> {
     match writer.follow(context).await {
         Err(BackupError::Source(_)) => Ok(()),

@@ -1,5 +1,5 @@
-//! Tells from the map when a place needs a round, so that an idle cluster writes nothing and its groups
-//! sleep.
+//! Determines from the map when a place needs a round, so that an idle cluster writes nothing and its groups
+//! can sleep.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::context::Context;
 /// An idle place is listed this often, to notice that files are gone.
 const IDLE_LOOK: Duration = Duration::from_secs(600);
 
-/// Waits until the place lacks something. `known_index` is that of the registry before the last round.
+/// Waits until the place is out of date. `known_index` is the registry's log index from before the last
+/// round.
 pub(super) async fn until_behind(
     context: &Context,
     id: BlockServiceId,
@@ -27,7 +28,7 @@ pub(super) async fn until_behind(
         if writer.is_behind(&map) || writer.is_stale(context) {
             return;
         }
-        // The registry also logs what a backup leaves out.
+        // The registry also logs changes that backups do not include.
         if registry_index(&map) != known_index && writer.lacks_registry(context).await != Ok(false) {
             return;
         }

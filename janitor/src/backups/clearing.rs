@@ -1,5 +1,5 @@
-//! Removes the backups of disks that are no longer places, or that keep a purge from freeing space. None goes
-//! before it was compared with the cluster (BK-8).
+//! Removes the backups on disks that are no longer backup targets, or that keep a purge from freeing space.
+//! No backup is removed before it has been compared with the cluster (BK-8).
 
 use eggs_backup_core::{BackupError, BackupSource as _, choose, lines, place};
 use eggs_proto::{BlockServiceId, Time, pb};
@@ -8,7 +8,7 @@ use eggs_rules::doubt::DestructiveWork;
 use super::{INTERVAL, note_if_ahead};
 use crate::context::Context;
 
-/// Does not end.
+/// Periodically removes obsolete backups. Never returns.
 pub(super) async fn run(context: &Context) {
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -1,5 +1,5 @@
-//! Gives every span a copy in a bucket, whatever policies say: also those of deleted files, and of files that
-//! only lend (BK-6).
+//! Copies every span to a bucket, regardless of policies. This includes the spans of deleted files, and of
+//! files that only exist as lenders (BK-6).
 
 use std::collections::BTreeSet;
 
@@ -13,23 +13,23 @@ use parking_lot::Mutex;
 use crate::context::{Context, PAGE};
 use crate::repair::scan::present;
 
-/// Shards, files of a shard, and spans of a file that are worked on at a time. The memory of repairs bounds
-/// their bytes.
+/// Concurrency limits for shards, files per shard, and spans per file. The repair memory budget bounds the
+/// bytes in flight.
 const SHARDS_IN_FLIGHT: usize = 8;
 const FILES_IN_FLIGHT: usize = 8;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A pass ends after this many failures in a row, because then the bucket is probably away.
+/// A pass ends after this many consecutive failures, because the bucket is then probably offline.
 const FAILURES_MAX: u64 = 256;
-/// A span that repair changes during its copy is read again, this many times in all.
+/// Total number of attempts for a span that repair changes while it is being copied.
 const TRIES_MAX: usize = 3;
 
 struct Pass<'a> {
     context: &'a Context,
-    /// Any directory will do for a copy.
+    /// The directory to pass to the copy. Any directory works.
     beside: Directory,
     since: Time,
     until: Time,
-    /// The disks that were given up.
+    /// The disks that were written off.
     gone: BTreeSet<BlockServiceId>,
     failures: Mutex<Failures>,
 }
@@ -40,10 +40,10 @@ struct Failures {
     first: Option<String>,
 }
 
-/// Copies the spans of the files that have changed at `since` or later, and were begun by `until`.
+/// Copies the spans of the files that changed at `since` or later, and were created by `until`.
 ///
 /// # Errors
-/// Why the first span that still has no copy has none. The others were copied all the same.
+/// Returns the reason for the first span that could not be copied. The other spans are still copied.
 pub(super) async fn copy(
     context: &Context,
     shards: Vec<ShardId>,
@@ -60,8 +60,8 @@ pub(super) async fn copy(
     pass.failures.lock().first.take().map_or(Ok(()), Err)
 }
 
-/// Whether one of the files that [`copy`] would find was begun by `instant`. It may have been published
-/// later, but no row shows that: a rename sets the time of the last change, too.
+/// Returns whether one of the files that [`copy`] would find was created by `instant`. The file may have been
+/// published later, but no row shows that, because a rename also sets the time of the last change.
 pub(super) async fn lacks_copies(
     context: &Context,
     shards: Vec<ShardId>,
@@ -114,7 +114,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Whether too many of its disks were given up. No later pass could copy it, and repair reports it.
+    /// Returns whether too many of the span's disks were written off. No later pass could copy such a span,
+    /// and repair reports it.
     fn is_lost(&self, span: &Span) -> bool {
         let is_gone = |block: &&pb::Block| self.gone.contains(&BlockServiceId(block.block_service));
         let Some(blocks) = &span.blocks else { return false };
@@ -136,7 +137,8 @@ impl Pass<'_> {
         let Err(error) = outcome else { return };
         metrics::counter!("eggs_janitor_bucket_failures_total").increment(1);
         let mut failures = self.failures.lock();
-        // Such files fail in every pass, so they must not keep it from the files behind them.
+        // Unreadable files fail in every pass, so they must not stop the pass before it reaches the remaining
+        // files.
         let is_unreadable = matches!(error, ClientError::DataLost { .. } | ClientError::Corrupt { .. });
         failures.in_a_row += u64::from(!is_unreadable);
         failures.first.get_or_insert_with(|| error.to_string());

@@ -1,4 +1,5 @@
-//! The rounds of one disk: every [`INTERVAL`] while the metadata changes, and none while it does not.
+//! Backup rounds for one disk. A round runs every [`INTERVAL`] while the metadata changes, and none runs
+//! while it does not.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use super::state::Begun;
 use super::{INTERVAL, check_if_asked, open, scrub};
 use crate::context::Context;
 
-/// The time from one round to the next if garbage or people wait for it.
+/// The time between rounds if garbage collection or a user is waiting for one.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 
-/// Does not end.
+/// Runs the backup rounds and scrubs of one disk. Never returns.
 pub(super) async fn run(context: &Context, id: BlockServiceId) {
     tokio::join!(rounds(context, id), scrub(context, id));
 }

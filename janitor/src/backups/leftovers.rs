@@ -1,9 +1,9 @@
-//! Erases the blocks that a cluster wrote after the backup from which this one was restored.
+//! Erases the blocks that a cluster wrote after the backup from which this cluster was restored.
 //!
-//! A restore leaves their ids out (BK-4), so no file can have them. They stay while any backup of another
-//! line may name them.
+//! A restore skips the ids of these blocks (BK-4), so no file can use them. The blocks are kept while any
+//! backup of another lineage may reference them.
 //!
-//! A cluster that ran from older metadata has used ids again, as a rule on other disks. Its blocks are those
+//! A cluster that ran from older metadata has reused ids, usually on other disks. Its blocks are the ones
 //! from before the restore that their shard does not know.
 
 use std::collections::BTreeSet;
@@ -18,11 +18,12 @@ use eggs_rules::doubt::DestructiveWork;
 use crate::context::Context;
 use crate::unknown_blocks::{erase, next_page};
 
-/// The pause doubles while something is left. A bucket keeps the old backups for days.
+/// The initial pause between sweeps. It doubles while work remains, because a bucket keeps the old backups
+/// for days.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Sweeps each disk and bucket once. Does not end.
+/// Sweeps each disk and bucket once. Never returns.
 pub(super) async fn run(context: &Context) {
     let mut swept = BTreeSet::new();
     let mut pause = PAUSE_MIN;
@@ -39,7 +40,7 @@ pub(super) async fn run(context: &Context) {
 
 fn due<'m>(map: &'m pb::ClusterMapReply, swept: &BTreeSet<u64>) -> Vec<&'m pb::BlockServiceInfo> {
     let is_restored = map.backup_settings.as_ref().is_some_and(|settings| settings.restores > 0);
-    // A disk that is away may have a newer backup.
+    // An offline disk may have a newer backup.
     let is_away = |info: &pb::BlockServiceInfo| {
         info.flags & (flags::BUCKET | flags::DECOMMISSIONED) == 0 && !is_usable(info)
     };
@@ -60,7 +61,7 @@ async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), B
         due(&map, swept).into_iter().partition(|info| flags::is_bucket(info.flags));
     let is_due = !disks.is_empty() || !buckets.is_empty();
     let has_rival_blocks = map.backup_settings.as_ref().is_some_and(|settings| settings.has_rival_blocks);
-    // The backup of one disk names blocks on all of them, and in the buckets.
+    // The backup on one disk references blocks on all disks, and in the buckets.
     for services in [disks, buckets] {
         for service in &services {
             if has_other_line(context, BlockServiceId(service.id)).await? {
@@ -116,7 +117,8 @@ async fn sweep_rival(
         {
             unknown.extend(blocks);
         }
-        // A search can miss a block that goes to another file meanwhile. That happens only once.
+        // Search twice, because a search can miss a block that moves to another file in the meantime. A block
+        // moves only once.
         for _ in 0..2 {
             if !unknown.is_empty() {
                 let known = context.upkeep.blocks_of_shard(shard, BlockServiceId(disk.id)).await;

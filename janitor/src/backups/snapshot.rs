@@ -1,5 +1,5 @@
-//! The snapshot of `/` at the instant to which the bucket has all contents. It is in the backup, so a restore
-//! can go back to it.
+//! Manages the snapshot of `/` at the instant up to which the bucket has all contents. The snapshot is part
+//! of the backup, so a restore can go back to it.
 
 use eggs_backup_core::BackupError;
 use eggs_client::ClientError;
@@ -9,7 +9,7 @@ use crate::context::Context;
 
 const MADE_BY: &str = "backup";
 
-/// Returns its instant.
+/// Takes the snapshot, and returns its instant.
 pub(super) async fn make(context: &Context, not_before: Time) -> Result<Time, BackupError> {
     let instant = context.now().max(not_before);
     let pin = pb::Pin {
@@ -27,9 +27,9 @@ pub(super) async fn make(context: &Context, not_before: Time) -> Result<Time, Ba
 pub(super) async fn remove_all_but(context: &Context, kept: &[Time]) -> Result<(), BackupError> {
     let pins = context.upkeep.pins().await.map_err(|error| failed(&error))?.pins;
     let unreviewed = context.map.get().backup_settings.as_ref().and_then(|settings| settings.unreviewed);
-    // After a restore, people may still go back to the snapshot of the old cluster.
+    // After a restore, users may still go back to the snapshot of the old cluster.
     let restored_cut = unreviewed.map_or(0, |restore| restore.cut);
-    // One that people have locked stays until its date.
+    // A snapshot that a user has locked stays until the lock expires.
     let is_old = |pin: &&pb::Pin| {
         is_ours(pin)
             && pin.instant > restored_cut

@@ -1,4 +1,4 @@
-//! The cluster, as the writers of backups reach it.
+//! Gives backup writers access to the cluster.
 
 use std::time::Duration;
 
@@ -36,14 +36,14 @@ impl BackupSource for Context {
         BackupReview::of(&self.map.get())
     }
 
-    /// A run only needs an id that no other has, so the time will do if the system fails.
+    /// A run only needs a unique id, so the time is good enough if the system's random source fails.
     fn entropy(&self) -> u64 {
         getrandom::u64().unwrap_or_else(|_| self.boot ^ self.client.now().0)
     }
 }
 
-/// Refuses a cut while others do not believe the clock of a host, because then an effect may seem earlier
-/// than its cause.
+/// Refuses a cut while a host's clock is too far off for the others to trust it, because an effect could then
+/// appear to precede its cause.
 pub(super) fn check_clocks(map: &pb::ClusterMapReply) -> Result<(), BackupError> {
     let is_wrong = |store: &&pb::StoreInfo| {
         store.alive && Duration::from_nanos(store.clock_offset.unsigned_abs()) > CLOCK_AHEAD_MAX

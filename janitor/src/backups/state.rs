@@ -1,4 +1,4 @@
-//! How far each place is: for the horizon of garbage (BK-2), and for the registry.
+//! Tracks the progress of each backup place, for the garbage horizon (BK-2) and for the registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,14 +13,14 @@ use tokio::sync::{RwLock, watch};
 
 use super::bucket::bucket_id;
 
-/// How long garbage collection waits for the rounds that it has asked for.
+/// How long garbage collection waits for the rounds that it has requested.
 pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     state: watch::Sender<State>,
-    /// A restripe drops the copies of spans. It holds this for reading, so that it does not come between the
-    /// copies and the cut (BK-6).
+    /// A restripe drops the copies of spans, so it takes this lock for reading. That keeps it from running
+    /// between the copying and the cut (BK-6).
     pub restripes: RwLock<()>,
 }
 
@@ -29,7 +29,7 @@ struct State {
     disks: BTreeMap<BlockServiceId, Progress>,
     bucket: Option<Progress>,
     hold: Option<Hold>,
-    /// Counts the calls for a round before its time.
+    /// Number of requests for an early round.
     hurries: u64,
 }
 
@@ -37,16 +37,16 @@ struct State {
 struct Progress {
     report: pb::BackupPlace,
     promise: BackupPromise,
-    /// The place lacks nothing that the map shows.
+    /// Whether the place has every change that the map shows.
     is_idle: bool,
-    /// The place itself has failed its last finished round. Unlike [`BackupPromise::is_failing`], this stays
-    /// while the next one runs.
+    /// Whether the last finished round failed because of the place itself. Unlike
+    /// [`BackupPromise::is_failing`], this stays set while the next round runs.
     has_failed: bool,
-    /// [`State::hurries`] when its last finished round began.
+    /// The value of [`State::hurries`] when the place's last finished round began.
     hurries: u64,
 }
 
-/// A drill reads a backup, so what was promised at its beginning stays.
+/// The promises that were in force when a drill began. They stay in force while the drill reads a backup.
 #[derive(Debug)]
 struct Hold {
     until: Time,
@@ -54,7 +54,7 @@ struct Hold {
     bucket: Option<BackupPromise>,
 }
 
-/// A round that has begun.
+/// The state at the start of a round.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Begun {
     hurries: u64,
@@ -62,7 +62,7 @@ pub(super) struct Begun {
 }
 
 impl Backups {
-    /// What the places need now. `None`: the cluster's level has no backups.
+    /// Returns what the places currently need to be kept, or `None` if the cluster's level has no backups.
     pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<BackupPromises> {
         map.backup_settings.as_ref()?;
         let state = self.state.borrow();
@@ -70,16 +70,15 @@ impl Backups {
         let disks = state.disks.values().map(|progress| &progress.promise).chain(held).cloned().collect();
         let held = state.hold.as_ref().and_then(|hold| hold.bucket.clone());
         let present = state.bucket.as_ref().map(|progress| progress.promise.clone());
-        // Until its task has begun, nothing is known of the bucket's cuts.
+        // The bucket's cuts are unknown until its task has started.
         let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| BackupPromise::default()));
-        // A janitor that has just taken over has no places yet, but the backups of the one before it still
-        // count.
+        // A janitor that has just taken over has no places yet, but its predecessor's backups still count.
         let has_chosen = !state.disks.is_empty() || !map.block_services.iter().any(takes_backups);
         let are_disks_full = has_chosen && !full_classes(&Disks::of(map)).is_empty();
         Some(BackupPromises { disks, bucket, are_disks_full })
     }
 
-    /// Asks for a round on each disk, and waits for them.
+    /// Requests a round on each disk, and waits for the rounds to end.
     pub async fn catch_up(&self) {
         let hurries = self.hurry();
         let mut states = self.state.subscribe();
@@ -87,7 +86,7 @@ impl Backups {
             !state.disks.is_empty() && state.disks.values().all(|progress| progress.hurries >= hurries)
         };
         let ended = async { _ = states.wait_for(have_ended).await };
-        // The garbage of a place that takes longer waits for the next time.
+        // If a place takes longer, its garbage waits for the next collection.
         let _ = tokio::time::timeout(CATCH_UP_MAX, ended).await;
     }
 
@@ -105,7 +104,7 @@ impl Backups {
         }
     }
 
-    /// Makes the next rounds begin at once. Returns the number of this call.
+    /// Makes the next rounds begin immediately. Returns the sequence number of this request.
     pub(super) fn hurry(&self) -> u64 {
         let mut hurries = 0;
         self.state.send_modify(|state| {
@@ -115,7 +114,7 @@ impl Backups {
         hurries
     }
 
-    /// Waits for a call of [`Backups::hurry`] after the beginning of this round.
+    /// Waits for a call to [`Backups::hurry`] made after the start of the round `last`.
     pub(super) async fn hurried(&self, last: Begun) {
         let _ = self.state.subscribe().wait_for(|state| state.hurries > last.hurries).await;
     }
@@ -152,7 +151,7 @@ impl Backups {
         state.disks.iter().filter(|(_, progress)| progress.has_failed).map(|(&id, _)| id).collect()
     }
 
-    /// The disks that are places, if the last round of each has succeeded and no drill reads.
+    /// Returns the disks that are backup places, if the last round on each succeeded and no drill is running.
     pub(super) fn complete_disks(&self) -> Option<BTreeSet<BlockServiceId>> {
         let state = self.state.borrow();
         let is_complete =
@@ -161,7 +160,7 @@ impl Backups {
         (are_complete && state.hold.is_none()).then(|| state.disks.keys().copied().collect())
     }
 
-    /// Begins, extends or ends the hold of a drill.
+    /// Begins, extends or ends the hold that keeps backups in place for a drill.
     pub(super) fn follow_hold(&self, map: &pb::ClusterMapReply, now: Time) {
         let until = Time(map.backup_settings.as_ref().map_or(0, |settings| settings.held_until));
         self.state.send_if_modified(|state| {
@@ -186,7 +185,7 @@ impl Backups {
         });
     }
 
-    /// Records a round that has made sure that the place has everything up to `cut`.
+    /// Records a round that has ensured that the place has everything up to `cut`.
     pub(super) fn end_round(
         &self,
         id: BlockServiceId,
@@ -218,7 +217,7 @@ impl Backups {
                 tracing::warn!(place = %id, problem, "a backup has failed");
             }
             progress.hurries = begun.hurries;
-            // The other errors are not those of the disk.
+            // Other errors are not caused by the disk.
             progress.has_failed = matches!(error, BackupError::Place(_));
             progress.promise.is_failing = progress.has_failed;
             progress.report.problem = problem;
@@ -229,12 +228,12 @@ impl Backups {
         self.change(id, |progress| progress.report.problem.clear());
     }
 
-    /// Records that the place lacks nothing.
+    /// Records that the place is up to date.
     pub(super) fn rest(&self, id: BlockServiceId) {
         self.change(id, |progress| progress.is_idle = true);
     }
 
-    /// Records that the place may lack something from now on.
+    /// Records that the place may be out of date from now on.
     pub(super) fn wake(&self, id: BlockServiceId, now: Time) {
         self.change(id, |progress| {
             if std::mem::take(&mut progress.is_idle) {
@@ -254,7 +253,7 @@ impl Backups {
 }
 
 impl Progress {
-    /// Until its first cut, a new place needs all blocks.
+    /// Creates the progress of a new place, which needs all blocks until its first cut.
     fn new(id: BlockServiceId, now: Time) -> Progress {
         let report = pb::BackupPlace { block_service: id.0, since: now.0, ..Default::default() };
         Progress { report, ..Progress::default() }

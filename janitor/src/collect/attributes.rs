@@ -1,5 +1,5 @@
-//! Collects former attributes. The shards decide which of them go, and need only the instants of the
-//! snapshots for that (SH-20).
+//! Collects former attributes. The shards decide which ones to remove, and need only the instants of the
+//! snapshots to do so (SH-20).
 
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ pub(super) async fn collect(round: &Round<'_>, shards: Vec<u32>) {
         while !round.is_stopped() {
             let began = Instant::now();
             match round.context.upkeep.collect_attributes(shard, removal.clone()).await {
-                // Clients have the shards for at least half of the time.
+                // Leave the shards to clients for at least half of the time.
                 Ok(true) => tokio::time::sleep(began.elapsed()).await,
                 Ok(false) => break,
                 Err(error) => {

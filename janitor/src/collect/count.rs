@@ -1,5 +1,5 @@
-//! Counts what is due while the collector works, so that people see how much that is. It looks at the same
-//! directories as the collector, with twice its effort so that it stays ahead, and changes nothing.
+//! Counts the due entries while the collector works, so that users can see the backlog. The count scans the
+//! same directories as the collector, with twice its effort so that it stays ahead, and changes nothing.
 
 use std::time::Instant;
 
@@ -39,7 +39,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Why a count is not whole.
+/// The reason why a count is incomplete.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
     #[error("the collector has stopped")]
@@ -96,7 +96,7 @@ impl Counter<'_> {
             let began = self.begin_request()?;
             let listed = self.round.context.upkeep.due_directories(host, op).await?;
             rest(self.effort(), began).await;
-            // Hosts of 0.3.0 answer for all shares.
+            // Hosts running 0.3.0 reply for all shares.
             let own = listed.directories.iter().copied().map(InodeId).filter(|id| share.owns(id.shard()));
             self.count_all(own.collect::<Vec<_>>(), false).await?;
             let last = (listed.last_visit, listed.directories.last().copied().unwrap_or_default());
@@ -107,7 +107,7 @@ impl Counter<'_> {
         }
     }
 
-    /// Returns the time, unless the count should end.
+    /// Returns the current time, or an error if the count should stop.
     fn begin_request(&self) -> Result<Instant, Ended> {
         let context = self.round.context;
         let counts = goes_on(context, self.round.share, None) && context.backlog.lock().is_counting();
@@ -118,7 +118,8 @@ impl Counter<'_> {
         effort(self.round.context).doubled(1)
     }
 
-    /// Counts in those directories that are or were below the directory of a job, or in the others.
+    /// Counts in the directories that are or were below a job's directory if `of_jobs` is set, and in the
+    /// other directories otherwise.
     async fn count_all(&mut self, directories: Vec<InodeId>, of_jobs: bool) -> Result<(), Ended> {
         for together in directories.chunks(PLACES_TOGETHER) {
             self.begin_request()?;
@@ -136,7 +137,7 @@ impl Counter<'_> {
         Ok(())
     }
 
-    /// Counts in one of `directories` that are read at the same time.
+    /// Counts in one directory. `directories` is the number of directories that are read concurrently.
     async fn count(&self, directory: InodeId, rule: Rule, directories: usize) -> Result<(), Ended> {
         let Round { context, now, .. } = self.round;
         if rule.keeps_all(*now) {
@@ -165,7 +166,8 @@ impl Counter<'_> {
     }
 }
 
-/// Counts the entries that go. Those that are, or may be, on the way to a snapshot stay (GC-9).
+/// Counts the entries that will be removed. Entries that are, or may be, on the path to a snapshot are kept
+/// (GC-9).
 async fn add(Round { context, keepers, .. }: &Round<'_>, judged: Vec<(pb::Entry, Verdict)>) {
     for (entry, verdict) in judged {
         if verdict == Verdict::Goes

@@ -1,7 +1,7 @@
-//! A collection job: looks at every directory with dead entries that is or was below the job's directory.
+//! A collection job, which scans every directory with dead entries that is or was below the job's directory.
 //!
-//! A janitor that is alone keeps its place in the registry. Several janitors do one part each, and keep their
-//! places in memory.
+//! A single janitor stores its position in the registry. Several janitors do one part each, and keep their
+//! positions in memory.
 
 use bytes::Bytes;
 use eggs_client::ClientError;
@@ -15,7 +15,7 @@ use super::round::{Known, PLACES_TOGETHER, Round};
 use crate::context::{Context, others};
 use crate::jobs;
 
-/// The first job of which this janitor has still to do its part.
+/// Returns the first job for which this janitor has not finished its part.
 pub(super) fn next(context: &Context) -> Option<pb::Job> {
     let share = context.upkeep_share();
     let open = jobs::open(context, Collect);
@@ -24,7 +24,7 @@ pub(super) fn next(context: &Context) -> Option<pb::Job> {
     open.into_iter().find(|job| share != Share::NONE && !parts.has(job.id, share))
 }
 
-/// The chosen janitor ends the jobs whose parts are all done.
+/// Ends the jobs whose parts are all done. Only the chosen janitor does this.
 pub(super) fn end_whole(context: &Context) {
     if !context.works() {
         return;
@@ -39,7 +39,7 @@ pub(super) fn end_whole(context: &Context) {
     }
 }
 
-/// The progress that the registry has, and what was removed since.
+/// Returns the progress stored in the registry plus what was removed since.
 fn progress(job: &pb::Job, gone: Sum) -> pb::JobProgress {
     let mut progress = job.progress.clone().unwrap_or(pb::JobProgress { id: job.id, ..Default::default() });
     progress.files_done = progress.files_done.saturating_add(gone.entries);
@@ -58,14 +58,14 @@ pub(super) struct Part<'a> {
     context: &'a Context,
     job: &'a pb::Job,
     share: Share,
-    /// Whether its progress is that of the whole job.
+    /// Whether this janitor's progress is the progress of the whole job.
     is_alone: bool,
-    /// The last directory that was looked at.
+    /// The last directory that was scanned.
     last: InodeId,
     gone: Sum,
 }
 
-/// Where an attempt has ended that could not finish its part.
+/// The position at which an unfinished attempt stopped.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     job: u64,
@@ -92,7 +92,8 @@ impl<'a> Part<'a> {
         }
     }
 
-    /// Returns where the next attempt continues, unless the part is done or the registry knows that.
+    /// Runs the attempt. Returns where the next attempt should continue, unless the part is done or the
+    /// registry stores the position.
     pub async fn run(mut self) -> Option<Place> {
         let Part { context, job, share, is_alone, .. } = self;
         if let Err(why) = self.shards().await {
@@ -108,7 +109,7 @@ impl<'a> Part<'a> {
         None
     }
 
-    /// An error says why the job must continue later.
+    /// Scans the remaining shards. An error explains why the job must continue later.
     async fn shards(&mut self) -> Result<(), String> {
         let share = self.share;
         for shard in ShardId::all().skip(usize::from(self.last.shard().0)).filter(|&shard| share.owns(shard))
@@ -134,7 +135,7 @@ impl<'a> Part<'a> {
         jobs::tell(context, job, &pb::JobProgress { cursor, ..progress(job, gone) }, state);
     }
 
-    /// Looks at the next directories of a shard. Returns the last one, or `None` if there are no more.
+    /// Scans the next directories of a shard. Returns the last one, or `None` if there are no more.
     async fn page(&mut self, shard: ShardId) -> Result<Option<InodeId>, String> {
         let Part { context, job, share, .. } = *self;
         if !super::goes_on(context, share, Some(job)) {

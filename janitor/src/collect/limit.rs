@@ -1,5 +1,5 @@
-//! Holds the history below a directory to its limit: counts the dead entries, and has the collector remove
-//! the oldest (GC-17).
+//! Enforces the history limit below a directory: counts the dead entries, and has the collector remove the
+//! oldest (GC-17).
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -16,10 +16,11 @@ use super::pace::{effort, rest};
 use super::round::{Known, Limit, PLACES_TOGETHER, Round};
 use crate::context::Context;
 
-/// The most directories in one count (JA-5). The history of further ones stays, and does not count.
+/// Maximum number of directories in one count (JA-5). The history of further directories is neither counted
+/// nor removed.
 const COUNTED_MAX: usize = 1 << 20;
 
-/// Removes what exceeds `bytes` of history below `top`. Returns the bytes that the limit cannot take.
+/// Removes the history below `top` that exceeds `bytes`. Returns the bytes that the limit cannot remove.
 pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Result<u64, ClientError> {
     let Count { history, oldest } = Count::of(context, top).await?;
     let usage = context.client.census_within(Census::PATIENCE).await?.usage(top).await?;
@@ -44,13 +45,13 @@ pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Resu
 
 struct Count {
     history: History,
-    /// Each directory that was reached, with the oldest death in it that the limit may take. A move cannot
-    /// make one count twice.
+    /// Each directory that was reached, with the oldest death in it that the limit may remove. This also
+    /// keeps a moved directory from being counted twice.
     oldest: BTreeMap<InodeId, Time>,
 }
 
 impl Count {
-    /// Enters only trees that have history, living or deleted.
+    /// Counts the history below `top`. Enters only the live or deleted trees that have history.
     async fn of(context: &Context, top: InodeId) -> Result<Count, ClientError> {
         let round = Round::read(context, context.upkeep_share()).await?;
         let census = context.client.census_within(Census::PATIENCE).await?;
@@ -61,7 +62,7 @@ impl Count {
             let upcoming = &waiting[waiting.len().saturating_sub(PLACES_TOGETHER - 1)..];
             let places = known.of(&round, directory, upcoming).await?;
             let entered_at = places.entered_at(directory, top);
-            // It has been moved out meanwhile.
+            // The directory has been moved out of the tree in the meantime.
             if entered_at == Time::MAX {
                 continue;
             }
@@ -114,7 +115,7 @@ impl Count {
     }
 }
 
-/// The directories in one that have history, and the anchors of its hard links.
+/// Returns the subdirectories that have history, and the anchors of the directory's hard links.
 async fn below(context: &Context, census: &Census, directory: InodeId) -> Result<Vec<InodeId>, ClientError> {
     if directory.is_anchor() {
         return Ok(Vec::new());

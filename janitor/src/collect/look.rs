@@ -1,4 +1,4 @@
-//! A look at the dead entries of one directory: reads them page by page, and removes those that are due.
+//! Scans the dead entries of one directory page by page, and removes those that are due.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
@@ -21,21 +21,21 @@ use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 use super::pace::{effort, rest};
 use super::round::{DECIDED_FOR, Round};
 
-/// What becomes of an entry that is due.
+/// The outcome for an entry that is due.
 enum Fate {
-    /// The directory's shard is asked to remove it.
+    /// The directory's shard is asked to remove the entry.
     Local,
-    /// It leads to the versions of a directory that `publish` has replaced.
+    /// The entry leads to the versions of a directory that `publish` has replaced.
     Kept,
-    /// It was removed, with a file of this size.
+    /// The entry was removed, together with a file of this size.
     Gone(u64),
-    /// Another janitor or a purge has removed it, so it is not counted here.
+    /// Another janitor or a purge has removed the entry, so it is not counted here.
     Absent,
-    /// It is on the way to this snapshot.
+    /// The entry is on the path to this snapshot.
     Pinned(pb::Pin),
-    /// It owns a directory that has dead entries (GC-7).
+    /// The entry owns a directory that has dead entries (GC-7).
     Filled,
-    /// It cannot be removed yet. The look is repeated soon.
+    /// The entry cannot be removed yet. The scan is repeated soon.
     Postponed,
 }
 
@@ -44,11 +44,11 @@ pub(super) struct Look<'a> {
     directory: InodeId,
     order: pb::Removal,
     visit: Visit,
-    /// The entries that were read.
+    /// Number of entries that were read.
     seen: u64,
-    /// Those of them that others have removed since.
+    /// Number of entries that were read and have since been removed by others.
     absent: u64,
-    /// The time of the next look, if the shard has it already.
+    /// The time of the next scan, if it was already sent to the shard.
     planned: Option<Time>,
     pub gone: Sum,
     pub left: Left,
@@ -71,8 +71,8 @@ impl<'a> Look<'a> {
         Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
     }
 
-    /// Removes what is due, and sets the time of the next look. `looks` is the number of looks on this host.
-    /// If the round is stopped, the directory stays due.
+    /// Removes the due entries, and sets the time of the next scan. `looks` is the number of concurrent scans
+    /// on this host. If the round is stopped, the directory stays due.
     pub async fn run(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
         let context = self.round.context;
         if !self.visit.rule().keeps_all(self.round.now) && !self.resumes().await {
@@ -90,7 +90,7 @@ impl<'a> Look<'a> {
         let pinned = if is_own { self.visit.pinned } else { Sum::default() };
         context.pinned.lock().set(self.directory, pinned, self.visit.next());
         context.board.update(Collect, 0, context.now(), |task| task.state.clear());
-        // The shard plans no look at a directory without dead entries, whatever time it was given.
+        // The shard schedules no scan of a directory without dead entries, whatever time it was given.
         let next = self.visit.next();
         let pinned_bytes = self.visit.pinned.bytes;
         if self.planned.is_some_and(|planned| self.left.is_empty || (planned, 0) == (next, pinned_bytes)) {
@@ -102,8 +102,9 @@ impl<'a> Look<'a> {
         Ok(())
     }
 
-    /// Whether the outcome of the last look still holds (GC-15), or the directory rests (GC-18). A job reads
-    /// everything, since people have asked for that.
+    /// Returns whether the scan can be skipped, because the outcome of the last scan is still valid (GC-15)
+    /// or the directory is in its pause between scans (GC-18). A job always reads everything, since a user
+    /// has requested it.
     async fn resumes(&mut self) -> bool {
         let Round { context, keepers, job, .. } = self.round;
         if job.is_none() && context.rests.lock().put_off(self.directory, &mut self.visit) {
@@ -116,7 +117,8 @@ impl<'a> Look<'a> {
         context.settled.lock().resume(self.directory, stamp, keepers.pins(), &mut self.visit)
     }
 
-    /// The look at an anchor depends on names elsewhere, so it is always repeated.
+    /// Remembers the outcome for a large directory. The scan of an anchor depends on names elsewhere, so it
+    /// is always repeated.
     async fn remember(&self) {
         let is_large = self.seen.saturating_sub(self.gone.entries + self.absent) >= LARGE_ENTRIES;
         if !is_large || self.directory.is_anchor() {
@@ -128,13 +130,14 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// `None` also if the shard does not answer: the entries are read then.
+    /// Returns the directory's change stamp. Also returns `None` if the shard does not reply, in which case
+    /// the entries are read.
     async fn stamp(&self) -> Option<Stamp> {
         Stamp::of(&self.round.context.upkeep.stored_totals(self.directory).await.ok()??)
     }
 
-    /// The entries to read: those whose verdict may have changed since the last look, if the directory's
-    /// index tells (GC-16).
+    /// Returns the entries to read. If the directory's index allows it, these are only the entries whose
+    /// verdict may have changed since the last scan (GC-16).
     async fn entries(&mut self) -> Result<DeadEntries, ClientError> {
         let Round { context, keepers, job, .. } = self.round;
         let upkeep = &context.upkeep;
@@ -154,7 +157,7 @@ impl<'a> Look<'a> {
         Ok(upkeep.dead_entries(self.directory))
     }
 
-    /// Notes a look that has read to the end.
+    /// Records that the scan has read to the end.
     async fn end(&mut self, entries: &DeadEntries) -> Result<(), ClientError> {
         let context = self.round.context;
         if entries.is_indexed() && !self.round.is_stopped() {
@@ -191,7 +194,7 @@ impl<'a> Look<'a> {
             }
             entries.skip_deaths_since(self.visit.skips_since());
             let limit = effort.page_entries(looks.load(Ordering::Relaxed));
-            // The next entries are read while the last ones are removed, unless these are too few for a step.
+            // Read the next entries while removing the previous ones, unless those are too few for a step.
             let full = if due.len() >= effort.step_entries() { std::mem::take(&mut due) } else { Vec::new() };
             let is_removing = AtomicBool::new(true);
             let removal =
@@ -208,7 +211,8 @@ impl<'a> Look<'a> {
         Ok(())
     }
 
-    /// People may set another policy while a large directory is collected.
+    /// Returns whether the directory's rule is unchanged. Users may set another policy while a large
+    /// directory is being collected.
     async fn has_same_rule(&self) -> Result<bool, ClientError> {
         let round = self.round;
         let mut places = Places::default();
@@ -216,7 +220,7 @@ impl<'a> Look<'a> {
         Ok(round.rule(&places, self.directory) == *self.visit.rule())
     }
 
-    /// Removes entries that no policy keeps. With `are_last`, the look ends with them.
+    /// Removes entries that no policy keeps. `are_last` means that the scan ends with these entries.
     async fn remove(
         &mut self,
         mut due: Vec<pb::Entry>,
@@ -239,8 +243,8 @@ impl<'a> Look<'a> {
         }
         if result.is_ok() && !self.round.is_stopped() {
             let steps = local.chunks(effort.step_entries());
-            // Most directories need one step, and the time of the next look goes with it. That time must be
-            // right if entries are left.
+            // Most directories need one step, so the time of the next scan is sent with that step. The time
+            // must be correct even if entries are left.
             self.planned = (are_last && steps.len() == 1).then(|| self.visit.soonest());
             let replies = join_all(steps.map(|step| self.collect(step))).await;
             let mut local = local.into_iter();
@@ -303,8 +307,8 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// The name before this one, if another shard still has it (GC-2). The directory's shard checks its own
-    /// names itself.
+    /// Returns the inode's previous name, if another shard still has it (GC-2). The directory's shard checks
+    /// its own names.
     async fn older_name_elsewhere(&self, entry: &pb::Entry) -> Result<Option<DeadName>, ClientError> {
         let Some(older) = older_name(entry) else { return Ok(None) };
         let directory = InodeId(older.directory);
@@ -321,7 +325,7 @@ impl<'a> Look<'a> {
     async fn remove_inode(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
         let context = self.round.context;
         let target = InodeId(entry.target);
-        // To ask costs far less than a transaction that is refused.
+        // Checking first costs far less than a transaction that is refused.
         if target.is_directory() && has_dead_entries(&context.upkeep, target).await? {
             return Ok(Fate::Filled);
         }
@@ -342,7 +346,7 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// Notes what has become of entries, for the next look and for people.
+    /// Records the outcomes of entries, for the next scan and for progress reports.
     fn note(&mut self, ended: Vec<(pb::Entry, Fate)>) {
         let context = self.round.context;
         let now = self.round.context.now();
@@ -376,15 +380,15 @@ impl<'a> Look<'a> {
             task.spans_done += gone.entries;
             task.bytes_done = task.bytes_done.saturating_add(gone.bytes);
         });
-        // The eraser asks all shards. Where a policy gives blocks to smaller files, these wait for its next
-        // regular round.
+        // The eraser queries all shards, so wake it only if there are blocks. Where a policy gives blocks to
+        // smaller files, those blocks wait for the eraser's next regular round.
         if has_blocks {
             context.made_garbage();
         }
     }
 }
 
-/// Reads a page, and further ones for as long as a removal is under way, up to `limit` entries. In a busy
+/// Reads one page, and further pages while a removal is in progress, up to `limit` entries. In a busy
 /// directory pages are short, because the shard skips many entries.
 async fn read(
     entries: &mut DeadEntries,
@@ -407,7 +411,8 @@ fn goes((entry, verdict): (pb::Entry, Verdict)) -> Option<pb::Entry> {
     (verdict == Verdict::Goes).then_some(entry)
 }
 
-/// What the directory's shard has done with an entry. It does not say why it has left one.
+/// Returns what the directory's shard did with an entry. The shard does not report why it left an entry in
+/// place.
 fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> Fate {
     if reply.left.binary_search(&index).is_ok() {
         if entry.owned && InodeId(entry.target).is_directory() { Fate::Filled } else { Fate::Postponed }
@@ -418,7 +423,7 @@ fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> Fate {
     }
 }
 
-/// False also if the shard refuses the question.
+/// Returns whether a directory has dead entries. Also returns false if the shard refuses the request.
 async fn has_dead_entries(upkeep: &Upkeep, directory: InodeId) -> Result<bool, ClientError> {
     match upkeep.dead_entries(directory).next_page(1).await {
         Ok(page) => Ok(page.is_some_and(|page| !page.is_empty())),

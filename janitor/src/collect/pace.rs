@@ -1,4 +1,4 @@
-//! How hard the collector works now, and the pauses between its requests.
+//! Determines the collector's current effort, and the pauses between its requests.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::context::Context;
 
 /// The longest pause after a request, however long the request took.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Timers cannot make a shorter pause.
+/// The shortest pause that timers can provide.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 pub(super) fn effort(context: &Context) -> Effort {
@@ -24,7 +24,7 @@ pub(super) fn effort(context: &Context) -> Effort {
     kept.max(context.lateness.lock().effort(interval, now))
 }
 
-/// Pauses after requests, so that clients have the shards for the rest of the time.
+/// Pauses after requests, so that the shards are free for clients for the rest of the time.
 pub(super) async fn rest(effort: Effort, began: Instant) {
     let pause = rest_after(began.elapsed(), effort.busy_percent());
     if pause >= PAUSE_MIN {

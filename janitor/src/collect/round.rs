@@ -1,4 +1,5 @@
-//! A round: looks at some directories, and at the deleted trees in them, all by one reading of the snapshots.
+//! A collection round, which scans some directories and the deleted trees in them, all based on one reading
+//! of the snapshots.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,12 +22,12 @@ use super::look::Look;
 use super::pace::{effort, rest};
 use crate::context::Context;
 
-/// Policies are read again after this time, because people may have changed them.
+/// Policies are read again after this time, because users may have changed them.
 pub(super) const DECIDED_FOR: Duration = Duration::from_secs(10);
-/// The most directories whose places are asked for together.
+/// Maximum number of directories whose places are fetched in one request.
 pub(super) const PLACES_TOGETHER: usize = 64;
 
-/// The places that were read a moment ago. Older ones are read again, because people may have changed
+/// A cache of recently read directory places. Older ones are read again, because users may have changed
 /// policies.
 pub(super) struct Known {
     places: Places,
@@ -38,8 +39,8 @@ impl Known {
         Known { places: Places::default(), since: Instant::now() }
     }
 
-    /// Returns the places, with all that decide about a directory. If it must ask for them, it also asks for
-    /// `upcoming` directories.
+    /// Returns the places, including all that determine the rule of `directory`. If a request is needed, it
+    /// also prefetches the `upcoming` directories.
     pub async fn of(
         &mut self,
         round: &Round<'_>,
@@ -65,11 +66,11 @@ impl Known {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limit {
     pub cut: Cut,
-    /// The limit from which the cut follows.
+    /// The limit in bytes from which the cut was computed.
     pub bytes: u64,
 }
 
-/// What all removals of one round are based on.
+/// The state on which all removals of one round are based.
 pub(super) struct Round<'a> {
     pub context: &'a Context,
     pub keepers: Keepers,
@@ -78,13 +79,13 @@ pub(super) struct Round<'a> {
     /// The time when the snapshots were read. An entry is due if it was due then (GC-5).
     pub now: Time,
     pub grace_ns: u64,
-    /// Of the cluster.
+    /// The cluster's level.
     pub level: u32,
     pub share: Share,
     pub job: Option<&'a pb::Job>,
     pub limit: Option<Limit>,
     stopped: AtomicBool,
-    /// Read when the first anchor is looked at.
+    /// The longest retention, read when the first anchor is scanned.
     longest: OnceCell<Longest>,
 }
 
@@ -111,8 +112,8 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// Returns `None` if the round must wait, because a move is under way for so long that directories may be
-    /// elsewhere than their rows say.
+    /// Begins a round. Returns `None` if the round must wait, because a move has been in progress for so long
+    /// that directories may not be where their rows say.
     pub async fn begin(
         context: &'a Context,
         share: Share,
@@ -123,9 +124,9 @@ impl<'a> Round<'a> {
         Ok((!collect::has_to_wait(&transactions, round.now, round.grace_ns)).then_some(round))
     }
 
-    /// Whether people have paused collection or cancelled the job, or the shares have changed. People may
-    /// pause it because it removes what they need, so this is asked before every step. A round that was
-    /// stopped does not continue.
+    /// Returns whether a user has paused collection or cancelled the job, or the shares have changed. A user
+    /// may pause collection because it is removing data that they need, so this is checked before every step.
+    /// A stopped round never resumes.
     pub fn is_stopped(&self) -> bool {
         let goes_on = match self.limit {
             Some(_) => self.context.collects() && self.context.works(),
@@ -138,7 +139,7 @@ impl<'a> Round<'a> {
         if self.limit.is_some() { Destroyer::HistoryLimit } else { Destroyer::Collection }
     }
 
-    /// Stops the round if people have raised or lifted its limit.
+    /// Stops the round if a user has raised or removed its limit.
     async fn check_limit(&self) -> Result<(), ClientError> {
         let Some(limit) = self.limit else { return Ok(()) };
         let report = self.context.upkeep.stored_totals(limit.cut.top).await?;
@@ -147,7 +148,7 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Asks the shards for all places that decide about a directory, and for the round's limit.
+    /// Fetches all places that determine a directory's rule from the shards, and rechecks the round's limit.
     pub async fn learn(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
         self.check_limit().await?;
         if directory.is_anchor() {
@@ -186,11 +187,11 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Looks at directories of one host, and adds what is removed to `gone`. Returns whether the shards have
-    /// refused none of them.
+    /// Scans directories of one host, and adds what is removed to `gone`. Returns true if the shards refused
+    /// none of the directories.
     ///
     /// # Errors
-    /// A shard has not answered. Looks at other directories would fail, too.
+    /// Fails if a shard did not reply, since scans of other directories would fail too.
     pub async fn look_at(&self, directories: Vec<InodeId>, gone: &mut Sum) -> Result<bool, ClientError> {
         let known = Mutex::new(Known::new());
         let under_way = AtomicUsize::new(0);
@@ -210,7 +211,7 @@ impl<'a> Round<'a> {
             let Some((directory, removed, left)) = looks.next().await else { return result };
             let left = left.unwrap_or_else(|error| {
                 tracing::debug!(%error, %directory, "directory not collected yet");
-                // A refusal is about this directory only.
+                // A refusal affects only this directory.
                 result = if error.refusal().is_some() { result.clone().map(|_| false) } else { Err(error) };
                 Left::default()
             });
@@ -245,8 +246,8 @@ impl<'a> Round<'a> {
     async fn decide(&self, places: &mut Places, directory: InodeId) -> Result<Rule, ClientError> {
         let pins = self.keepers.pins();
         let upkeep = &self.context.upkeep;
-        // While a shard on a way does not answer, the former parents stay, and the entries are collected all
-        // the same.
+        // While a shard on a snapshot's path does not reply, the former parents are kept, but the entries are
+        // still collected.
         if places.has_former_parents(directory)
             && let Ok(ways) = self.keepers.ways(upkeep).await
         {

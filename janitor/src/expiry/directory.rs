@@ -1,5 +1,5 @@
-//! One look of expiry at a directory: which of its files are due, the check of their place, and their
-//! deletion (JA-16).
+//! Expiry in one directory: finds the files that are due, checks the directory's location, and deletes the
+//! files (JA-16).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,27 +22,28 @@ use super::{Round, expiry_of};
 use crate::aging::{Found, Look, WHOLE_INTERVALS, is_gone};
 use crate::context::PAGE;
 
-/// An older listing deletes nothing. An unlink does not notice that its file was touched, or that its
-/// directory was moved.
+/// Maximum age of a listing from which files are deleted. An unlink does not notice that its file was
+/// touched, or that its directory was moved.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
-/// Files that are asked at the same time whether they are open.
+/// Number of concurrent requests that check whether files are open.
 const STATS_AT_ONCE: usize = 32;
 
 /// Whether the files of a directory may expire now.
 enum Standing {
     Expires {
         age_ns: u64,
-        /// Since when it has its path.
+        /// The time since which the directory has had its current path.
         placed_at: Time,
     },
-    /// Nothing expires in it, nor in the directories that inherit from it.
+    /// No file expires in the directory, or in the directories that inherit from it.
     Spared,
-    /// It or a directory above it is being moved, or was removed.
+    /// The directory or one of its ancestors is being moved, or was removed.
     Unknown,
 }
 
 impl Round<'_> {
-    /// `age_ns` is that of the tree in which the walk has found the directory.
+    /// Deletes the expired files of a directory. `age_ns` is the expiry age of the tree in which the walk
+    /// found the directory.
     pub(super) async fn directory(
         &mut self,
         directory: InodeId,
@@ -79,14 +80,14 @@ impl Round<'_> {
         if self.deleted > deleted_before {
             self.prune(directory).await;
         }
-        // A listing shows all that decides, so a large directory needs no thorough looks between the whole
-        // walks.
+        // A listing contains everything that the decision depends on, so a large directory needs no thorough
+        // scans between full walks.
         let interval = context.settings.tier_interval.saturating_mul(WHOLE_INTERVALS);
         Ok(look.end(agenda, BTreeSet::new(), interval))
     }
 
-    /// The entries that are due, each with the inode that its unlink must expect. Notes the others in the
-    /// agenda.
+    /// Returns the entries that are due, each with the inode that its unlink must expect. Adds the entries
+    /// that are due later to the agenda.
     fn due_among(
         &self,
         entries: Vec<pb::Entry>,
@@ -106,8 +107,8 @@ impl Round<'_> {
         due
     }
 
-    /// Leaves the files that a program has open to a later round. A log may be quiet for long, and a database
-    /// may write only its journal.
+    /// Postpones the files that a program has open to a later round. A log may be quiet for a long time, and
+    /// a database may write only its journal.
     async fn without_open(
         &self,
         due: Vec<(pb::Entry, InodeId)>,
@@ -131,7 +132,8 @@ impl Round<'_> {
         Ok(file.in_use_until > context.now().0 || Internal(&context.client).has_lock(&file).await?)
     }
 
-    /// Reads the policy before the way. So a directory that moves in between counts as just placed.
+    /// Determines whether files in a directory may expire. The policy is read before the path, so a directory
+    /// that moves in between counts as just placed.
     async fn standing(&self, directory: InodeId) -> Result<Standing, ClientError> {
         // A pause must be seen during a long round.
         self.context.map.refresh();
@@ -151,8 +153,8 @@ impl Round<'_> {
             }
             let entry = self.context.upkeep.entry_of_directory(here).await?;
             let Some(DirectoryEntry { parent, name, since, .. }) = entry else { break };
-            // An upload ends as a whole, or its object would lack parts. A move removes its source, so its
-            // copy must stay whole.
+            // An upload must expire as a whole, or its object would lack parts. A move removes its source, so
+            // its copy must stay complete.
             if name == UPLOADS || name.starts_with(MOVING.as_bytes()) {
                 return Ok(Standing::Spared);
             }
@@ -162,8 +164,8 @@ impl Round<'_> {
         Ok(Standing::Unknown)
     }
 
-    /// The source decides what such a copy has. A deletion there would stop the follower, and might take the
-    /// last copy of a file.
+    /// Returns whether a directory is a follower's copy, whose contents only the source determines. A
+    /// deletion there would stop the follower, and might remove the last copy of a file.
     async fn is_followers_copy(&self, directory: InodeId) -> Result<bool, ClientError> {
         let key = self.context.client.names_in(directory, format!("inode {directory}"))?.key(FOLLOWER_KEY)?;
         Ok(key.get().await?.is_some())
@@ -194,7 +196,7 @@ impl Round<'_> {
     }
 }
 
-/// What [`judge`] reads of an entry of the listing's last page.
+/// Converts an entry of the listing's last page, keeping the fields that [`judge`] reads.
 fn to_wire(entry: Entry, listing: &Listing) -> pb::Entry {
     let attributes = |file: Metadata| pb::Attributes {
         inode: file.inode.0,

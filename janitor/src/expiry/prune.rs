@@ -1,5 +1,5 @@
-//! A directory that the S3 gateway made for its keys goes with its last file, as after a deletion through S3.
-//! It stays if settings or permissions would end with it.
+//! Removes a directory that the S3 gateway created for its keys once its last file is gone, as after a
+//! deletion through S3. The directory is kept if settings or permissions would be lost with it.
 
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Death, ListOptions, Metadata, Refusal, Replace};
@@ -20,7 +20,7 @@ fn is_implied(directory: &Metadata) -> bool {
     record::find(&directory.xattrs, IMPLIED).is_some() && !is_object(directory)
 }
 
-/// Compares them with those that its owner would get for a new directory.
+/// Returns whether a directory's permissions differ from those that its owner would get for a new directory.
 fn has_own_permissions(directory: &Metadata, parent: &Metadata) -> bool {
     let parent = parent.permissions();
     let new = Creation::asked(InodeType::Directory, None, USUAL_UMASK, directory.gid);
@@ -28,7 +28,7 @@ fn has_own_permissions(directory: &Metadata, parent: &Metadata) -> bool {
 }
 
 impl Round<'_> {
-    /// Removes this directory and those above it while they are empty. A failure only leaves them there.
+    /// Removes this directory and its ancestors while they are empty. A failure only leaves them in place.
     pub(super) async fn prune(&self, mut directory: InodeId) {
         loop {
             match self.prune_one(directory).await {
@@ -54,8 +54,8 @@ impl Round<'_> {
             return Ok(None);
         }
         let died_at = self.context.upkeep.remove_directory(&entry).await?;
-        // A removal has no conditions on attributes, so the directory may have become an object after the
-        // look at it.
+        // A removal cannot be conditional on attributes, so the directory may have become an object after it
+        // was checked.
         if is_object(&client.stat_inode(directory).await?) {
             let DirectoryEntry { parent, name, since, .. } = entry;
             let death =
@@ -66,7 +66,8 @@ impl Round<'_> {
         Ok(Some(entry.parent))
     }
 
-    /// An object that has stepped aside for a directory gets the name back, unless that is taken again.
+    /// Renames an object that was moved out of a directory's way back to its original name, unless that name
+    /// is taken again.
     async fn give_name_back(&self, removed: &DirectoryEntry) -> Result<(), ClientError> {
         let Some(beside) = key::beside(&removed.name) else { return Ok(()) };
         let parent = self.context.client.names_in(removed.parent, format!("inode {}", removed.parent))?;

@@ -1,5 +1,5 @@
-//! `expire` on `.eggs-uploads` ends whole multipart uploads, by the time since they began. Only its own
-//! policy does: one that it inherits is meant for objects.
+//! `expire` on `.eggs-uploads` aborts whole multipart uploads, based on the time since they began. Only that
+//! directory's own policy has this effect, because an inherited policy is meant for objects.
 
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Entry, ListOptions, Refusal};
@@ -52,8 +52,8 @@ impl Round<'_> {
         Ok(Record::read(&xattrs, upload.0, (0, 0)).key.unwrap_or_default())
     }
 
-    /// Removes the parts and then the directory, as the gateway does. A completion that has begun fails, or
-    /// has borrowed the parts already.
+    /// Removes the parts and then the directory, as the gateway does. A completion that is in progress either
+    /// fails or has already borrowed the parts.
     async fn end_upload(&mut self, uploads: InodeId, upload: Entry) -> Result<(), ClientError> {
         let context = self.context;
         let options = ListOptions { page: PAGE, ..ListOptions::default() };

@@ -1,8 +1,8 @@
-//! Keeps an image of the cluster's machines out of an export's bucket. Unlike a copy, an image has the same
-//! birthmarks.
+//! Keeps a cluster that runs from an image of this cluster's machines out of an export's bucket. Unlike a
+//! copy, an image has the same store fingerprints.
 //!
-//! The bucket has the latest [reign](eggs_proto::reigns) in the marker of a directory, which programs do not
-//! take for a file.
+//! The bucket stores the latest [leader epoch](eggs_proto::reigns) in a directory marker, which programs do
+//! not mistake for a file.
 
 use eggs_cloud::{Bucket, ErrorKind, Metadata};
 use eggs_proto::names::EXPORT_OWNER;
@@ -12,8 +12,8 @@ use super::Unfinished;
 
 const REIGN: &str = "reign";
 
-/// Stores the last of `known` in the bucket, unless another cluster has been there. An export without an
-/// owner was just added or restored, and takes the bucket over.
+/// Stores the last leader epoch of `known` in the bucket, unless another cluster has written there. An export
+/// without an owner was just added or restored, and takes the bucket over.
 pub(super) async fn mark(
     bucket: &Bucket,
     export: &pb::Export,
@@ -30,7 +30,8 @@ pub(super) async fn mark(
     unless_refused(bucket.put(&key, Vec::new(), &metadata).await)
 }
 
-/// If the server has no markers, or the credentials do not cover this one, the export goes without it.
+/// Ignores a refusal. If the server does not support markers, or the credentials do not cover this one, the
+/// export runs without it.
 fn unless_refused<T: Default>(answer: eggs_cloud::Result<T>) -> Result<T, Unfinished> {
     match answer {
         Err(error) if error.may_concern_one_key() && error.kind() != ErrorKind::Away => {

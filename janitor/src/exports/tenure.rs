@@ -1,7 +1,7 @@
-//! Keeps two janitors from working on one export at a time (TI-5).
+//! Prevents two janitors from working on the same export concurrently (TI-5).
 //!
-//! A late upload of one janitor would replace a newer object of the other one, and no later round would
-//! notice. The watched map may be of any age, so a janitor that has exports asks the registry itself.
+//! A late upload by one janitor would replace a newer object from the other, and no later round would notice.
+//! The watched map may be arbitrarily old, so a janitor that has exports queries the registry directly.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::context::Context;
 
-/// Several tries fit into one [`TENURE`].
+/// Interval between confirmations, short enough that several attempts fit into one [`TENURE`].
 const CONFIRM_EVERY: Duration = Duration::from_secs(2);
 
-/// A map, and a moment before the registry has said that it is the present one.
+/// A map, and a time from before the registry confirmed it as current.
 #[derive(Clone)]
 struct Confirmed {
     map: Arc<pb::ClusterMapReply>,
@@ -43,7 +43,7 @@ impl<'a> Tenures<'a> {
         Tenures { context, confirmed, wanted: Notify::new(), has_had_company: AtomicBool::new(false) }
     }
 
-    /// Asks the registry while this janitor has exports. Never returns.
+    /// Regularly confirms the map with the registry while this janitor has exports. Never returns.
     pub async fn confirm(&self) {
         let mut maps = self.context.map.receiver();
         let mut next = Instant::now();
@@ -65,8 +65,8 @@ impl<'a> Tenures<'a> {
         }
     }
 
-    /// Runs `work` once the janitor before has stopped, and drops it when the export is no longer known to be
-    /// this janitor's.
+    /// Runs `work` once the previous janitor has stopped, and drops it when the export is no longer known to
+    /// belong to this janitor.
     pub async fn hold(&self, id: u64, work: impl Future<Output = ()>) {
         let mut first = self.confirmed.subscribe();
         let later = self.confirmed.subscribe();
@@ -82,7 +82,7 @@ impl<'a> Tenures<'a> {
             work.await;
         };
         tokio::select! {
-            // After the process has stood still, the work must not get another turn.
+            // After the process has been stalled, the work must not be polled again before the expiry check.
             biased;
             () = self.until_lost(id, later) => {}
             () = handed_over => {}

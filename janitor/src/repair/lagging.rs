@@ -8,7 +8,8 @@ use eggs_janitor_core::lap::{Flight, Lap, Standings};
 use super::{LOOK, Round};
 use crate::context::Context;
 
-/// If all other janitors fail, a slow one is better than none.
+/// Returns whether another janitor is working normally. If all others are failing, a slow janitor is better
+/// than none.
 pub(super) fn can_others_take_over(context: &Context) -> bool {
     let map = context.map.get();
     let mut members = map.janitor.iter().flat_map(|janitor| &janitor.members);
@@ -16,7 +17,7 @@ pub(super) fn can_others_take_over(context: &Context) -> bool {
 }
 
 impl Round {
-    /// Compares this janitor with the others, until it is dropped.
+    /// Compares this janitor's speed with the others until the future is dropped.
     pub(super) async fn watch_for_lag(&self) -> Infallible {
         let mut start = self.standings();
         let mut failures = 0;
@@ -40,7 +41,8 @@ impl Round {
         }
     }
 
-    /// Whether it has blocks of a lost disk to rebuild, and neither users nor its settings hold it back.
+    /// Returns whether this janitor has blocks of a lost disk to rebuild, and is throttled by neither users
+    /// nor its settings.
     fn works_flat_out(&self) -> bool {
         let settings = &self.context.settings;
         let is_limited = settings.repair_rate > 0 || settings.disk_share < 100;

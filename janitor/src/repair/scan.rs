@@ -15,23 +15,25 @@ use futures_util::stream::{self, StreamExt};
 use crate::context::{Context, PAGE};
 use crate::repair::span::Bad;
 
-/// How many files are asked for their spans at the same time.
+/// Number of files whose spans are fetched concurrently.
 pub(crate) const FILES_IN_FLIGHT: usize = 16;
-/// Shards that are asked for their first page at the same time. While repair fills the links, each answer
-/// takes long.
+/// Number of shards whose first page is fetched concurrently. While repair saturates the links, each reply is
+/// slow.
 const SHARDS_IN_FLIGHT: usize = 32;
 /// A span that has been in progress for this long is moved off a disk. Most are complete before that and need
 /// no attention.
 const IN_PROGRESS: Duration = Duration::from_secs(10);
-/// A block that was not written within this time after its span was placed is not expected any more. A living
-/// writer has it placed elsewhere earlier. If it arrives nevertheless, it is found when the disk is searched
-/// again.
+/// A block that was not written within this time after its span was placed is no longer expected. A live
+/// writer would have had it placed elsewhere before then. If the block still arrives, the next search of the
+/// disk finds it.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(150);
 
-/// What did not answer in a round. The round continues without it, and reports it at the end.
+/// The failed requests of a round. The round continues without their results, and reports the first failure
+/// at the end.
 #[derive(Debug, Default)]
 pub(crate) struct Unanswered {
-    /// These shards are not asked again in this round, since every question would take a whole deadline.
+    /// Shards that did not reply. They are not queried again in this round, since every request would take a
+    /// whole deadline.
     silent: BTreeSet<ShardId>,
     first: Option<ClientError>,
 }
@@ -41,13 +43,13 @@ impl Unanswered {
         self.silent.contains(&shard)
     }
 
-    /// Returns the answer, unless it is an error.
+    /// Returns a successful reply, or records the error and returns `None`.
     pub fn note<T>(&mut self, shard: ShardId, answer: Result<T, ClientError>) -> Option<T> {
         answer.map_err(|error| self.failed(shard, error)).ok()
     }
 
     fn failed(&mut self, shard: ShardId, error: ClientError) {
-        // A shard that refuses a request answers other ones.
+        // A shard that refuses one request still replies to others.
         if error.refusal().is_none() {
             self.silent.insert(shard);
         }
@@ -104,7 +106,7 @@ async fn on_disk_of_shard(
     found: &mut impl FnMut(SpanKey, &Span),
 ) -> Result<u64, ClientError> {
     let mut waiting = 0;
-    // Between two pages, a span can join a file of an earlier one (SH-34). So a disk that seems empty is
+    // Between two pages, a span can join a file on an earlier page (SH-34), so a disk that seems empty is
     // listed twice.
     let mut is_repeated = page.more;
     loop {
@@ -139,16 +141,16 @@ async fn on_disk_of_shard(
     Ok(waiting)
 }
 
-/// Whether the garbage of a disk must be erased before the disk is empty, because a backup may name it until
-/// then (BK-2).
+/// Returns whether a disk's garbage must be erased before the disk counts as empty, because a backup may
+/// reference it until then (BK-2).
 fn awaits_erasure(context: &Context, service: BlockServiceId) -> bool {
     let erases = |disk: &Disk| disk.presence() == Presence::Here && !disk.read_only;
     context.map.get().backup_settings.is_some() && context.disks().get(service).is_some_and(erases)
 }
 
-/// Finds the spans of a file in writing, or of one that its writer has left. They are moved like those of
-/// published files, and the writer notices nothing. Returns true if a span is in progress whose end must be
-/// awaited.
+/// Finds the spans of a file that is being written, or that its writer has abandoned. They are moved like the
+/// spans of published files, without the writer noticing. Returns true if a span is in progress and must be
+/// waited for.
 async fn is_waited_for(
     context: &Context,
     file: &pb::ServiceFile,
@@ -157,8 +159,8 @@ async fn is_waited_for(
 ) -> Result<bool, ClientError> {
     let id = InodeId(file.file);
     if file.deadline == 0 || !context.moves_in_writing() {
-        // Some replicas have an older version, which does not move blocks of such files. These files end with
-        // their deadlines.
+        // Some replicas run an older version, which cannot move blocks of such files. Wait until these files
+        // reach their deadlines.
         return Ok(true);
     }
     let changed_at = Time(file.deadline.saturating_sub(EDEN_DEADLINE.as_nanos() as u64));
@@ -166,7 +168,7 @@ async fn is_waited_for(
     let mut spans = present(context.upkeep.spans_in_writing(id).await)?;
     // Copies of blocks have no spans of their own: soon they belong to a span, or they are garbage.
     let Some(last) = spans.pop() else {
-        // If it is gone, its span may have joined a file that was listed before (SH-34).
+        // If the file is gone, its span may have joined a file that was listed earlier (SH-34).
         let now = context.upkeep.files_of_service(id.shard(), service.0, InodeId(id.0 - 1), 1).await?;
         return Ok(unchanged < WRITTEN_WITHIN || now.files.first().is_none_or(|first| first.file != id.0));
     };
@@ -192,8 +194,8 @@ async fn check_written(context: &Context, span: &Span) -> Option<bool> {
     is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize)
 }
 
-/// Whether enough blocks of a span exist to rebuild the others. `None` if disks that do not answer may have
-/// them.
+/// Returns whether enough blocks of a span exist to rebuild the others, or `None` if that depends on disks
+/// that did not reply.
 fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
     let count = |which: fn(&BlockVerdict) -> bool| verdicts.iter().filter(|verdict| which(verdict)).count();
     let right = count(|verdict| *verdict == BlockVerdict::Right);
@@ -201,7 +203,8 @@ fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
     (right >= data || right + unknown < data).then_some(right >= data)
 }
 
-/// The spans of a file. Leaves out the last span of a file in writing until enough of its blocks are written.
+/// Returns the spans of a file. For a file that is being written, the last span is omitted until enough of
+/// its blocks are written.
 pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Vec<Span>, ClientError> {
     let mut spans = match context.client.spans(file).await {
         Err(error) if error.is_not_found() => present(context.upkeep.spans_in_writing(file).await)?,
@@ -215,7 +218,7 @@ pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Ve
     Ok(spans)
 }
 
-/// A file that was purged meanwhile has no spans.
+/// Treats a file that was purged in the meantime as having no spans.
 pub(crate) fn present(spans: Result<Vec<Span>, ClientError>) -> Result<Vec<Span>, ClientError> {
     match spans {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
@@ -227,14 +230,14 @@ pub(crate) fn has_block_on(span: &Span, service: BlockServiceId) -> bool {
     span.all_blocks().any(|block| block.block_service == service.0)
 }
 
-/// Reported blocks after a check.
+/// The result of checking reported blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Reported {
-    /// Bad blocks …
+    /// The blocks that were confirmed as bad.
     pub bad: Bad,
-    /// … and the spans that they are in.
+    /// The spans that contain bad blocks, with their reports.
     pub spans: BTreeMap<SpanKey, (Span, Vec<pb::BadBlock>)>,
-    /// Blocks that are right, or belong to no file any more.
+    /// Reports of blocks that are intact, or no longer belong to a file.
     pub forget: Vec<pb::BadBlock>,
 }
 
@@ -252,7 +255,8 @@ pub(crate) async fn reported(
         if unanswered.is_silent(file.shard()) {
             continue;
         }
-        // Without its file, the span of a block is unknown. The next scrub finds it again.
+        // If the report names no file, the span of the block is unknown. The next scrub finds the block
+        // again.
         let spans = if file.is_file() { present(context.client.spans(file).await) } else { Ok(Vec::new()) };
         let Some(spans) = unanswered.note(file.shard(), spans) else { continue };
         for report in reports {
@@ -265,8 +269,8 @@ pub(crate) async fn reported(
             }
         }
     }
-    // All blocks are checked together, so the disks work at the same time, and a silent one costs a single
-    // wait.
+    // Check all blocks together, so that the disks work concurrently and an unresponsive disk costs only one
+    // timeout.
     let verdicts = context.upkeep.check_blocks(expect).await;
     for ((file, span, report), mut verdict) in suspects.into_iter().zip(verdicts) {
         if matches!(verdict, BlockVerdict::Right) && disks.is_bucket(BlockServiceId(report.block_service)) {
@@ -279,15 +283,15 @@ pub(crate) async fn reported(
                 let key = SpanKey { file, offset: span.offset };
                 result.spans.entry(key).or_insert_with(|| (span, Vec::new())).1.push(report);
             }
-            // It is asked again later.
+            // The block is checked again later.
             BlockVerdict::Refused(_) | BlockVerdict::Unknown(_) => {}
         }
     }
     result
 }
 
-/// Reads a reported object. One that stays corrupt is read again only now and then, since a cloud charges for
-/// it.
+/// Reads a reported object. An object that stays corrupt is reread only occasionally, since cloud providers
+/// charge for reads.
 async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64) -> BlockVerdict {
     const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_hours(6);
     context.corrupt_objects.lock().retain(|_, read_at| read_at.elapsed() < AGAIN_AFTER);
@@ -302,9 +306,11 @@ async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64)
     verdict
 }
 
-/// Reports about blocks on disks that answer, by file. If a disk is gone and `empty`, all of its blocks are
-/// repaired and the reports can be forgotten. Until then they wait, because the disk may return, as do those
-/// of a disk that is away or not known here yet. Reports about a forgotten disk went with it.
+/// Returns the reports about blocks on online disks, grouped by file.
+///
+/// If a disk is gone and in `empty`, all of its blocks are repaired, and its reports are added to `forget`.
+/// Until then they are kept, because the disk may return. Reports for a disk that is offline or not yet known
+/// here are kept too. Reports about a forgotten disk were removed with it.
 fn to_look_at(
     disks: &Disks,
     empty: &BTreeSet<BlockServiceId>,
@@ -328,7 +334,7 @@ fn block_of<'a>(span: &'a Span, report: &pb::BadBlock) -> Option<&'a pb::Block> 
     span.all_blocks().find(|block| block.block_service == report.block_service && block.block == report.block)
 }
 
-/// What should be found at the place of a block.
+/// Returns the size and checksum that a block is expected to have.
 pub(crate) fn expected(span: &Span, block: &pb::Block) -> pb::ExpectedBlock {
     let size = span.sized_blocks().find(|(known, _)| known.block == block.block).map_or(0, |(_, size)| size);
     pb::ExpectedBlock { block_service: block.block_service, block: block.block, size, crc: block.crc }

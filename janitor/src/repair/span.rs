@@ -18,16 +18,15 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::refit;
 
-/// How often a block is placed elsewhere after it could not be written. Then the span waits for the next
-/// round.
+/// Maximum number of attempts to place and write a block. After that the span waits for the next round.
 const TRIES: usize = 3;
 /// How long to try to read a block that a repair needs, since hosts may restart.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for a span that has lost too much. Its blocks are requested only once, since most cannot be read
-/// and there may be many such spans.
+/// The read timeout for a span that has lost too many blocks. Its blocks are requested only once, since most
+/// cannot be read and there may be many such spans.
 const LOST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A host is slow if one block takes longer to reach it than this, and than all the blocks took from which it
-/// was rebuilt.
+/// A host is slow if writing one block to it takes longer than this, and longer than reading all the blocks
+/// from which that block was rebuilt.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How often a long repair checks that it is still needed.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
@@ -169,7 +168,7 @@ pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result
     Ok((all, last))
 }
 
-/// What to do with a span.
+/// The blocks of a span to replace, and where they may go.
 #[derive(Default)]
 struct Wanted {
     need: Need,
@@ -182,7 +181,7 @@ async fn replace(
     key: SpanKey,
     mut wanted: impl FnMut(&Span) -> Wanted,
 ) -> Result<Fixed, ClientError> {
-    // Services that could not be written to. The shard knows the others to avoid.
+    // Services to which a write has failed. The shard knows which other services to avoid.
     let mut avoid: BTreeSet<u64> = BTreeSet::new();
     let mut cannot_be_read = false;
     let mut replaced = Vec::new();
@@ -192,7 +191,7 @@ async fn replace(
         };
         let Wanted { need, only } = wanted(&span);
         let lost = need.lost();
-        // A cloud charges for every attempt, and nothing can rebuild an object.
+        // Cloud providers charge for every attempt, and an object cannot be rebuilt.
         if span.is_object() && !need.rebuild.is_empty() {
             return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: true });
         }
@@ -211,8 +210,8 @@ async fn replace(
         let charge = context.share().charge(need.block_bytes);
         context.repair.take(charge.saturating_mul(most as u64)).await;
         let began = Instant::now();
-        // Only lost blocks are in a hurry. Spreading brings them to the slow host later, if they belong
-        // there.
+        // Only lost blocks are urgent enough to avoid a slow host. Spreading moves them to that host later,
+        // if they belong there.
         let hurries = !need.rebuild.is_empty() && !lost;
         let slow = if hurries { context.upkeep.slow_disks(&span) } else { Vec::new() };
         let around = Box::pin(place_around(context, key.file, &span, &steps[0], &avoid, &slow)).await;
@@ -221,7 +220,7 @@ async fn replace(
             Some(placed) => Ok(placed),
             None => place(context, key.file, &span, steps, &avoid, &only).await,
         };
-        // Blocks for which there is no room do not hold up the others.
+        // Blocks for which there is no space must not delay the others.
         let moving = placed.as_ref().map_or(0, |(moved, _)| moved.len());
         context.repair.give_back(charge.saturating_mul((most - moving) as u64));
         let (moved, placement) = placed?;
@@ -245,8 +244,8 @@ async fn replace(
             Ok(()) => {
                 context.garbage.notify_one();
                 replaced.extend(moved);
-                // If there was no room for the others, and there still is none, that is the result for the
-                // span.
+                // If some blocks had no space, loop to try them again. If there is still no space, that error
+                // is the result for the span.
                 if all {
                     return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
                 }
@@ -293,14 +292,14 @@ async fn until_relieved(context: &Context) {
     context.until(|map| Share::of(map, context.boot) == Share::NONE && is_slow()).await;
 }
 
-/// Whether another janitor has been quicker.
+/// Returns whether the span has changed, for example because another janitor repaired it first.
 async fn has_changed(context: &Context, key: SpanKey, span: &Span) -> bool {
     let now = context.upkeep.span_of(key.file, key.offset).await;
     now.is_ok_and(|now| now.is_none_or(|now| now.blocks != span.blocks))
 }
 
-/// A span that its disks have lost goes on with its copy in a bucket, and a bad copy is dropped. Returns the
-/// blocks that the span has lost so.
+/// Switches a span that is lost on the disks to its copy in a bucket, or drops a bad copy. Returns the blocks
+/// that were removed from the span.
 async fn change_copy(
     context: &Context,
     file: InodeId,
@@ -317,7 +316,7 @@ async fn change_copy(
             kept => kept.map(|_| Some(span.all_blocks().filter(|block| *block != object).map(id).collect())),
         };
     }
-    // Even a doubtful copy stays while the disks do not have the span.
+    // Even a doubtful copy is kept while the span cannot be read from the disks.
     if need.drops_copy && !need.lost() {
         context.upkeep.drop_copy(file, span, need.rebuild.len() + need.away.len()).await?;
         return Ok(Some(vec![id(object)]));
@@ -326,7 +325,7 @@ async fn change_copy(
 }
 
 enum Failed {
-    /// The copies were given up, because their host is slow or the span has changed.
+    /// The copies were abandoned, because their host is slow or the span has changed.
     Left,
     /// This janitor is too slow, and has no share any more.
     Relieved,
@@ -335,8 +334,8 @@ enum Failed {
     Span(ClientError),
 }
 
-/// Whether too few blocks of a span can be read. `lost`: this was known already, so hosts that do not answer
-/// mean the same.
+/// Returns whether an error means that too few blocks of a span can be read. If the span was already known to
+/// be `lost`, unreachable hosts count too.
 fn is_unreadable(error: &ClientError, lost: bool) -> bool {
     match error {
         // More blocks are damaged than were reported.
@@ -346,7 +345,8 @@ fn is_unreadable(error: &ClientError, lost: bool) -> bool {
     }
 }
 
-/// Places copies for the first steps for which there is room. Also returns the blocks that they replace.
+/// Places copies for the first of `steps` for which there is space. Also returns the blocks that the copies
+/// replace.
 async fn place(
     context: &Context,
     file: InodeId,
@@ -376,8 +376,8 @@ async fn place(
     Err(ClientError::Invalid("nothing was placed".to_owned()))
 }
 
-/// Places copies away from the disks of a slow host. `None`: there is no such host, or the span is safe only
-/// with it.
+/// Places copies away from the disks of a slow host. Returns `None` if there is no slow host, or if the span
+/// is only safe with that host.
 async fn place_around(
     context: &Context,
     file: InodeId,
@@ -415,8 +415,8 @@ fn blocks_of(span: &Span, indexes: &[u32]) -> Vec<(BlockServiceId, BlockId)> {
         .collect()
 }
 
-/// Writes one block after the other, so that a span never has more than one in memory, however many it has
-/// lost. `may_leave`: it gives up if a host is slow.
+/// Writes the blocks one at a time, so that a span never has more than one in memory, however many it has
+/// lost. If `may_leave` is set, the write is abandoned when a host is slow.
 async fn write_all(
     context: &Context,
     file: InodeId,
@@ -450,7 +450,7 @@ async fn write_all(
     Ok(proofs)
 }
 
-/// A silent service counts as unreachable after `time`.
+/// Runs a read, and treats the block services as unreachable if it takes longer than `time`.
 async fn within<T>(
     time: Duration,
     reading: impl Future<Output = Result<T, ClientError>>,

@@ -1,4 +1,4 @@
-//! What a janitor has repaired of one disk, and what is left.
+//! Tracks how much of one disk a janitor has repaired, and how much is left.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,16 @@ pub(super) struct Tally {
     /// Spans that this round has found and not repaired yet.
     pub left: u64,
     pub bytes_left: u64,
-    /// The bytes among them that cannot be moved now, because their spans are lost or there is no room.
+    /// The part of `bytes_left` that cannot be moved now, because the spans are lost or there is no free
+    /// space.
     pub bytes_stuck: u64,
     pub lost: u64,
-    /// How many of the spans that are not repaired can lose so many blocks.
+    /// Number of unrepaired spans, keyed by how many more blocks they can lose.
     pub redundancies: BTreeMap<i32, u64>,
-    /// Spans that will be tried again, and why the last one failed.
+    /// Number of spans that will be retried. `trouble` is the reason for the last failure.
     pub failed: u64,
     pub trouble: String,
-    /// The total of the round before, until this round has found everything. On a large disk that takes
+    /// The previous round's total, used until this round has found everything. On a large disk that takes
     /// minutes.
     bytes_expected: u64,
     /// Whether any round has searched the whole disk.
@@ -41,7 +42,7 @@ impl Tally {
         self.bytes_expected.max(self.bytes_done + self.bytes_left)
     }
 
-    /// The round has found all spans on the disk.
+    /// Records that the round has found all spans on the disk.
     pub fn end_count(&mut self) {
         self.bytes_expected = 0;
         self.was_counted = true;
@@ -62,13 +63,13 @@ impl Tally {
         }
     }
 
-    /// Whether nothing of the rest can be done now.
+    /// Returns whether none of the remaining work can be done now.
     pub fn stands_still(&self) -> bool {
         self.bytes_stuck > 0 && self.bytes_left <= self.bytes_stuck
     }
 }
 
-/// Why a span is not repaired.
+/// The reason why a span was not repaired.
 pub(super) enum Left {
     Lost,
     NoRoom(String),

@@ -1,7 +1,7 @@
-//! Repair yields to users, unless a span has no block to spare (JA-18).
+//! Makes repair yield to users, unless a span has no redundancy left (JA-18).
 //!
 //! Blocks are spread evenly, so any host shows whether users are busy. While they are, a janitor repairs one
-//! span at a time, and rests for as long after each.
+//! span at a time, and pauses after each for as long as it took.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -15,21 +15,21 @@ use crate::context::Context;
 
 /// A host's load is measured over this time.
 const SAMPLE: Duration = Duration::from_secs(1);
-/// Users count as busy for this many samples after one that has shown them, since a host may get nothing of
-/// one reader for a moment.
+/// Users count as busy for this many samples after one that showed them busy, since a host may briefly get no
+/// requests from a reader.
 const SAMPLES_KEPT: u32 = 4;
-/// A span that has taken longer has mostly waited for something.
+/// The longest pause after a span. A span that took longer was mostly waiting.
 const REST_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Yielding {
     are_users_busy: watch::Sender<bool>,
-    /// Has the end of the rest.
+    /// Locked for the duration of a turn. Contains the time at which the pause after the last turn ends.
     turn: Mutex<Option<Instant>>,
 }
 
 impl Yielding {
-    /// Asks one host after another, until it is dropped.
+    /// Samples the load of one host after another, until the future is dropped.
     pub async fn watch(&self, context: &Context) -> Infallible {
         let mut busy_for = 0_u32;
         loop {
@@ -43,7 +43,7 @@ impl Yielding {
         *self.are_users_busy.borrow()
     }
 
-    /// Waits until a repair that is not urgent may begin. It keeps the result until it ends.
+    /// Waits until a non-urgent repair may begin. The caller keeps the returned guard until the repair ends.
     pub async fn turn(&self) -> Option<Turn<'_>> {
         let mut are_busy = self.are_users_busy.subscribe();
         let rested = async {

@@ -1,5 +1,5 @@
-//! A restripe rewrites no deleted version. Where no layout is set, it lets their spans follow the drives from
-//! now on.
+//! Handles deleted versions, which a restripe does not rewrite. Where no layout is set, their spans are made
+//! fitted, so that they adapt to the drives from now on.
 
 use std::ops::ControlFlow;
 
@@ -12,8 +12,8 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::jobs;
 
-/// Does so for all that was deleted in a directory, and in its deleted subdirectories. Breaks if the job must
-/// stop.
+/// Makes the spans fitted for everything that was deleted in a directory, and in its deleted subdirectories.
+/// Returns `Break` if the job must stop.
 pub(super) async fn let_follow(
     context: &Context,
     claims: &RecentClaims,
@@ -51,7 +51,7 @@ async fn make_fitted(
     set_fits(context, claims, file, None, &spans).await
 }
 
-/// The collector works beside this.
+/// Treats a missing inode as an empty result, because the collector runs concurrently.
 fn unless_gone<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     result.or_else(|error| if gone(&error) { Ok(T::default()) } else { Err(error) })
 }

@@ -1,5 +1,5 @@
-//! Restripes the versions that their writers have marked, so that a file that is changed all the time does
-//! not keep all its past alive.
+//! Restripes the versions that their writers have marked, so that a constantly changing file does not keep
+//! its whole history alive.
 //!
 //! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further
 //! requests.
@@ -32,7 +32,8 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
     loop {
         let mut page = context.upkeep.marked_of_shard(shard, after, PAGE).await?;
         after = page.files.last().map_or(after, |last| InodeId(last.file));
-        // Readers wait for these. One that its writer has marked too is restriped in a later round.
+        // Check these files first, because readers wait for them. A file that its writer has also marked is
+        // restriped in a later round.
         let unchecked =
             page.files.extract_if(.., |marked| !marked.unchecked_areas.is_empty()).collect::<Vec<_>>();
         for marked in unchecked.iter().filter(|_| context.works()) {
@@ -43,7 +44,8 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
         let marks = page.files.iter().map(|marked| mark(context, marked)).collect::<Vec<_>>();
         let marks: Vec<Mark> = stream::iter(marks).buffered(FILES_IN_FLIGHT).try_collect().await?;
         let worth = worth_restriping(&marks);
-        // First, because the next round would take one of them for the last version of its file.
+        // Unmark the other versions first, because the next round would mistake one of them for the last
+        // version of its file.
         let needless = marks.iter().filter(|mark| !worth.contains(&mark.file)).map(|mark| mark.file.0);
         context.upkeep.unmark(shard, needless.collect()).await?;
         for marked in &page.files {
@@ -62,7 +64,7 @@ async fn mark(context: &Context, marked: &pb::MarkedFile) -> Result<Mark, Client
     let Some(attributes) = context.upkeep.attributes_of(file).await? else {
         return Ok(Mark { file, identity: file.0, is_dead: true, is_lent: false });
     };
-    // One that was moved counts as living.
+    // A version that was moved counts as live.
     let is_dead = attributes.nameless
         || (!marked.is_current && context.upkeep.has_died(marked, Time(attributes.created_at)).await?);
     let identity = if attributes.identity == 0 { file.0 } else { attributes.identity };
@@ -74,7 +76,7 @@ async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), Client
     let file = InodeId(marked.file);
     let error = match restripe(context, marked).await {
         Ok(Outcome::Written(_)) => return Ok(()),
-        // Its writer marks a later version.
+        // The file's writer will mark a later version.
         Ok(Outcome::Spared(_)) => return context.upkeep.unmark(file.shard(), vec![file.0]).await,
         Err(error) => error,
     };
@@ -86,7 +88,7 @@ async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), Client
     if is_final { context.upkeep.unmark(file.shard(), vec![file.0]).await } else { Ok(()) }
 }
 
-/// Begins with the policies that the version was written with.
+/// Restripes a version, starting from the policies that it was written with.
 async fn restripe(context: &Context, marked: &pb::MarkedFile) -> Result<Outcome, ClientError> {
     let directory = context.upkeep.directory_of_mark(marked).await?;
     store_again(context, &RecentClaims::default(), &directory, InodeId(marked.file)).await

@@ -9,12 +9,12 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 
 pub(crate) enum Outcome {
-    /// With this many bytes; 0 if it is stored as it should be.
+    /// The version was rewritten with this many bytes, or 0 if it is already stored as it should be.
     Written(u64),
     Spared(Need),
 }
 
-/// Gives a file plain spans by the policies of the directory, or by stronger ones if a need asks for them.
+/// Gives a file plain spans according to the directory's policies, or stronger ones if a need requires them.
 pub(super) async fn store_again(
     context: &Context,
     claims: &RecentClaims,
@@ -29,8 +29,8 @@ pub(super) async fn store_again(
     rewrite(context, claims, &directory, file, None).await
 }
 
-/// As [`store_again`], for a file that must not stay as it is. A locked snapshot names no policies, so its
-/// file keeps the parity it has.
+/// Works like [`store_again`], for a file that must not stay as it is. A locked snapshot specifies no
+/// policies, so its file keeps its current parity.
 pub(crate) async fn make_plain(
     context: &Context,
     claims: &RecentClaims,
@@ -46,7 +46,7 @@ pub(crate) async fn make_plain(
     for rule in policies.span.iter_mut().flat_map(|span| &mut span.rules).filter(|rule| rule.data > 0) {
         rule.parity = rule.parity.max(parity);
     }
-    // No blocks are as safe as bytes in the metadata.
+    // The file's bytes are stored in the metadata, and no block layout is equally safe.
     if parity == u32::MAX || policy::validate(&policies).is_err() {
         return Ok(spared);
     }
@@ -54,7 +54,8 @@ pub(crate) async fn make_plain(
     rewrite(context, claims, &directory, file, None).await
 }
 
-/// Gives a file plain spans, as the policies of the directory are. `entry` is its name there.
+/// Gives a file plain spans according to the directory's policies. `entry` is the file's entry in that
+/// directory.
 pub(super) async fn rewrite(
     context: &Context,
     claims: &RecentClaims,
@@ -83,7 +84,7 @@ pub(super) async fn rewrite(
         context.repair.take(bytes.len() as u64).await;
         rewrite.write(&bytes).await?;
     }
-    // It may have been linked, copied or moved meanwhile.
+    // Check again, because the file may have been linked, copied or moved in the meantime.
     if let Some(need) = spared_for().await? {
         return Ok(Outcome::Spared(need));
     }
@@ -95,8 +96,8 @@ pub(super) async fn rewrite(
     Ok(Outcome::Written(written))
 }
 
-/// For a file that has the layout of its directory: makes its spans fitted or exact, too. They stay exact if
-/// another place asks for that.
+/// Makes the spans of a file that already has its directory's layout fitted or exact, as the directory
+/// requires. The spans stay exact if another directory requires that.
 pub(super) async fn follow_fit(
     context: &Context,
     claims: &RecentClaims,

@@ -1,4 +1,4 @@
-//! One look of tiering at a directory: which names it lists, and which of their files it examines (TI-6).
+//! Tiering in one directory: decides which names to list, and which of their files to examine (TI-6).
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl Round<'_> {
         sight == Sight::Examine
     }
 
-    /// A listed file needs another look after this time, whatever its age.
+    /// Schedules a listed file to be examined again after `time`, regardless of its age.
     pub(super) fn leave_unfinished(&self, entry: &Entry, time: Duration) {
         self.again_in(entry, time);
         let mut unfinished = self.unfinished.lock();
@@ -86,7 +86,7 @@ impl Round<'_> {
         }
     }
 
-    /// A listed file has something to do after this time.
+    /// Records that a listed file has work due after `time`.
     pub(super) fn again_in(&self, entry: &Entry, time: Duration) {
         self.agenda.lock().note(self.context.now().saturating_add(time), &entry.name);
     }

@@ -1,5 +1,5 @@
-//! Completes policies with the layouts that are usual on a cluster's drives, and remembers that nobody has
-//! set those (ADR 0084).
+//! Completes policies with the default layouts for a cluster's drives, and records that those were not set
+//! explicitly (ADR 0084).
 
 use super::{DEFAULT_MIRROR_BYTES, defaults, inherit};
 use crate::limits::{BLOCK_BYTES_MAX, PARITY_BLOCKS_MAX};
@@ -7,7 +7,7 @@ use crate::pb::{self, BlockPolicy, BlockRule, Policies, SpanPolicy};
 use crate::{credit, flags, totals};
 
 /// Gives every unset policy its default. `layouts` is from the map, which has none below level 5. Policies
-/// that were completed before get today's defaults.
+/// that were completed before get the current defaults.
 #[must_use]
 pub fn complete(mut policies: Policies, layouts: Option<&pb::Layouts>) -> Policies {
     let Some(layouts) = layouts else { return inherit(policies, &defaults()) };
@@ -25,14 +25,14 @@ pub fn complete(mut policies: Policies, layouts: Option<&pb::Layouts>) -> Polici
     complete
 }
 
-/// What the cluster may choose for spans, by complete policies. `None`: their layout is exact.
+/// Returns what the cluster may choose for spans under complete policies, or `None` if their layout is exact.
 pub fn fitting(policies: &Policies) -> Option<pb::Fitting> {
     let unset = mark(policies).filter(|unset| unset.span.is_some() && unset.span == policies.span)?;
     let fit = if unset.block == policies.block { pb::Fit::AnyClass } else { pb::Fit::InClass };
     Some(pb::Fitting::new(fit, unset.parity_min.min(PARITY_BLOCKS_MAX)))
 }
 
-/// Makes fitted spans keep their usual parity also while drives are away.
+/// Makes fitted spans keep their usual parity even while drives are offline.
 pub fn hold_parity(policies: &mut Policies) {
     let usual = credit::least_parity(policies).unwrap_or(0);
     if let Some(unset) = policies.retention.as_mut().and_then(|retention| retention.defaults.as_mut()) {
@@ -40,8 +40,8 @@ pub fn hold_parity(policies: &mut Policies) {
     }
 }
 
-/// The size of the spans of large files, and their usual layout, by complete policies. `None` if these are
-/// not valid.
+/// Returns the span size and usual layout of large files under complete policies, or `None` if the policies
+/// are invalid.
 pub fn longest_span(policies: &Policies) -> Option<(u32, pb::SpanLayout)> {
     super::validate(policies).ok()?;
     let &pb::SpanRule { max_size, data, parity } = policies.span.as_ref()?.rules.last()?;
@@ -61,7 +61,8 @@ pub fn root_spills(map: &pb::ClusterMapReply) -> bool {
     has_bucket && pb::Tiers::of(&of_root(map)).spill()
 }
 
-/// The mark of `far` holds only for what `near` does not set, even if that is the same.
+/// Returns the inherited record of which policies are defaults. The record of `far` applies only to policies
+/// that `near` does not set, even if `near` sets the same value.
 pub(super) fn inherited_mark(near: &Policies, far: &Policies) -> Option<Box<pb::Defaults>> {
     let of_near = mark(near);
     let of_far = mark(far);
@@ -83,7 +84,7 @@ fn class_for(block: &BlockPolicy, block_bytes: u32) -> Option<u32> {
 }
 
 impl pb::Layouts {
-    /// The default of `span` beside this policy `block`.
+    /// Returns the default `span` policy to use with the given `block` policy.
     fn span(&self, block: Option<&BlockPolicy>, parity_min: u32) -> SpanPolicy {
         let mut span = defaults().span.unwrap_or_default();
         for rule in span.rules.iter_mut().filter(|rule| rule.data > 0) {
@@ -100,8 +101,8 @@ impl pb::Layouts {
         span
     }
 
-    /// The default of `block` beside this policy `span`. An exact layout gets a class that has enough disks
-    /// for it.
+    /// Returns the default `block` policy to use with the given `span` policy. An exact layout gets a class
+    /// that has enough disks for it.
     fn block(&self, span: Option<&SpanPolicy>) -> BlockPolicy {
         let Some(pb::UsualLayouts { small: Some(small), large: Some(large), .. }) = self.any_class else {
             return defaults().block.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Which requests a shard's host takes in, whatever the state of the shard is.
+//! Admission checks that a shard's host applies to requests, independent of the shard's state.
 
 use bytes::Bytes;
 use eggs_proto::access::Caller;
@@ -6,7 +6,7 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, ServiceError, ShardError, ShardId, Time, pb};
 
-/// A request that was taken in.
+/// A request that has passed the admission checks.
 #[derive(Debug)]
 pub struct Admitted {
     pub header: pb::RequestHeader,
@@ -16,11 +16,11 @@ pub struct Admitted {
     pub authorized: bool,
 }
 
-/// Checks a request of `caller`. `cluster` is that of the host, once it has joined one. `observe` takes in
-/// the caller's time, and returns false if that is too far ahead to be believed.
+/// Checks a request from `caller`. `cluster` is the host's cluster, once it has joined one. `observe` records
+/// the caller's time, and returns false if that time is implausibly far ahead.
 ///
 /// # Errors
-/// The answer to a request that is refused.
+/// Returns the reply to send for a refused request.
 pub fn admit(
     request: pb::ShardRequest,
     cluster: Option<ClusterId>,
@@ -39,7 +39,7 @@ pub fn admit(
     if header.cluster_id != cluster.0[..] {
         return Err(ShardError::WrongCluster.with(format_args!("this is cluster {cluster}")));
     }
-    // What the store proposes after a read of its logs must be later than the reader's cut (BK-1).
+    // Anything the store proposes after a log read must be later than the reader's cut (BK-1).
     let cut = if let Some(Op::ReadLog(op)) = &request.op { op.cut } else { 0 };
     if !observe(Time(header.time.max(cut))) {
         return Err(ShardError::ClockAhead.bare());
@@ -107,7 +107,7 @@ mod tests {
         }
     }
 
-    /// WI-9: what is refused here is never proposed.
+    /// WI-9: a request that is refused here is never proposed.
     #[test]
     fn a_closed_cluster_asks_for_a_role_and_an_open_one_for_the_secret() {
         let known = |role| Caller::known("ann", role);

@@ -1,7 +1,7 @@
-//! The reverse index: how many blocks of the spans of a file each block service has (the B table, SH-8).
+//! The reverse index, which records how many of a file's blocks each block service holds (the B table, SH-8).
 //!
-//! Blocks that are only in an eden file's row are not in it: those of a span in progress, and replaced ones.
-//! Deferred objects are, because no search reads their rows.
+//! Blocks that appear only in a pending (eden) file's row are not indexed. These are the blocks of a span in
+//! progress, and replaced blocks. Deferred objects are indexed, because no search reads their rows.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use eggs_proto::{BlockServiceId, InodeId, pb};
 use crate::context::Context;
 use crate::schema;
 
-/// The blocks of a span, without that of its copy.
+/// Returns the blocks of a span, excluding the block of its copy.
 pub(crate) fn blocks(span: &pb::Span) -> &[pb::Block] {
     span.blocks.as_ref().map_or(&[], |blocks| &blocks.blocks)
 }
 
-/// How many of the blocks each block service has.
+/// Counts the blocks per block service.
 pub(crate) fn count<'a>(blocks: impl IntoIterator<Item = &'a pb::Block>) -> BTreeMap<BlockServiceId, u32> {
     let mut counts = BTreeMap::new();
     for block in blocks {
@@ -26,7 +26,7 @@ pub(crate) fn count<'a>(blocks: impl IntoIterator<Item = &'a pb::Block>) -> BTre
 }
 
 impl Context<'_, '_> {
-    /// Some blocks of the file's spans are gone, others have come.
+    /// Updates the index after blocks were removed from and added to the file's spans.
     pub fn recount<'a>(
         &mut self,
         file: InodeId,

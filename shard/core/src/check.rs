@@ -1,8 +1,8 @@
-//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29
+//! Shard fsck: checks the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29
 //! and TO-1, row by row.
 //!
-//! Every row is checked by itself and against the rows it names, on one view of the state, so the pages of a
-//! check may be seconds apart on a shard that serves.
+//! Each row is checked on its own and against the rows it refers to, using a single view of the state. The
+//! pages of a check can therefore run seconds apart on a shard that is serving requests.
 
 mod leases;
 mod links;
@@ -26,16 +26,16 @@ use crate::schema::{self, Key, ShardTable, Step};
 use crate::shapes::is_counted;
 use crate::{block_index, pieces, span};
 
-/// Rows of one page when the caller does not say.
+/// Default number of rows per page.
 const ROWS: u32 = 4096;
 const ROWS_MAX: u32 = 1 << 16;
-/// Findings of one page: a shard in ruins needs no complete list.
+/// Maximum number of findings per page. A badly damaged shard does not need a complete list.
 const FINDINGS_MAX: usize = 1000;
 
-/// Checks a page of rows from `op.cursor` on. The reply's cursor is empty at the end.
+/// Checks one page of rows, starting after `op.cursor`. The reply's cursor is empty after the last page.
 ///
 /// # Errors
-/// The state cannot be read; a row that makes no sense is a finding.
+/// Fails if the state cannot be read. An invalid row is reported as a finding, not as an error.
 pub fn check<T: Table + ?Sized>(
     shard: ShardId,
     view: &T,
@@ -73,24 +73,24 @@ struct Checker<'a> {
     view: &'a dyn Table,
     meta: pb::ShardMetaRow,
     domains: pb::DiskDomains,
-    /// Nothing was applied later; `None` when nothing was applied through a group.
+    /// Time of the last applied command, or `None` if nothing was applied through a group.
     clock: Option<Time>,
-    /// Pieces and loans that this page has looked at.
+    /// Number of pieces and loans examined in this page.
     shared: usize,
     reply: pb::CheckReply,
 }
 
-/// Which blocks a span is to have.
+/// The blocks that a span is expected to have.
 #[derive(Debug, Clone, Copy)]
 enum Expected {
     All,
-    /// Of an expired file: those that are not erased yet.
+    /// The blocks of an expired file that have not been erased yet.
     Some,
-    /// So many copies of some.
+    /// Copies of the given number of blocks.
     Copies(usize),
 }
 
-/// A file as its own row says it is.
+/// A file's size and CRC as recorded in its own row.
 struct FileSums {
     size: u64,
     crc: u32,
@@ -99,7 +99,7 @@ struct FileSums {
 impl<'a> Checker<'a> {
     fn new(shard: ShardId, view: &'a dyn Table) -> Result<Self, TableError> {
         let clock = Some(group::clock(view)?).filter(|clock| !clock.is_unset());
-        // A damaged M row is found when its turn comes.
+        // A damaged M row is reported when the scan reaches it.
         let meta = read_meta(view).unwrap_or(pb::ShardMetaRow {
             next_directory: u64::MAX,
             next_file: u64::MAX,
@@ -125,7 +125,7 @@ impl<'a> Checker<'a> {
         self.reply.findings.push(pb::Finding { invariant, message });
     }
 
-    /// Decodes a value, or finds that it cannot be (SH-1).
+    /// Decodes a value, or reports an SH-1 finding if decoding fails.
     fn decode<R: Message>(&mut self, what: impl std::fmt::Display, value: Bytes) -> Option<R> {
         match R::decode(value) {
             Ok(row) => Some(row),
@@ -136,7 +136,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Another row, when it exists and decodes; that it does is its own check.
+    /// Returns another row if it exists and decodes. Decoding errors are reported when that row itself is
+    /// checked.
     fn look<R: Message>(&self, key: &[u8]) -> Result<Option<R>, TableError> {
         Ok(self.view.get(key)?.and_then(|value| R::decode(value).ok()))
     }
@@ -207,7 +208,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// SH-9 of an inode that has a row here.
+    /// Checks SH-9 for an inode that has a row on this shard.
     fn inode(&mut self, id: InodeId) {
         if id.shard() != self.shard {
             return self.find(9, format_args!("inode {id} is of shard {}", id.shard()));
@@ -218,7 +219,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// SH-9 of an instant.
+    /// Checks SH-9 for an instant.
     fn instant(&mut self, what: impl std::fmt::Display, time: u64) {
         if self.clock.is_some_and(|clock| time > clock.0) {
             self.find(9, format_args!("{what} is of {time}, later than the shard's clock"));
@@ -266,7 +267,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// SH-10; whether the coordinator knows of the transaction, too, is for it to say.
+    /// Checks SH-10. The coordinator checks separately that it also knows the transaction.
     fn lock(
         &mut self,
         lock: pb::HeldLock,
@@ -288,7 +289,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Whether the step of the transaction was done.
+    /// Returns whether the given step of the transaction completed.
     fn remembers(&self, transaction: u64, step: Step) -> Result<bool, TableError> {
         let key = schema::transaction_key(TransactionId(transaction), step);
         let row = self.look::<pb::TransactionRow>(&key)?;
@@ -302,7 +303,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// SH-3 of an edge's target; `living` edges may not lead to a file in writing.
+    /// Checks SH-3 for an edge's target. `living` edges must not point to a file that is still being written.
     fn target(&mut self, what: &dyn std::fmt::Display, target: InodeId) -> Result<(), TableError> {
         if target.is_null() || target.kind().is_none() {
             self.find(3, format_args!("{what} leads to {target}, no inode"));
@@ -338,8 +339,8 @@ impl<'a> Checker<'a> {
             }
             Some(_) => {}
         }
-        // One that a transaction has locked may have led elsewhere since, where its target died and was
-        // purged.
+        // Skip edges locked by a transaction: the target may have moved elsewhere since, and then been
+        // deleted and purged.
         if row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
         }
@@ -371,7 +372,7 @@ impl<'a> Checker<'a> {
         if !self.exists(&schema::directory_key(directory))? {
             self.find(2, format_args!("{what}: the directory does not exist"));
         }
-        // Of others the target may be purged since.
+        // The target of an unowned or locked edge may have been purged since.
         if row.owned && row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
         }
@@ -387,7 +388,7 @@ impl<'a> Checker<'a> {
         if row.created_at > died_at.0 || row.created_at == died_at.0 && !may_be_empty {
             self.find(5, format_args!("{what}, was created at {}", row.created_at));
         }
-        // What had the name next must not have come before this one went.
+        // The next entry with this name must not have been created before this one died.
         let from = after(&schema::dead_key(directory, name, died_at));
         let next = self.view.page(&from, &schema::dead_name_end(directory, name), 1)?.into_iter().next();
         let next = match next {
@@ -460,14 +461,14 @@ impl<'a> Checker<'a> {
         self.contents(id, Some(&FileSums { size: row.size, crc: row.crc }))
     }
 
-    /// SH-7 (when there are sums) and SH-8 from the file's side.
+    /// Checks SH-7 (if `sums` is given) and SH-8, starting from the file.
     fn contents(&mut self, file: InodeId, sums: Option<&FileSums>) -> Result<(), TableError> {
         let mut end = 0u64;
         let mut crc = 0;
         let mut gap = None;
         let mut counts = self.deferred_counts(file)?;
         self.view.scan_spans(file, |_, value| {
-            // A span that does not decode is found when its turn comes; here it leaves a gap.
+            // A span that fails to decode is reported when the scan reaches it. Here it only leaves a gap.
             let Ok(span) = pb::Span::decode(value.clone()) else { return Ok(true) };
             if span.offset != end {
                 gap = gap.or(Some(end));
@@ -501,7 +502,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// How many deferred objects of the file each block service has.
+    /// Counts the file's deferred objects per block service.
     fn deferred_counts(&self, file: InodeId) -> Result<BTreeMap<BlockServiceId, u32>, TableError> {
         if !is_deferred(file) {
             return Ok(BTreeMap::new());
@@ -537,7 +538,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// SH-7 and SH-19 within a span, and SH-9 of its blocks.
+    /// Checks SH-7 and SH-19 within a span, and SH-9 for its blocks.
     fn shape(&mut self, what: &str, span: &pb::Span, expected: Expected) {
         let Some(blocks) = &span.blocks else {
             let good = if span.storage_class == u32::from(CLASS_EMPTY) {
@@ -579,7 +580,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// SH-20, and SH-9 of its instant.
+    /// Checks SH-20 for a row of historical attributes, and SH-9 for its instant.
     fn past_attributes(&mut self, inode: InodeId, until: Time, value: Bytes) -> Result<(), TableError> {
         let what = format!("attributes of {inode} until {}", until.0);
         if self.decode::<pb::PastAttributesRow>(&what, value).is_none() {
@@ -598,7 +599,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// SH-20 and SH-9 of a key of the archive. Returns its name for findings.
+    /// Checks SH-20 and SH-9 for an archive key. Returns the description to use in findings.
     fn archived(&mut self, inode: InodeId, until: Time) -> Result<String, TableError> {
         let what = format!("archived attributes of {inode} until {}", until.0);
         self.instant(&what, until.0);
@@ -608,7 +609,7 @@ impl<'a> Checker<'a> {
         Ok(what)
     }
 
-    /// SH-22 from the row's side.
+    /// Checks SH-22, starting from the visit row.
     fn visit(&mut self, at: Time, directory: InodeId) -> Result<(), TableError> {
         let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         if row.is_none_or(|row| row.visit != at.0) {
@@ -617,7 +618,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// SH-22: instants of snapshots, of a directory from which something was removed.
+    /// Checks SH-22 for the snapshot instants of a directory from which history was removed.
     fn kept(&mut self, directory: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("instants of {directory}");
         let Some(kept) = self.decode::<pb::KeptRow>(&what, value) else { return Ok(()) };
@@ -630,7 +631,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// SH-8 from the row's side.
+    /// Checks SH-8, starting from the block count row.
     fn blocks(&mut self, service: BlockServiceId, file: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("count of blocks of {file} on {service}");
         let Some(row) = self.decode::<pb::BlockCountRow>(&what, value) else { return Ok(()) };
@@ -640,7 +641,7 @@ impl<'a> Checker<'a> {
             found |= span.all_blocks().any(|block| block.block_service == service.0);
             Ok(!found)
         })?;
-        // How many there are is compared from the file's side.
+        // The exact count is compared when the file is checked.
         if !found || row.blocks == 0 {
             self.find(8, format_args!("{what} is {}, there are none", row.blocks));
         }

@@ -1,5 +1,5 @@
-//! The cluster as the leader of a shard knows it: where new blocks can go, the keys that certificates and
-//! proofs are made with, and how much the other shards have.
+//! A shard leader's view of the cluster: where new blocks can go, the keys for certificates and proofs, and
+//! the load of the other shards.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +9,33 @@ use eggs_proto::room::FullHosts;
 use eggs_proto::{BlockServiceId, ServiceError as _, ShardError, backups, balance, flags, mac, pb, spread};
 use eggs_rules::hardware::{DiskPool, Hardware};
 
-/// The room that placement assumes of every bucket.
+/// The free space that placement assumes for every bucket.
 const BUCKET_ROOM: u64 = 1 << 50;
 
-/// What placement and signing need of the cluster map.
+/// The parts of the cluster map that placement and signing need.
 #[derive(Clone, Default)]
 pub struct Cluster {
     pub(crate) services: BTreeMap<u64, Service>,
-    /// Storage class → its block services that take new blocks.
+    /// The block services that accept new blocks, by storage class.
     pub(crate) writable: BTreeMap<u32, Vec<Candidate>>,
     pub(crate) hardware: Hardware,
-    /// The failure domains as a shard keeps them, and their digest.
+    /// The failure domains in the form that a shard stores. `domains_hash` is their digest.
     pub(crate) domains: pb::DiskDomains,
     pub(crate) domains_hash: u64,
-    /// [`spread::disks_hash`]
+    /// See [`spread::disks_hash`].
     pub disks_hash: u64,
     pub(crate) full: FullHosts,
-    /// What all stores can apply, for good.
+    /// The level that all stores can apply, now and in the future.
     pub level: u32,
     /// Writes need credit where a quota applies.
     pub has_quotas: bool,
     pub has_object_locks: bool,
     is_read_only: bool,
-    /// How long the root directory keeps its past from the beginning; 0: it is not said.
+    /// Initial history retention of the root directory, or 0 if unspecified.
     pub(crate) keep_ns: u64,
-    /// 0: the usual one.
+    /// The grace period, or 0 for the default.
     grace_ns: u64,
-    /// [`balance::mean`]
+    /// See [`balance::mean`].
     pub(crate) mean_weight: u64,
 }
 
@@ -43,12 +43,12 @@ pub struct Cluster {
 pub(crate) struct Service {
     pub key: Option<mac::Key>,
     pub domain: Domain,
-    /// Its blocks are not coming back, or go with it.
+    /// Whether the service is lost or decommissioned, along with its blocks.
     pub gone: bool,
     pub is_bucket: bool,
 }
 
-/// A failure domain, by a number instead of its name.
+/// A failure domain, identified by a number instead of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Domain(pub usize);
 
@@ -63,10 +63,11 @@ pub(crate) struct Candidate {
 }
 
 impl Cluster {
-    /// A read-only restore takes only what readers and its own daemons write (BK-9).
+    /// Checks that a write is allowed. A read-only restore accepts only writes from readers and from its own
+    /// daemons (BK-9).
     ///
     /// # Errors
-    /// `Unauthorized`.
+    /// Returns `Unauthorized` for any other write.
     pub fn check_writable(&self, write: &pb::Write) -> Result<(), pb::Error> {
         let mut roles = write.ops.iter().filter_map(|op| op.op.as_ref()).map(|op| op.needs().role);
         if self.is_read_only && roles.any(|role| !matches!(role, Role::Reader | Role::Daemon)) {
@@ -76,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// From a map that was asked for with keys. Services without a key of 32 bytes get no blocks.
+    /// Builds the view from a map that was requested with keys. Services without a 32-byte key get no blocks.
     pub fn from_map(map: &pb::ClusterMapReply) -> Cluster {
         let domains = pb::DiskDomains::of(&map.block_services);
         let mut cluster = Cluster {
@@ -118,23 +119,24 @@ impl Cluster {
         cluster
     }
 
-    /// The block services of a pool that take new blocks.
+    /// Returns the block services in a pool that accept new blocks.
     pub(crate) fn writable_in(&self, pool: DiskPool) -> impl Iterator<Item = &Candidate> {
         self.writable.iter().filter(move |(class, _)| pool.has(**class)).flat_map(|(_, services)| services)
     }
 
-    /// How long everything stays after its death. No cluster has a longer one than the usual.
+    /// Returns how long everything is kept after it dies. No cluster has a longer grace period than the
+    /// default.
     pub(crate) fn grace_ns(&self) -> u64 {
         if self.grace_ns == 0 { GRACE.as_nanos() as u64 } else { self.grace_ns }
     }
 
-    /// Whether there was a map yet.
+    /// Returns whether a cluster map has been received yet.
     pub(crate) fn is_known(&self) -> bool {
         !self.services.is_empty()
     }
 
-    /// Whether the service is gone for good, or about to be, with all its blocks. One that is not known here
-    /// may be newer than this map: that it is not, the janitor has made sure.
+    /// Returns whether the service and all its blocks are permanently gone, or about to be. An unknown
+    /// service counts as gone. It could be newer than this map, but the janitor has already ruled that out.
     pub(crate) fn is_gone(&self, service: BlockServiceId) -> bool {
         self.services.get(&service.0).is_none_or(|service| service.gone)
     }
@@ -143,13 +145,13 @@ impl Cluster {
         self.services.get(&service.0).is_some_and(|service| service.is_bucket)
     }
 
-    /// The secret of a block service; `None` when the map does not have it.
+    /// Returns the secret of a block service, or `None` if the map does not have it.
     pub fn key(&self, service: BlockServiceId) -> Option<&mac::Key> {
         self.services.get(&service.0)?.key.as_ref()
     }
 }
 
-/// Without the keys.
+/// Omits the keys.
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Cluster")

@@ -1,4 +1,4 @@
-//! What an operation has in hand while it is applied.
+//! The state available to an operation while it is applied.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use eggs_proto::{
 use crate::leases::Effect;
 use crate::{holds, level, schema};
 
-/// Why an operation does not come to its end.
+/// The reason why an operation did not complete.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// An answer. It must come before the operation's first write (SH-11).
+    /// An error reply. An operation may be refused only before its first write (SH-11).
     Refused(pb::Error),
-    /// The replica stops.
+    /// A storage error, which stops the replica.
     Failed(TableError),
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn linked(inode: u64, replaced: u64, created_at: u64) -> Answer {
 pub(crate) struct Context<'c, 't> {
     pub shard: ShardId,
     pub time: Time,
-    /// As in [`pb::ShardCommand`].
+    /// See [`pb::ShardCommand`].
     pub date: Option<Date>,
     /// The instant of the command's first operation.
     began: Time,
@@ -61,24 +61,24 @@ pub(crate) struct Context<'c, 't> {
     /// The M row, read once per command and written back once.
     meta: pb::ShardMetaRow,
     meta_has_changed: bool,
-    /// An entry has died, and its directory is not written back yet.
+    /// Set when an entry has died and its directory has not been written back yet.
     pub has_buried: bool,
     /// The files that this operation has purged.
     pub purged: pb::CollectReply,
-    /// How many loans this command has ended without being asked to.
+    /// Number of loans that this command has ended implicitly.
     pub loans_ended: usize,
     pub effects: Vec<Effect>,
-    /// By which the sender of this operation passes its holds.
+    /// The token that lets the sender of this operation pass its own write delegations.
     pub token: u64,
-    /// Set if the operation comes from the queue of a holder.
+    /// Set if the operation comes from the queue of a write delegation's holder.
     pub queued: Option<pb::Queued>,
-    /// The login that has asked for this operation.
+    /// The login that requested this operation.
     pub by: String,
-    /// The number of a user who asks by a grant.
+    /// The number of the requesting user, if access is through a grant.
     pub user: u64,
-    /// What limits that user.
+    /// The limits of that user's grant.
     pub reach: Option<pb::Reach>,
-    /// The tallies that this command has read, as they are now ([`crate::tally`]).
+    /// Current values of the tallies that this command has read ([`crate::tally`]).
     pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
 
@@ -86,7 +86,7 @@ impl<'c, 't> Context<'c, 't> {
     /// Begins a command.
     ///
     /// # Errors
-    /// The state cannot be read, or is of a level that this program does not know.
+    /// Fails if the state cannot be read, or has a level that this program does not support.
     pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t>) -> Result<Self, TableError> {
         let meta = read_meta(&*tx)?;
         level::known(meta.level)?;
@@ -129,18 +129,18 @@ impl<'c, 't> Context<'c, 't> {
         Ok(self.effects)
     }
 
-    /// Whether the group remembers what names, attributes and directories were.
+    /// Returns whether the group keeps the history of names, attributes and directories.
     pub fn has_past(&self) -> bool {
         self.meta.level >= LEVEL_PAST
     }
 
-    /// Whether the past can do without an edge that dies now: this very command has published its file, so no
-    /// reader has seen it.
+    /// Returns whether an edge that dies now can be left out of history. This is the case if the current
+    /// command published its file, so no reader has seen it.
     pub fn is_unseen(&self, edge: &pb::EdgeRow) -> bool {
         self.meta.level >= LEVEL_PLACEHOLDERS && edge.created_at >= self.began.0 && edge.came_from.is_none()
     }
 
-    /// For rows that say when they changed last.
+    /// Returns the value for a row's last-change timestamp.
     pub fn changed_at(&self) -> u64 {
         if self.has_past() { self.shown_at() } else { 0 }
     }
@@ -156,12 +156,13 @@ impl<'c, 't> Context<'c, 't> {
         }
     }
 
-    /// For a row of an inode whose id was taken just now. Ids are never used twice.
+    /// Inserts a row for a newly allocated inode. The row cannot exist yet, because ids are never reused.
     pub fn put_new(&mut self, key: Vec<u8>, row: &impl Message) {
         self.tx.put_new(key, row.encode_to_vec());
     }
 
-    /// The next inode id of a kind. Takes it: call it when nothing can be refused any more.
+    /// Allocates the next inode id of a kind. This consumes the id, so call it only once the operation can no
+    /// longer be refused.
     pub fn new_inode(&mut self, kind: InodeType) -> Result<InodeId, Stop> {
         if let Some(reserved) = self.reserved_inode(kind)? {
             return Ok(reserved);
@@ -187,17 +188,18 @@ impl<'c, 't> Context<'c, 't> {
         Ok(id)
     }
 
-    /// The id as one of this shard's inodes.
+    /// Checks that `id` is an inode of this shard.
     pub fn local(&self, id: u64) -> Result<InodeId, Stop> {
         Ok(local(self.shard, id)?)
     }
 
-    /// A directory of this shard that is not removed, nor about to be, nor held by another client.
+    /// Loads a directory of this shard. Fails if it is removed, being removed, or delegated to another
+    /// client.
     pub fn directory(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
         self.directory_for(id, TransactionId(0))
     }
 
-    /// As [`Context::directory`]; `transaction` may hold its lock.
+    /// Like [`Context::directory`], but allows `transaction` to hold the directory's lock.
     pub fn directory_for(
         &self,
         id: u64,
@@ -217,7 +219,7 @@ impl<'c, 't> Context<'c, 't> {
         }
     }
 
-    /// The directory goes for good; nothing is in it, and nothing was.
+    /// Permanently deletes a directory that has neither living nor dead entries.
     pub fn delete_directory(&mut self, id: InodeId) -> Result<(), TableError> {
         self.forget_attributes(id)?;
         self.forget_collection(id)?;
@@ -227,7 +229,7 @@ impl<'c, 't> Context<'c, 't> {
         self.tx.delete(schema::directory_key(id))
     }
 
-    /// Nothing is left of an inode, so it is no weight any more.
+    /// Records that an inode is completely gone, so that it no longer counts towards the shard's weight.
     pub fn count_gone(&mut self, id: InodeId) {
         if self.has_past() {
             let meta = self.change_meta();
@@ -236,7 +238,7 @@ impl<'c, 't> Context<'c, 't> {
         }
     }
 
-    /// Writes back a directory whose entries have changed now.
+    /// Writes back a directory whose entries have just changed.
     pub fn touch(&mut self, id: InodeId, mut row: pb::DirectoryRow) -> Result<(), TableError> {
         (row.mtime, row.mtime_set_at) = (self.shown_at(), 0);
         row.changed_at = self.changed_at();
@@ -244,8 +246,8 @@ impl<'c, 't> Context<'c, 't> {
         self.put(schema::directory_key(id), &row)
     }
 
-    /// As [`Context::touch`], after `file` got a name that `replaced` had. If that was the version before,
-    /// people see a file that was saved where it is, which does not change the times of its directory.
+    /// Like [`Context::touch`], for when `file` has taken over the name of `replaced`. If `replaced` was the
+    /// file's previous version, users see an in-place save, so the directory's times do not change.
     pub fn touch_for(
         &mut self,
         (id, mut row): (InodeId, pb::DirectoryRow),
@@ -262,8 +264,7 @@ impl<'c, 't> Context<'c, 't> {
         Ok(())
     }
 
-    /// The first entry that dies in a directory calls the collector. Returns whether that has changed the
-    /// row.
+    /// Schedules a collector visit when the first entry in a directory dies. Returns whether the row changed.
     pub fn call_collector(&mut self, id: InodeId, row: &mut pb::DirectoryRow) -> Result<bool, TableError> {
         let calls = std::mem::take(&mut self.has_buried) && row.visit == 0;
         if calls {
@@ -277,7 +278,7 @@ pub(crate) fn read_meta(table: &dyn Table) -> Result<pb::ShardMetaRow, TableErro
     Ok(schema::get(table, schema::META_KEY)?.unwrap_or(FIRST_META))
 }
 
-/// The counter of the next inode of a kind.
+/// Returns the counter for the next inode of a kind.
 pub(crate) fn next_inode(meta: &mut pb::ShardMetaRow, kind: InodeType) -> &mut u64 {
     match kind {
         InodeType::Directory => &mut meta.next_directory,
@@ -286,7 +287,7 @@ pub(crate) fn next_inode(meta: &mut pb::ShardMetaRow, kind: InodeType) -> &mut u
     }
 }
 
-/// Counter 0 is the null id's or the root's.
+/// The initial M row. Counters start at 1, because 0 belongs to the null id or the root.
 const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     next_directory: 1,
     next_file: 1,
@@ -327,7 +328,7 @@ pub(crate) fn local_directory(shard: ShardId, id: u64) -> Result<InodeId, pb::Er
     Ok(id)
 }
 
-/// The error for a name that cannot be one.
+/// Validates a name, and converts a failure to the matching shard error.
 pub(crate) fn check_name(name: &[u8]) -> Result<(), pb::Error> {
     names::validate(name).map_err(|error| match error {
         names::NameError::TooLong => ShardError::NameTooLong.bare(),
@@ -335,7 +336,7 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), pb::Error> {
     })
 }
 
-/// Permission bits; the type is in the inode id.
+/// Returns the permission bits of `mode`. The file type is part of the inode id.
 pub(crate) fn permissions(mode: u32) -> u32 {
     mode & 0o7777
 }

@@ -1,5 +1,5 @@
-//! Dead edges after their death: undeleted and locked. With [`crate::edges`], [`crate::removal`] and
-//! [`crate::versions`] the only code that changes the X table.
+//! Undeletes and locks dead edges. Only this module, [`crate::edges`], [`crate::removal`] and
+//! [`crate::versions`] modify the X table.
 
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
@@ -9,7 +9,7 @@ use crate::edges::quoted;
 use crate::schema;
 use crate::tally::Owner;
 
-/// One death of one name.
+/// Identifies a dead edge by its directory, name and time of death.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Death<'a> {
     pub directory: InodeId,
@@ -28,7 +28,8 @@ impl Death<'_> {
 }
 
 impl Context<'_, '_> {
-    /// The dead edge, which must lead to `target` and be free for `transaction` (0: for anybody).
+    /// Loads a dead edge. The edge must point to `target`, and be unlocked or locked by `transaction` (0
+    /// requires it to be unlocked).
     pub fn dead_edge(
         &self,
         death: Death<'_>,
@@ -47,7 +48,7 @@ impl Context<'_, '_> {
         Ok(row)
     }
 
-    /// As [`Context::dead_edge`], and it must own its target (SH-16).
+    /// Like [`Context::dead_edge`], but also requires the edge to own its target (SH-16).
     pub fn owning_edge(
         &self,
         death: Death<'_>,
@@ -61,11 +62,11 @@ impl Context<'_, '_> {
         Ok(row)
     }
 
-    /// The past keeps it; its target lives elsewhere now.
+    /// Removes a dead edge's ownership of its target, which now lives elsewhere. The edge stays in history.
     pub fn disown(&mut self, death: Death<'_>, row: &pb::DeadEdgeRow) -> Result<(), TableError> {
         self.uncount_entry(Owner::dead(death.directory, death.name, row))?;
         if death.directory.is_anchor() {
-            // It is a stub, which no instant shows.
+            // The edge is a stub, which is not visible at any instant.
             self.tx.delete(death.key())?;
             return self.tidy_anchor(death.directory);
         }
@@ -74,7 +75,7 @@ impl Context<'_, '_> {
         self.put(death.key(), &row)
     }
 
-    /// Locked by `transaction`; 0: by nobody.
+    /// Locks a dead edge for `transaction`, or unlocks it if `transaction` is 0.
     pub fn lock_dead_edge(
         &mut self,
         death: Death<'_>,

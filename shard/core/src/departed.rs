@@ -1,7 +1,7 @@
-//! Hides the former names of what left a directory before the grant (AR-6, ADR 0077).
+//! Hides the former names of entries that were moved out of a directory before the grant (AR-6, ADR 0077).
 //!
-//! Such a read gets a table without those rows. Filtering its answer would not do, because a page also names
-//! the row where it has stopped.
+//! An affected read runs against a table that omits those rows. Filtering the reply would not be enough,
+//! because a page also names the row at which it stopped.
 
 use std::cell::{Cell, OnceCell};
 
@@ -21,10 +21,10 @@ use crate::rights::Rights;
 use crate::schema::{self, Key};
 use crate::{areas, list, walk};
 
-/// One read passes over at most this many hidden rows, because all shards of a host wait for it.
+/// Maximum number of hidden rows that one read skips, because a read blocks all shards of a host.
 const PASSED_MAX: usize = 1 << 16;
 
-/// Whether a read looks at dead entries.
+/// Returns whether a read looks at dead entries.
 pub(crate) fn may_meet(op: &Op) -> bool {
     match op {
         Op::Walk(op) => op.at != 0,
@@ -33,7 +33,7 @@ pub(crate) fn may_meet(op: &Op) -> bool {
     }
 }
 
-/// Answers a read for which [`may_meet`] holds. `view` is that of `shard`.
+/// Answers a read for which [`may_meet`] returns true. `view` is the view of `shard`.
 pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
     views: &dyn Fn(ShardId) -> Option<&'a T>,
     (shard, view): (ShardId, &'a T),
@@ -70,18 +70,19 @@ pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
     Ok(reply)
 }
 
-/// Whether a dead entry may lead out of the areas that its directory has got since.
+/// Returns whether a dead entry may point outside the areas that its directory has joined since the entry
+/// died.
 pub(crate) fn is_doubtful(edge: &pb::DeadEdgeRow, died_at: Time, directory: &pb::DirectoryRow) -> bool {
     !edge.owned && died_at.0 <= directory.marked_at
 }
 
 struct Reader<'r> {
     rights: Rights<'r>,
-    /// The answer has no entry that was dead at this instant.
+    /// The reply contains no entry that was dead at this instant.
     at: Time,
-    /// How many hidden rows the read has passed over.
+    /// Number of hidden rows that the read has skipped.
     passed: Cell<usize>,
-    /// It has got a hidden row that may be in its answer.
+    /// Set when the read has received a hidden row that could end up in its reply.
     has_seen: Cell<bool>,
 }
 
@@ -91,7 +92,7 @@ struct Filtered<'a, T: ?Sized> {
 }
 
 impl<T: Table + ?Sized> Filtered<'_, T> {
-    /// When the entry of a row has died, if the reader must not learn of it.
+    /// Returns the time of death of the row's entry, if the entry must be hidden from the reader.
     fn hidden(&self, (key, value): &Row) -> Result<Option<Time>, TableError> {
         let (directory, died_at, edge): (_, _, Option<pb::DeadEdgeRow>) = match Key::parse(key) {
             Some(Key::Dead(directory, _, died_at)) => {
@@ -110,7 +111,7 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
             return Ok(None);
         }
         let areas = areas::of(&self.view, InodeId(edge.target))?.unwrap_or(edge.target_areas);
-        // Below this level no check says where targets of other shards are.
+        // Below this level, no check records which areas the targets on other shards are in.
         let is_hidden = !rights.covers(&areas) && read_meta(&self.view)?.level >= LEVEL_NEEDS;
         Ok(is_hidden.then_some(died_at))
     }
@@ -128,7 +129,7 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
 }
 
 impl<T: Table + ?Sized> Table for Filtered<'_, T> {
-    /// Reads find dead entries only by pages.
+    /// Needs no filtering, because reads find dead entries only through `page`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.view.get(key)
     }

@@ -1,4 +1,5 @@
-//! What the operations on files in writing have in common: finding one, placing a span, accepting it.
+//! Helpers shared by the operations on pending (eden) files: looking one up, placing a span and accepting a
+//! span.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{CLASS_EMPTY, EDEN_DEADLINE, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
@@ -11,18 +12,18 @@ use crate::ops::purge_file::purge_unlent;
 use crate::schema::{self, ShardTable};
 use crate::span;
 
-/// Replaced blocks one file in writing may leave behind.
+/// Maximum number of replaced blocks that one pending file may leave behind.
 pub(crate) const GARBAGE_BLOCKS_MAX: usize = 256;
 
 impl Context<'_, '_> {
-    /// The file in writing, for its writer and before its deadline.
+    /// Loads a pending file. Fails unless `cookie` identifies its writer and its deadline has not passed.
     pub fn eden(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
         let file = self.local(file)?;
         Ok((file, of_writer(&*self.tx, file, cookie, self.time)?))
     }
 
-    /// As [`Context::eden`], and it is to become a file: it holds neither copies of blocks nor reserved
-    /// places.
+    /// Like [`Context::eden`], but also requires that the file can be published: it must hold neither block
+    /// copies nor reserved block placements.
     pub fn writing(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
         let (file, row) = self.eden(file, cookie)?;
         if row.replacement.is_some() {
@@ -34,7 +35,7 @@ impl Context<'_, '_> {
         Ok((file, row))
     }
 
-    /// Writes the file back with its deadline pushed out, and answers its writer.
+    /// Writes the file back with an extended deadline, and builds the reply to its writer.
     pub fn keep_eden(
         &mut self,
         file: InodeId,
@@ -51,8 +52,8 @@ impl Context<'_, '_> {
         Ok(pb::write_result::Result::Eden(reply))
     }
 
-    /// Adds `new` to the end of the file: at once when it needs no blocks, else as the pending span on
-    /// the block services chosen.
+    /// Adds `new` to the end of the file. A span that needs no blocks is appended immediately. Any other span
+    /// becomes the pending span, placed on the chosen block services.
     pub fn place(
         &mut self,
         file: InodeId,
@@ -75,7 +76,7 @@ impl Context<'_, '_> {
         Ok(placed)
     }
 
-    /// Makes a span part of the file: S, B, N, U and the sums in E.
+    /// Makes a span part of the file, updating the S, B, N and U rows and the sums in the E row.
     pub fn append(&mut self, file: InodeId, row: &mut pb::EdenRow, span: pb::Span) -> Result<(), TableError> {
         row.crc = span::combine(row.crc, span.crc, u64::from(span.size));
         row.size += u64::from(span.size);
@@ -87,14 +88,14 @@ impl Context<'_, '_> {
         self.put(schema::span_key(file, row.size - 1), &span)
     }
 
-    /// Adds to the holes of a file, once all replicas count them.
+    /// Adds to a file's hole count, if the level guarantees that all replicas count holes.
     pub fn count_holes(&self, row: &mut pb::EdenRow, bytes: u64) {
         if self.meta().level >= LEVEL_NEEDS {
             row.hole_bytes = row.hole_bytes.saturating_add(bytes);
         }
     }
 
-    /// What a certification does to the file, without doing it: the span to append (SH-14).
+    /// Validates a certification without storing anything, and returns the span to append (SH-14).
     pub fn certified(
         &self,
         file: InodeId,
@@ -105,8 +106,8 @@ impl Context<'_, '_> {
         let Some(certify) = certify else { return Ok(None) };
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
-            // A span without blocks was appended as it came, so its certification says nothing new. From
-            // level 3 on, a span with blocks may have been certified early.
+            // A span without blocks was appended on arrival, so its certification is a no-op. From level 3
+            // on, a span with blocks may have been certified early.
             let may_repeat = self.meta().level >= LEVEL_PLACEHOLDERS;
             let last: Option<pb::Span> = match row.size.checked_sub(1) {
                 None => None,
@@ -127,8 +128,8 @@ impl Context<'_, '_> {
         Ok(Some(pending))
     }
 
-    /// The writer is gone. What may be in blocks stays listed until it is erased; a file that left
-    /// nothing behind goes at once.
+    /// Expires a pending file whose writer is gone. Blocks that may have been written stay listed until they
+    /// are erased. A file that left nothing behind is deleted immediately.
     pub fn expire(&mut self, file: InodeId, mut row: pb::EdenRow) -> Result<(), TableError> {
         let lenders = self.stop_borrowing(file, &mut row)?;
         purge_unlent(self, lenders)?;
@@ -141,8 +142,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// Refuses a new span that does not go on where the file ends, or for which the leader chose no
-/// places. Everything of it is checked here, so that [`Context::place`] cannot refuse.
+/// Rejects a new span that does not start at the end of the file, or for which the leader chose no block
+/// services. All checks happen here so that [`Context::place`] cannot refuse the span.
 pub(crate) fn check_place(new: &pb::NewSpan, size: u64, services: &[u64]) -> Result<(), pb::Error> {
     span::validate(new)?;
     if new.offset != size {
@@ -156,8 +157,8 @@ pub(crate) fn check_place(new: &pb::NewSpan, size: u64, services: &[u64]) -> Res
     check_services(needed, services)
 }
 
-/// Refuses when the leader has not verified the proofs of exactly these blocks (SH-14). Those that were moved
-/// were proven then; `proven` may have the blocks they were before.
+/// Fails unless the leader has verified proofs for exactly these blocks (SH-14). Moved blocks were proven
+/// when they were moved, so `proven` may list their previous ids.
 pub(crate) fn check_proven(blocks: &[pb::Block], proven: &[u64], moved: &[u32]) -> Result<(), pb::Error> {
     let is_proven = |(index, (block, proven)): (u32, (&pb::Block, &u64))| {
         block.block == *proven || moved.contains(&index)
@@ -168,7 +169,7 @@ pub(crate) fn check_proven(blocks: &[pb::Block], proven: &[u64], moved: &[u32]) 
     Err(ShardError::BadProof.with("the proofs are not of the blocks of the span in progress"))
 }
 
-/// One service per block, no two the same.
+/// Checks that there is one distinct service per block.
 pub(crate) fn check_services(needed: usize, services: &[u64]) -> Result<(), pb::Error> {
     let mut distinct = services.to_vec();
     distinct.sort_unstable();
@@ -179,7 +180,7 @@ pub(crate) fn check_services(needed: usize, services: &[u64]) -> Result<(), pb::
     Ok(())
 }
 
-/// What the writer has to write where, for the blocks with these indexes; unsigned.
+/// Returns the unsigned write instructions for the blocks with these indexes.
 pub(crate) fn placed_blocks(
     blocks: &pb::Blocks,
     indexes: impl IntoIterator<Item = usize>,
@@ -201,23 +202,24 @@ pub(crate) fn placed_blocks(
         .collect()
 }
 
-/// A note cut to what is kept.
+/// Truncates a note to the maximum stored length.
 pub(crate) fn cut_note(mut note: String) -> String {
     note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
     note
 }
 
-/// Whether the writer of `row` has run out of time.
+/// Returns whether the writer of `row` has missed its deadline.
 pub(crate) fn overdue(row: &pb::EdenRow, now: Time) -> bool {
     !row.expired && row.deadline < now.0
 }
 
-/// A replaced block as garbage: where it may be, without its CRCs.
+/// Converts a replaced block to a garbage record, which keeps its location but not its CRCs.
 pub(crate) fn garbage(block: &pb::Block) -> pb::Block {
     pb::Block { block_service: block.block_service, block: block.block, crc: 0, cell_crcs: Vec::new() }
 }
 
-/// The row of a file in writing, for its writer and before its deadline.
+/// Loads the row of a pending file. Fails unless `cookie` identifies its writer and its deadline has not
+/// passed.
 pub(crate) fn of_writer(
     view: &dyn Table,
     file: InodeId,
@@ -233,7 +235,8 @@ pub(crate) fn of_writer(
     Ok(row)
 }
 
-/// The size and CRC of a file with its `certified` span. Refuses a file that has a span in progress.
+/// Returns the size and CRC of a file, including its `certified` span. Fails if the file has a span in
+/// progress.
 pub(crate) fn sums(row: &pb::EdenRow, certified: Option<&pb::Span>) -> Result<(u64, u32), pb::Error> {
     if row.pending.is_some() {
         return Err(ShardError::BadSpan.with("a span is still in progress"));

@@ -1,8 +1,8 @@
-//! Living and dead edges: with [`crate::dead_edges`], [`crate::removal`] and [`crate::versions`] the only
-//! code that changes the L and X tables.
+//! Living and dead edges. Only this module, [`crate::dead_edges`], [`crate::removal`] and [`crate::versions`]
+//! modify the L and X tables.
 //!
-//! A placeholder is a living edge that the past never has (SH-23): no instant shows it, and it leaves no dead
-//! edge.
+//! A placeholder is a living edge that never appears in history (SH-23). It is not visible at any past
+//! instant, and it leaves no dead edge.
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
@@ -18,18 +18,19 @@ use crate::tally::Owner;
 struct End {
     owned: bool,
     went_to: Option<pb::OtherName>,
-    /// What has the name afterwards. Null: nothing.
+    /// The inode that has the name afterwards, or null if the name becomes free.
     next: InodeId,
 }
 
 impl Context<'_, '_> {
-    /// The living edge under a valid name.
+    /// Validates `name` and returns the living edge with that name.
     pub fn edge(&self, directory: InodeId, name: &[u8]) -> Result<Option<pb::EdgeRow>, Stop> {
         check_name(name)?;
         Ok(schema::get(&*self.tx, &schema::living_key(directory, name))?)
     }
 
-    /// The living edge, which must exist and be free for `transaction` (0: for anybody).
+    /// Loads a living edge. The edge must exist, and be unlocked or locked by `transaction` (0 requires it to
+    /// be unlocked).
     pub fn free_edge(
         &self,
         directory: InodeId,
@@ -41,7 +42,7 @@ impl Context<'_, '_> {
         Ok(edge)
     }
 
-    /// What `target` would replace under the name; refuses what cannot be replaced.
+    /// Returns the edge that `target` would replace under this name. Fails if that edge cannot be replaced.
     pub fn replaceable(
         &self,
         directory: InodeId,
@@ -53,7 +54,7 @@ impl Context<'_, '_> {
         let replace = pb::Replace::try_from(replace)
             .map_err(|_| ShardError::Malformed.with(format_args!("replace {replace}")))?;
         let Some(old) = self.edge(directory, name)? else { return Ok(None) };
-        // Locked, it may have been moved away already.
+        // A locked edge may already have been moved away.
         not_locked(&old, name, transaction)?;
         let refusal = match (replace, target.is_directory(), InodeId(old.target).is_directory()) {
             (pb::Replace::Refuse, ..) | (_, true, true) => Some(ShardError::Exists),
@@ -71,8 +72,8 @@ impl Context<'_, '_> {
         Ok(Some(old))
     }
 
-    /// Links `target` now; `old`, what had the name, dies now. `came_from`: the name that the target had
-    /// before.
+    /// Links `target` at the current instant. `old` is the edge that had the name, which dies at the same
+    /// instant. `came_from` is the target's previous name.
     pub fn link(
         &mut self,
         directory: InodeId,
@@ -85,7 +86,7 @@ impl Context<'_, '_> {
         self.link_as(directory, name, new, old)
     }
 
-    /// As [`Context::link`], with the row of the new edge, which gets the present instant.
+    /// Like [`Context::link`], but takes the row of the new edge and stamps it with the current instant.
     pub fn link_as(
         &mut self,
         directory: InodeId,
@@ -104,7 +105,7 @@ impl Context<'_, '_> {
         Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
     }
 
-    /// Writes a new living edge. That of a new file comes with its `size`.
+    /// Writes a new living edge. For a new file, `row` already carries the file's `size`.
     fn give(&mut self, directory: InodeId, name: &[u8], mut row: pb::EdgeRow) -> Result<(), TableError> {
         if InodeId(row.target).is_link() {
             self.mark_link(InodeId(row.target), true, Time(row.created_at))?;
@@ -118,7 +119,7 @@ impl Context<'_, '_> {
         self.put(schema::living_key(directory, name), &row)
     }
 
-    /// An inode that is moved has changed. One of another shard does not learn of it.
+    /// Updates the change time of a moved inode. Inodes on other shards are not updated.
     fn renamed(&mut self, target: InodeId) -> Result<(), TableError> {
         if target.shard() != self.shard {
             return Ok(());
@@ -135,15 +136,16 @@ impl Context<'_, '_> {
         }
     }
 
-    /// For the rows of moved names; below the level that has it: nothing.
+    /// Builds the reference to the other name of a moved entry. Returns `None` below the level that records
+    /// it.
     pub fn other_name(&self, directory: InodeId, name: &[u8]) -> Option<pb::OtherName> {
         let other =
             || pb::OtherName { directory: directory.0, name: Bytes::copy_from_slice(name), died_at: 0 };
         self.has_past().then(other)
     }
 
-    /// The name leads to `target` instead as of an instant, at which `old` dies. Its inode lives on under the
-    /// `other` name, where the target was.
+    /// Points the name at `target` from instant `at` on, at which `old` dies. The inode of `old` lives on
+    /// under the `other` name, where the target was before.
     pub fn exchange(
         &mut self,
         directory: InodeId,
@@ -155,7 +157,7 @@ impl Context<'_, '_> {
     ) -> Result<(), TableError> {
         let end = End { owned: false, went_to: other.clone(), next: target };
         self.add_dead_edge(Death { directory, name, died_at: at }, old, end)?;
-        // The birth is dated back, and the target may have changed since then.
+        // The new edge is backdated, and the target may have changed since then.
         if old.transaction != 0 {
             self.index_unlock(directory)?;
         }
@@ -170,8 +172,8 @@ impl Context<'_, '_> {
         self.give(directory, name, row)
     }
 
-    /// Locks a living edge for `transaction`, or unlocks it for 0. A move is answered while its old name is
-    /// still locked, so a locked entry is not counted.
+    /// Locks a living edge for `transaction`, or unlocks it if `transaction` is 0. A locked entry is not
+    /// counted, because a move is acknowledged while its old name is still locked.
     pub fn lock_edge(
         &mut self,
         directory: InodeId,
@@ -205,14 +207,15 @@ impl Context<'_, '_> {
             self.uncount_entry(Owner::living(directory, name, old)).map(|()| None)?
         };
         if old.placeholder {
-            // No dead edge will own its file, so that goes now, unless it lives on under another name.
+            // No dead edge will own the placeholder's file, so purge it now unless it lives on under another
+            // name.
             return if owned { purge_file::purge(self, InodeId(old.target)) } else { Ok(()) };
         }
         if owned {
             self.mark_link(InodeId(old.target), false, died_at)?;
         }
-        // The target stays in these areas, so the marking of another one does not hide the entry from their
-        // users (AR-6).
+        // Record the areas that the target stays in, so that marking another area does not hide the entry
+        // from the users of these areas (AR-6).
         let target_areas = if !owned && InodeId(old.target).shard() != self.shard && self.checks_areas() {
             crate::areas::of(&*self.tx, directory)?.unwrap_or_default()
         } else {
@@ -241,7 +244,7 @@ impl Context<'_, '_> {
         self.put(schema::dead_key(directory, name, died_at), &row)
     }
 
-    /// Adds a delete marker, which is born and dies now (SH-29). Nothing may have the name.
+    /// Adds a delete marker, which is created and dies at the current instant (SH-29). The name must be free.
     pub fn add_marker(&mut self, directory: InodeId, name: &[u8], file: InodeId) -> Result<(), TableError> {
         let version = Some(pb::VersionState { is_marker: true, ..Default::default() });
         let row = pb::EdgeRow { target: file.0, created_at: self.time.0, version, ..Default::default() };
@@ -250,8 +253,8 @@ impl Context<'_, '_> {
         self.add_dead_edge(Death { directory, name, died_at: self.time }, &row, end)
     }
 
-    /// Moves the living edge to the dead map: now, or as of an instant since which nobody could read it as
-    /// living.
+    /// Moves a living edge to the dead map. `died_at` is either now, or an earlier instant since which no
+    /// reader could have seen the edge as living.
     pub fn unlink(
         &mut self,
         directory: InodeId,
@@ -277,16 +280,16 @@ pub(crate) fn not_locked(edge: &pb::EdgeRow, name: &[u8], transaction: Transacti
     Ok(())
 }
 
-/// A name for people.
+/// Quotes and escapes a name for use in messages.
 pub(crate) fn quoted(name: &[u8]) -> String {
     format!("'{}'", name.escape_ascii())
 }
 
-/// What a name led to at an instant.
+/// The result of resolving a name at an instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lookup {
     Nothing,
-    /// Nothing that is still there; old versions of the name were collected.
+    /// No edge was found, but old versions of the name have been collected.
     Thinned,
     Edge(Seen),
 }
@@ -296,22 +299,22 @@ pub(crate) enum Lookup {
 pub(crate) struct Seen {
     pub target: InodeId,
     pub created_at: u64,
-    /// Unset: it lives, as far as is known here.
+    /// When the edge died. Unset if it is still living, as far as this shard knows.
     pub died_at: Time,
-    /// Not 0: a move that may have taken it away by that instant.
+    /// If nonzero, a move transaction that may have removed the edge by that instant.
     pub locked_by: u64,
-    /// It is a placeholder, and the instant is of the past: it counts only if the transaction that locks it
-    /// has exchanged it.
+    /// Set if the edge is a placeholder and the instant is in the past. The edge then counts only if the
+    /// transaction that locks it has exchanged it.
     pub is_hidden: bool,
-    /// Only now has it: its changes leave no past.
+    /// Set only for lookups of the present, because changes to the version state are not recorded in history.
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
 }
 
-/// The living or dead edge of a name that was visible at an instant (`at` 0: now).
+/// Returns the living or dead edge of a name that was visible at instant `at` (0 means now).
 ///
-/// The living edge is visible from `created_at` on. Before that, the first death after the instant
-/// decides: the intervals of a name do not overlap (SH-5).
+/// The living edge is visible from `created_at` on. For earlier instants, only the first edge that died after
+/// `at` can match, because the intervals of a name do not overlap (SH-5).
 pub(crate) fn resolve(
     table: &dyn Table,
     directory: InodeId,

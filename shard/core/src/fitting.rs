@@ -1,5 +1,5 @@
-//! Asks the model of the hardware how a fitted span is stored now, and turns its answer into what placement
-//! needs (SH-32).
+//! Uses the hardware model to decide how a fitted span is stored, and converts the result into a placement
+//! request (SH-32).
 
 use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
@@ -10,8 +10,8 @@ use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SH
 use crate::cluster::Cluster;
 use crate::placement::{self, Wanted};
 
-/// The request for a span with this CRC. The CRC stands in for chance, so that a span that is sent again gets
-/// the same answer.
+/// Builds the fit request for a span. The CRC replaces a random number, so that a resent span gets the same
+/// result.
 pub(crate) fn request(
     size: u32,
     crc: u32,
@@ -49,13 +49,14 @@ pub(crate) fn fit(cluster: &Cluster, request: &FitRequest<'_>) -> Result<Fitted,
 }
 
 impl<'a> Wanted<'a> {
-    /// For all blocks of a new span.
+    /// Returns the placement request for all blocks of a new span.
     pub fn fitted(&self, fitted: &Fitted) -> Wanted<'a> {
         let &Fitted { pool, protection, spares_slow, .. } = fitted;
         Wanted { pool, per_domain: protection.per_domain(), is_fitted: true, spares_slow, ..*self }
     }
 
-    /// For some blocks of a span that has others. They leave its class only if that has no place for them.
+    /// Returns the placement request for some of the blocks of an existing span. The blocks leave the span's
+    /// storage class only if they cannot be placed in it.
     pub fn beside(&self, cluster: &Cluster, storage_class: u32, blocks: &pb::Blocks) -> Wanted<'a> {
         if blocks.fit() == pb::Fit::Exact {
             return Wanted { ..*self };

@@ -1,17 +1,17 @@
-//! What a shard refuses while a disk with its metadata is almost full.
+//! Refuses writes while a disk that holds the shard's metadata is almost full.
 
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
 use crate::cluster::Cluster;
 
-/// Checks that there is room for what a write adds. `is_full_here`: the disk of this replica is almost full,
-/// which the map may not say yet. Writes that are `authorized` finish transactions and give space back, so
-/// they always pass.
+/// Checks that there is free space for what a write adds. `is_full_here` means that this replica's disk is
+/// almost full, which the map may not show yet. `authorized` writes always pass, because they finish
+/// transactions and free space.
 ///
-/// The caller must look for a repetition first, so that a write that was applied gets its first answer.
+/// The caller must check for a retry first, so that a write that was already applied gets its original reply.
 ///
 /// # Errors
-/// [`ShardError::NoSpace`], with the name of the host.
+/// Returns [`ShardError::NoSpace`] with the name of the host.
 pub fn check_room(
     shard: ShardId,
     write: &pb::Write,

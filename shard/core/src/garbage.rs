@@ -1,13 +1,13 @@
-//! Blocks and loans that nobody needs any more: those of expired eden files.
+//! Garbage: the blocks and loans of expired pending (eden) files, which are no longer needed.
 //!
-//! What an expired eden file lists never becomes part of a file again, and ids of blocks are used once: leave
-//! to erase them stays right however old it is (SH-17). A block is listed until its erasure is proven. Of a
-//! span some of whose blocks are erased the others stay where they are; the span goes with the last of them,
-//! the file with its last span.
+//! Anything that an expired eden file lists never becomes part of a file again, and block ids are never
+//! reused. Permission to erase a block therefore stays valid indefinitely (SH-17). A block is listed until
+//! its erasure is proven. When some blocks of a span are erased, the others stay in the span. The span is
+//! deleted with its last block, and the file with its last span.
 //!
-//! A file whose first spans have no blocks is listed with a block of id 0 on the service of id 0, which no
-//! cluster has: to forget that is to let go of those spans, and of its pieces. While it has loans, these
-//! stand for it instead.
+//! A file whose first spans have no blocks is listed with a dummy block of id 0 on service 0, which no
+//! cluster has. Forgetting that block releases those spans and the file's pieces. While the file has loans,
+//! they are listed instead of the dummy block.
 //!
 //! Blocks may have to wait for backups ([`crate::horizon`]). Loans never do.
 
@@ -25,27 +25,29 @@ use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 use crate::{block_index, eden, loans};
 
-/// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are
-/// found by it.
+/// Maximum number of spans that one page of garbage covers, and that one forget command examines. Both use
+/// the same limit so that the command finds all blocks of a page.
 pub(crate) const SPANS_MAX: usize = 4096;
-/// Rows that one page looks at, if the janitor sends a horizon. All of them may wait.
+/// Maximum number of rows that one page examines if the janitor sends a horizon. All of those rows may still
+/// be waiting.
 const ROWS_MAX: usize = 4096;
 
 /// The garbage of one file that the janitor has dealt with.
 #[derive(Debug, Default)]
 pub(crate) struct Cleared {
-    /// Block service and block. With [`NO_SERVICE`], the block is deferred.
+    /// Pairs of block service and block. [`NO_SERVICE`] marks a deferred block.
     pub erased: BTreeSet<(u64, u64)>,
-    /// Lender and borrower.
+    /// Pairs of lender and borrower.
     pub returned: BTreeSet<(u64, u64)>,
 }
 
-/// Whether an expired file has garbage beside its spans.
+/// Returns whether an expired file has garbage other than its spans.
 pub(crate) fn is_listed_in(row: &pb::EdenRow) -> bool {
     row.pending.is_some() || !row.garbage.is_empty() || !row.lenders.is_empty() || row.composition.is_some()
 }
 
-/// A page of garbage. It must be signed with the same `cluster`, since an unknown bucket is taken for a disk.
+/// Returns a page of garbage. The page must be signed with the same `cluster`, because an unknown bucket is
+/// treated as a disk.
 pub(crate) fn list(
     view: &dyn Table,
     op: &pb::ListGarbage,
@@ -54,8 +56,8 @@ pub(crate) fn list(
     let limit = page_limit(op.limit);
     let mut reply = pb::ListGarbageReply::default();
     let mut spans = SPANS_MAX;
-    // Janitors that send no horizon go on after the last file that is listed, so their pages cannot end
-    // anywhere.
+    // Janitors that send no horizon resume after the last listed file, so their pages cannot end at an
+    // arbitrary row.
     let mut rows = if op.horizon.is_some() { ROWS_MAX } else { usize::MAX };
     let mut looked_at = 0;
     let meta = read_meta(view)?;
@@ -85,14 +87,15 @@ pub(crate) fn list(
                 Waiting::All => Vec::new(),
             };
             reply.is_waiting |= waiting == Waiting::All;
-            // A file too large for a page of its own is listed in part: the rest when that is erased.
+            // A file that does not fit into a page of its own is listed in part. The rest is listed once that
+            // part is erased.
             reply.more = listed > 0 && listed + blocks.len() + loans.len() > limit;
             if reply.more {
                 return Ok(false);
             }
             blocks.truncate(limit);
             reply.blocks.append(&mut blocks);
-            // These do not wait for its blocks, whose disks may be away.
+            // Loans do not wait for the file's blocks, whose disks may be offline.
             loans.truncate(limit);
             reply.loans.append(&mut loans);
         }
@@ -109,8 +112,7 @@ pub(crate) fn list(
     Ok(reply)
 }
 
-/// Lists the blocks that are in buckets on no block service, so that the janitor has them deferred and not
-/// erased.
+/// Lists blocks in buckets under `NO_SERVICE`, so that the janitor has them deferred instead of erased.
 fn deferring_objects(mut blocks: Vec<pb::GarbageBlock>, cluster: &Cluster) -> Vec<pb::GarbageBlock> {
     for block in &mut blocks {
         if cluster.is_bucket(BlockServiceId(block.block_service)) {
@@ -120,7 +122,7 @@ fn deferring_objects(mut blocks: Vec<pb::GarbageBlock>, cluster: &Cluster) -> Ve
     blocks
 }
 
-/// What an expired file lists, as far as `spans` goes.
+/// Returns the garbage blocks of an expired file, reading at most `spans` spans.
 fn of_file(
     view: &dyn Table,
     file: InodeId,
@@ -151,8 +153,8 @@ fn of_file(
 }
 
 impl Context<'_, '_> {
-    /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten.
-    /// Returns the blocks that were not erased, and must be deferred.
+    /// Removes blocks and loans from the lists of an expired file. Files that are published or still have a
+    /// writer are left unchanged. Returns the blocks that were not erased and must be deferred.
     pub fn forget(
         &mut self,
         file: InodeId,
@@ -182,7 +184,7 @@ impl Context<'_, '_> {
         let mut changed = Vec::new();
         let mut left = false;
         self.tx.scan_spans(file, |key, value| {
-            // All are found: what follows is left as it is.
+            // Stop once all blocks are found, and leave the remaining spans unchanged.
             if *spans == 0 || found.len() + gone.len() >= erased.len() {
                 left = true;
                 return Ok(false);

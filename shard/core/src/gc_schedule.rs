@@ -1,7 +1,8 @@
-//! Which directories the collector is to look at, and when: the G table.
+//! The G table, which records which directories the collector must visit and when.
 //!
-//! A directory with dead entries has one row there, under the instant in `DirectoryRow.visit`. The first
-//! death writes it, further deaths write nothing. So what is due is found without a look at any entry.
+//! A directory with dead entries has one row in this table, keyed by the instant in `DirectoryRow.visit`. The
+//! first death writes the row, and later deaths write nothing. Due directories can therefore be found without
+//! reading any entries.
 
 use eggs_machine::table::{after, scan};
 use eggs_machine::{ByRef, Table, TableError};
@@ -13,8 +14,8 @@ use crate::read::page_limit;
 use crate::schema::{self, Key};
 
 impl Context<'_, '_> {
-    /// The collector looks at the directory once the grace has passed since `at` (0: not at all). The caller
-    /// writes the row.
+    /// Schedules a collector visit for when the grace period has passed since `at`. An `at` of 0 cancels the
+    /// visit. The caller must write `row`.
     pub fn plan_visit(
         &mut self,
         directory: InodeId,
@@ -34,7 +35,7 @@ impl Context<'_, '_> {
         self.put(schema::visit_key(at, directory), &pb::Done {})
     }
 
-    /// The directory goes for good.
+    /// Deletes the collector's rows for a directory that is being permanently deleted.
     pub fn forget_collection(&mut self, directory: InodeId) -> Result<(), TableError> {
         let row: Option<pb::DirectoryRow> = schema::get(&*self.tx, &schema::directory_key(directory))?;
         let Some(row) = row else { return Ok(()) };
@@ -51,11 +52,11 @@ impl Context<'_, '_> {
     }
 }
 
-/// The directories to look at of all shards that `views` has in the janitor's share, those that wait longest
-/// first.
+/// Lists the directories that are due for a visit, longest waiting first. Covers all shards in `views` that
+/// belong to the janitor's share.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn list_due<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     op: &pb::ListDue,
@@ -82,7 +83,7 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
             found += 1;
             Ok(found <= limit)
         })?;
-        // Of many shards only the oldest are kept.
+        // Keep only the oldest visits while merging many shards.
         if due.len() > 2 * limit {
             due.sort_unstable();
             due.truncate(limit + 1);

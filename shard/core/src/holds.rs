@@ -1,12 +1,13 @@
-//! Holds: while one lasts, only its holder reads or changes the present names of a directory, or
-//! changes the attributes of its files (HO-1, ADR 0047).
+//! Write delegations, called holds in the code. While a hold lasts, only its holder may read or change the
+//! current names in a directory, or change the attributes of its files (HO-1, ADR 0047).
 //!
-//! A hold is the id of a lease in the directory's row, and is void once that lease has ended. A request of
-//! another client is refused as busy. The leader then logs a recall, which the holder hears by `AwaitChange`,
-//! and the other client asks again. A holder that does not let go loses its lease (HO-6).
+//! A hold is a lease id stored in the directory's row, and becomes void when that lease ends. Requests from
+//! other clients are refused as busy. The leader then logs a recall, the holder learns of it through
+//! `AwaitChange`, and the other client retries. A holder that does not release the hold loses its lease
+//! (HO-6).
 //!
-//! The holder answers programs from memory, so its queued operations bring the inode ids and times that these
-//! have seen.
+//! The holder serves programs from memory, so its queued operations carry the inode ids and times that those
+//! programs have already seen.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::lease::{HOLD_PAUSE, RECALL_GRACE, RESERVED_MAX};
@@ -21,14 +22,15 @@ use crate::leases::{Effect, living};
 use crate::publish::expect;
 use crate::{list, read, schema, trees};
 
-/// Entries that come with a grant. The reply is stored with its session.
+/// Number of entries returned when a hold is granted. The reply is stored with its session.
 const FIRST_ENTRIES: u32 = 256;
-/// Recalls that one holder has not answered. Further ones are made when their requests come again.
+/// Maximum number of unanswered recalls per holder. Further recalls are made when the blocked requests are
+/// retried.
 const RECALLED_MAX: usize = 256;
-/// Ranges of one lease. A new one replaces the oldest.
+/// Maximum number of reserved inode ranges per lease. A new range replaces the oldest.
 const RANGES_MAX: usize = 16;
 
-/// Refuses a request that shows `token`, if another client holds the directory.
+/// Refuses a request that presents `token` if another client holds the directory.
 pub(crate) fn check(
     view: &dyn Table,
     (directory, row): (InodeId, &pb::DirectoryRow),
@@ -41,7 +43,8 @@ pub(crate) fn check(
     Err(pb::Error { held: directory.0, ..error }.into())
 }
 
-/// The same for the attributes of a file, which are set by inode. The hold of its directory covers them.
+/// Like `check`, but for a file's attributes, which are set by inode. They are covered by the hold on the
+/// file's directory.
 pub(crate) fn check_file(context: &Context<'_, '_>, file: &pb::FileRow) -> Result<(), Stop> {
     let directory = InodeId(file.counted_in);
     if !directory.is_directory() || directory.shard() != context.shard {
@@ -55,7 +58,7 @@ fn holder(view: &dyn Table, row: &pb::DirectoryRow) -> Result<Option<pb::LeaseRo
     if row.held_by == 0 { Ok(None) } else { schema::get(view, &schema::lease_key(row.held_by)) }
 }
 
-/// The held directories that have kept a request from its answer.
+/// Returns the held directories that blocked a request.
 pub fn wanted(reply: &Reply) -> Vec<InodeId> {
     let of_result = |result: &pb::WriteResult| match &result.result {
         Some(Written::Error(error)) if error.held != 0 => Some(InodeId(error.held)),
@@ -71,8 +74,8 @@ pub fn wanted(reply: &Reply) -> Vec<InodeId> {
     wanted
 }
 
-/// The command that asks the holder of a directory to let go. `None`: it was asked already, or there is no
-/// holder.
+/// Builds the command that asks the holder of a directory to release it. Returns `None` if the holder was
+/// already asked, or if there is no holder.
 pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::ShardCommand> {
     let view: &dyn Table = &ByRef(view);
     // If the state cannot be read, the next request reports that.
@@ -96,8 +99,9 @@ fn to_recall(
     Ok(holder(view, &row)?.filter(is_new).map(|lease| (row, lease)))
 }
 
-/// Refuses to renew a lease whose holder is late with a release (HO-6). It may release and ask again until
-/// the lease ends. The leader decides this and logs the refusal, so it holds at every level.
+/// Refuses to renew a lease whose holder is late in releasing a recalled directory (HO-6). The holder may
+/// release it and retry until the lease ends. The leader makes this decision and logs the refusal, so the
+/// rule applies at every level.
 pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(), Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     for directory in row.unwrap_or_default().recalled {
@@ -158,7 +162,8 @@ pub(crate) fn recall(context: &mut Context<'_, '_>, op: &pb::RecallHold) -> Answ
     done()
 }
 
-/// Reserved ids count as gone until they are used, so that they are no weight.
+/// Reserves a range of inode ids. Reserved ids count as gone until they are used, so they do not add to the
+/// shard's weight.
 pub(crate) fn reserve(context: &mut Context<'_, '_>, op: &pb::ReserveInodes) -> Answer {
     let mut lease = context.own_lease(op.lease)?;
     let Some(kind) = InodeId(op.like).kind().filter(|_| (1..=RESERVED_MAX).contains(&op.count)) else {
@@ -184,13 +189,13 @@ fn gone(meta: &mut pb::ShardMetaRow, kind: InodeType) -> &mut u64 {
     if kind == InodeType::Directory { &mut meta.gone_directories } else { &mut meta.gone_files }
 }
 
-/// Whether `new` would replace a value that was set after `seen`.
+/// Returns whether `new` would replace a value that was set after `seen`.
 fn undoes<V: Copy + PartialEq>(new: Option<V>, seen: V, now: V) -> bool {
     now != seen && new.is_some_and(|new| new != now)
 }
 
 impl Context<'_, '_> {
-    /// A living lease of the client that has sent this operation.
+    /// Loads a live lease, which must belong to the client that sent this operation.
     pub fn own_lease(&self, lease: u64) -> Result<pb::LeaseRow, Stop> {
         let row = living(&*self.tx, lease)?;
         if row.token == 0 || row.token != self.token {
@@ -231,7 +236,8 @@ impl Context<'_, '_> {
     fn check_attributes(&self, op: &pb::SetAttributes, seen: &pb::Unchanged) -> Result<(), Stop> {
         let inode = self.behind_link(self.local(op.inode)?)?;
         let now = if inode.is_directory() {
-            // Each change of a name sets its mtime, also those of the same queue.
+            // Skip the directory's mtime, because every name change sets it, including changes from the same
+            // queue.
             let (_, pb::DirectoryRow { mode, uid, gid, .. }) = self.directory(inode.0)?;
             pb::Unchanged { mode, uid, gid, ..*seen }
         } else {
@@ -249,12 +255,13 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// The time that attributes get: what the holder has shown to programs, or else now.
+    /// Returns the time to store in attributes: the time that the holder showed to programs, or the current
+    /// time if the operation was not queued.
     pub fn shown_at(&self) -> u64 {
         self.queued.map_or(self.time.0, |queued| queued.shown_at.max(queued.lease).min(self.time.0))
     }
 
-    /// Takes the id that the holder has given to the inode of this operation. Ranges only shrink, so no id is
+    /// Consumes the id that the holder assigned to this operation's inode. Ranges only shrink, so no id is
     /// used twice.
     pub fn reserved_inode(&mut self, kind: InodeType) -> Result<Option<InodeId>, Stop> {
         let Some(queued) = self.queued.as_mut().filter(|queued| queued.inode != 0) else { return Ok(None) };

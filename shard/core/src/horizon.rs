@@ -1,12 +1,12 @@
-//! Garbage waits until no promised backup names it (BK-2).
+//! Keeps garbage until no retained backup refers to it (BK-2).
 //!
-//! An expired file says when it has expired, and the janitor sends the *horizon* up to which garbage may be
-//! erased. For disks that is seconds old, so a listing just passes over the rows that wait.
+//! An expired file records when it expired, and the janitor sends the *horizon* up to which garbage may be
+//! erased. The horizon for disks is only seconds old, so a listing simply skips the rows that must wait.
 //!
-//! The horizon of buckets is a week old. So an object that waits only for that is *deferred*: it is listed on
-//! the block service 0, and to forget it there moves it to a new expired row. Such rows have the ids of
-//! symlinks, which no other eden file has. They come after all others, in the order of their times, so a
-//! listing stops at the first one that waits, and the search for writers reads none.
+//! The horizon for buckets is a week old, so an object that waits only for that horizon is *deferred*. It is
+//! listed on block service 0, and forgetting it there moves it to a new expired row. Such rows have symlink
+//! ids, which no other eden file has. They sort after all other rows, in time order. A listing can therefore
+//! stop at the first one that must wait, and the search for writers never reads them.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -16,10 +16,10 @@ use crate::context::Context;
 use crate::ops::purge_file::NO_WRITER;
 use crate::{eden, schema};
 
-/// No cluster has this block service.
+/// A block service id that no cluster uses.
 pub(crate) const NO_SERVICE: u64 = 0;
 
-/// Which blocks of an expired file must stay.
+/// The blocks of an expired file that must not be erased yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Waiting {
     Nothing,
@@ -28,8 +28,9 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
-    /// A file that has expired below level 4 has no time. Backups begin with the cluster's level, which a
-    /// shard gets later, so it waits for a backup that has that change.
+    /// Determines which blocks of `row` must wait. A file that expired below level 4 has no expiry time.
+    /// Backups start when the cluster reaches that level, which a shard reaches later, so such a file waits
+    /// for a backup that includes the shard's level change.
     pub fn of(row: &pb::EdenRow, meta: &pb::ShardMetaRow, horizon: Option<pb::GarbageHorizon>) -> Waiting {
         let expired_by =
             if meta.level < LEVEL_NEEDS { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
@@ -41,30 +42,30 @@ impl Waiting {
     }
 }
 
-/// Whether the row of this eden file has deferred objects.
+/// Returns whether the row of this eden file lists deferred objects.
 pub(crate) fn is_deferred(file: InodeId) -> bool {
     file.is_symlink()
 }
 
-/// The key after those of all other eden files.
+/// Returns the first key of the deferred rows, which sort after all other eden files.
 pub(crate) fn first_deferred_key() -> Vec<u8> {
     schema::eden_key(InodeId::new(InodeType::Symlink, ShardId(0), 0))
 }
 
 impl Context<'_, '_> {
-    /// Whether garbage has times, and can be deferred.
+    /// Returns whether garbage has expiry times and can be deferred.
     pub fn has_horizon(&self) -> bool {
         self.meta().level >= LEVEL_NEEDS
     }
 
-    /// Stores a file whose blocks become garbage now. Nothing else makes an expired row, and none gets more
-    /// garbage later.
+    /// Stores a file whose blocks become garbage now. This is the only place that creates an expired row, and
+    /// such a row never gains more garbage.
     pub fn put_expired(&mut self, file: InodeId, row: pb::EdenRow) -> Result<(), TableError> {
         let expired_at = if self.has_horizon() { self.time.0 } else { 0 };
         self.put(schema::eden_key(file), &pb::EdenRow { expired: true, expired_at, ..row })
     }
 
-    /// Lists objects that other rows have given up under `file`, which is a new id of a symlink.
+    /// Lists objects that were removed from other rows under `file`, which must be a new symlink id.
     pub fn defer(&mut self, file: InodeId, objects: &[pb::Block]) -> Result<(), TableError> {
         if objects.is_empty() {
             self.count_gone(file);

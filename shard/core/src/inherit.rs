@@ -1,7 +1,8 @@
-//! What a new file takes over from the one that it replaces, in the step that publishes it (ADR 0059).
+//! Attributes that a new file inherits from the file it replaces, in the step that publishes it (ADR 0059).
 //!
-//! The writer has looked at that file before. But a `chmod` may have come since, and mounts of 0.3.0 do not
-//! know the rules. A file of another shard cannot be read here, so the writer's attributes stay then.
+//! The writer has already looked at the old file, but a `chmod` may have happened since, and 0.3.0 mounts do
+//! not know the rules. A file on another shard cannot be read here, so in that case the writer's attributes
+//! are kept.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -29,7 +30,7 @@ impl Context<'_, '_> {
                 };
                 let mut all = pairs(&more.xattrs);
                 kept.give_to(&mut all);
-                // A mode must not come without its ACL, for which there may be no room.
+                // A mode must not be inherited without its ACL, which may exceed the size limit.
                 if let Ok(all) = xattrs::of_new(&stored(all)) {
                     more.xattrs = all;
                     *attributes =
@@ -46,7 +47,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Those of a regular file.
+    /// Returns the permissions of a regular file.
     fn permissions_of(&self, inode: InodeId) -> Result<Option<Permissions>, TableError> {
         let file = self.behind_link(inode)?;
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(file))?;

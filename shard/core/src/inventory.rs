@@ -1,5 +1,5 @@
-//! What the files of a shard consist of, for a program that has the whole table at hand: a restore, and the
-//! drill of a backup.
+//! Enumerates the contents of a shard's files, for programs that have the whole table available: restores and
+//! backup drills.
 
 use eggs_machine::table::{prefix_end, scan};
 use eggs_machine::{Table, TableError};
@@ -7,10 +7,10 @@ use eggs_proto::{InodeId, Message, pb};
 
 use crate::schema::{self, Key};
 
-/// Calls `each` for every span with blocks of a published file, living or not, in the order of the files.
+/// Calls `each` for every span with blocks in a published file, living or dead, in file order.
 ///
 /// # Errors
-/// Those of `each`, and if a row cannot be read.
+/// Fails if `each` fails or a row cannot be read.
 pub fn spans<E: From<TableError>>(
     view: &dyn Table,
     mut each: impl FnMut(InodeId, &pb::FileRow, pb::Span) -> Result<(), E>,
@@ -25,10 +25,10 @@ pub fn spans<E: From<TableError>>(
     })
 }
 
-/// Calls `each` with every published file that has pieces of another one, and that lender.
+/// Calls `each` with every published file that has pieces of another file, and with that lender.
 ///
 /// # Errors
-/// As [`spans`].
+/// See [`spans`].
 pub fn borrowers<E: From<TableError>>(
     view: &dyn Table,
     mut each: impl FnMut(InodeId, InodeId) -> Result<(), E>,
@@ -39,11 +39,11 @@ pub fn borrowers<E: From<TableError>>(
     })
 }
 
-/// Calls `each` for every file, of whatever shard, that has a living name here. A file with hard links comes
-/// once, from its anchor.
+/// Calls `each` for every file that has a living name on this shard, whichever shard the file is on. A file
+/// with hard links is visited once, through its anchor.
 ///
 /// # Errors
-/// As [`spans`].
+/// See [`spans`].
 pub fn living_files<E: From<TableError>>(
     view: &dyn Table,
     mut each: impl FnMut(InodeId) -> Result<(), E>,

@@ -1,5 +1,5 @@
-//! What entries record so that versions stay at their keys (SH-33, ADR 0080). Below level 5 they record
-//! nothing.
+//! State that entries record so that versions stay with their keys (SH-33, ADR 0080). Nothing is recorded
+//! below level 5.
 
 use eggs_machine::{Table as _, TableError};
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
@@ -9,8 +9,8 @@ use crate::context::Context;
 use crate::dead_edges::Death;
 use crate::{schema, versions};
 
-/// Bounds the size of a row. Neighbouring versions merge, so only a hard link with scattered drops gets near
-/// it.
+/// Maximum number of dropped intervals, which bounds the size of a row. Adjacent versions are merged, so only
+/// a hard link with scattered drops gets near the limit.
 const DROPPED_MAX: usize = 1024;
 
 impl Context<'_, '_> {
@@ -21,7 +21,7 @@ impl Context<'_, '_> {
             && (target.is_file() || target.is_directory())
     }
 
-    /// The state of a new living edge.
+    /// Returns the key state of a new living edge.
     pub fn key_state_at_birth(&self, directory: InodeId, row: &pb::EdgeRow) -> Option<pb::KeyState> {
         let has_arrived = if directory.is_anchor() {
             self.meta().level >= LEVEL_DRIVES
@@ -45,7 +45,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Records that a key is left without a file. The first hard link of a file takes its name at once.
+    /// Records that a key is left without a file. Creating a file's first hard link leaves no gap, because
+    /// the link takes the name immediately.
     pub fn note_gap(&self, directory: InodeId, row: &mut pb::DeadEdgeRow) {
         let is_linked = row.went_to.as_ref().is_some_and(|next| InodeId(next.directory).is_anchor());
         let is_file = InodeId(row.target).is_file() && !versions::is_marker(row);
@@ -54,8 +55,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// A delete marker takes the place of what the same command has unlinked. The operations of a command are
-    /// a nanosecond apart.
+    /// Clears the gap left by an unlink in the same command, because a delete marker now takes its place. The
+    /// operations of a command are one nanosecond apart.
     pub fn close_gap(&mut self, directory: InodeId, key: &[u8]) -> Result<(), TableError> {
         let began = Time(self.time.0.saturating_sub(BATCH_OPS_MAX as u64));
         for name in versions::names_of_key(key) {
@@ -74,8 +75,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// The inode has gone from `death` to the living edge `name` of the same key, as the same version. So its
-    /// state goes along.
+    /// Moves the version state from `death` to the living edge `name`. Used when an inode continues as the
+    /// same version under the same key.
     pub fn continue_version(&mut self, death: Death<'_>, name: &[u8]) -> Result<(), TableError> {
         let key = schema::living_key(death.directory, name);
         let dead: Option<pb::DeadEdgeRow> = schema::get(&*self.tx, &death.key())?;
@@ -85,14 +86,14 @@ impl Context<'_, '_> {
         dead.version = None;
         living.key_state = pb::KeyState { has_left: false, left_gap: false, ..state }.if_set();
         living.dropped = std::mem::take(&mut dead.dropped);
-        // It has lost the implied marker at its death.
+        // Discard the record that the implied marker at the edge's death was dropped.
         living.dropped.retain(|part| !part.is_empty() || part.since != death.died_at.0);
         self.put(death.key(), &dead)?;
         self.put(key, &living)
     }
 }
 
-/// Adds a part to those that are `dropped`.
+/// Merges `part` into the `dropped` intervals.
 pub(crate) fn with_dropped(
     dropped: &[pb::Interval],
     mut part: pb::Interval,

@@ -1,8 +1,8 @@
-//! Leases, and what ends with them: locks (`locks`, `queue`) and keys (`keys`).
+//! Leases, and the things that end with them: locks (`locks`, `queue`) and keys (`keys`).
 //!
-//! A lease is a row that its holder renews. The rows know no steady time, so the leader keeps [`Timers`]
-//! beside them, and logs the end of a lease that was not renewed. Commands tell the leader by [`Effect`]s
-//! which timers to start and which waiting reads to run again.
+//! A lease is a row that its holder renews. Rows have no monotonic clock, so the leader keeps [`Timers`]
+//! alongside them and logs the end of any lease that was not renewed. Commands use [`Effect`]s to tell the
+//! leader which timers to start and which waiting reads to rerun.
 
 pub(crate) mod keys;
 pub(crate) mod locks;
@@ -21,10 +21,11 @@ pub use timers::Timers;
 use crate::context::{Answer, Context, Stop, done};
 use crate::{rights, schema};
 
-/// Operations in one command that may each rewrite the locks of a crowded file.
+/// Maximum number of lock operations in one command, because each may rewrite the locks of a heavily
+/// contended file.
 pub(crate) const LOCK_OPS_MAX: usize = 16;
 
-/// What a command tells the leader.
+/// A notification from a command to the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// A lease was taken or renewed.
@@ -38,7 +39,7 @@ pub enum Effect {
     },
     /// This [`subject`] has a new version.
     Changed(Vec<u8>),
-    /// A reader has taken a lease. `user` is as in its row.
+    /// A reader has taken a lease. `user` has the same meaning as in the lease's row.
     ReaderBegan {
         lease: u64,
         token: u64,
@@ -49,7 +50,7 @@ pub enum Effect {
     },
 }
 
-/// What a read waits for: the key of the row that has its version.
+/// Returns the subject that a read waits on, which is the key of the row that holds its version.
 pub fn subject(op: &pb::AwaitChange) -> Vec<u8> {
     match op.lease {
         0 if op.name.is_empty() => schema::keys_version_key(InodeId(op.directory)),
@@ -58,8 +59,8 @@ pub fn subject(op: &pb::AwaitChange) -> Vec<u8> {
     }
 }
 
-/// For how long the leader keeps a read that has found `reply`. Then, or when the subject changes, it reads
-/// once more and answers.
+/// Returns how long the leader should park a read that produced `reply`. When that time is up or the subject
+/// changes, the leader reads again and replies.
 pub fn keeps(op: &pb::AwaitChange, reply: &Reply) -> Option<Duration> {
     let is_same = matches!(reply, Reply::AwaitChange(reply) if reply.version == op.seen);
     (is_same && op.wait_ms > 0).then(|| op.kept_for())
@@ -100,8 +101,9 @@ pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndLease) -> Answer {
     done()
 }
 
-/// A renewal may have been logged since the timer ran out (LE-1). And the next grant must be later than the
-/// `not_after` of every publication under this lease (LE-2).
+/// Ends a lease whose timer has run out, unless a renewal has been logged since (LE-1). The lease must also
+/// be past its end time, because the next grant must be later than the `not_after` of every publication under
+/// this lease (LE-2).
 pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.renewals != op.renewals || context.time.0 <= row.ends_at {
@@ -110,13 +112,13 @@ pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireLease) -> Ans
     end(context, &pb::EndLease { lease: op.lease })
 }
 
-/// The row of a lease that is not a reader's.
+/// Loads the row of a lease that is not a reader lease.
 pub(crate) fn living(view: &dyn Table, lease: u64) -> Result<pb::LeaseRow, Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     row.filter(|row| row.reader_token == 0).ok_or_else(|| ShardError::LeaseEnded.into())
 }
 
-/// A row that another row names.
+/// Loads a row that must exist because another row refers to it.
 fn named<R: eggs_proto::Message>(view: &dyn Table, key: &[u8]) -> Result<R, TableError> {
     schema::get(view, key)?.ok_or_else(|| TableError(format!("row {} is missing", key.escape_ascii())))
 }
@@ -134,12 +136,12 @@ fn bounded(count: u32, most: u32, what: &str) -> Result<(), pb::Error> {
 }
 
 impl Context<'_, '_> {
-    /// Refuses a publication whose lease may have ended (LE-2). That lease may be of any shard.
+    /// Refuses a publication whose lease may have ended (LE-2). The lease may be on any shard.
     pub fn check_fence(&self, not_after: u64) -> Result<(), ShardError> {
         if not_after != 0 && self.time.0 > not_after { Err(ShardError::Fenced) } else { Ok(()) }
     }
 
-    /// Makes a lease whose id is this instant.
+    /// Creates a lease whose id is the current instant.
     fn begin_lease(&mut self, row: pb::LeaseRow) -> Answer {
         if !(LEASE_MIN..=LEASE_MAX).contains(&lifetime(&row)) {
             return Err(ShardError::Malformed.with("lifetime of a lease").into());
@@ -150,8 +152,9 @@ impl Context<'_, '_> {
         self.extend_lease(self.time.0, pb::LeaseRow { user: self.user, user_id, ..row })
     }
 
-    /// Makes a lease end with the grant by which it takes something in a directory, or in the file of an
-    /// identity (AR-4). If that grant is not known, the lease ends with any grant of its user.
+    /// Ties a lease to the grant under which it acquires something in `subject`, a directory or a file
+    /// identity, so that the lease ends with that grant (AR-4). If the grant is unknown, the lease ends when
+    /// any grant of its user ends.
     pub fn bind_lease(&mut self, lease: u64, subject: u64) -> Result<(), TableError> {
         let mut row: pb::LeaseRow = named(&*self.tx, &schema::lease_key(lease))?;
         if row.user_id == 0 {

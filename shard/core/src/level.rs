@@ -1,10 +1,11 @@
-//! Levels: what the replicas of a group do is decided by the group's own log, not by their programs.
+//! Feature levels. The behaviour of a group's replicas is determined by the group's own log, not by the
+//! version of their programs.
 //!
-//! Hosts are upgraded one by one, and replicas that apply a command differently are no copies any more. So
-//! each group has a level in its M row, and only an entry of its log raises it ([`due`]), once the cluster
-//! has switched to that level ([`eggs_proto::level`]). Below a level, a command has the effects and the rows
-//! that it had in the release before that level: the fields that came with it are taken out first (`as_at`),
-//! and new effects of old commands ask the `Context`.
+//! Hosts are upgraded one by one, and replicas that applied a command differently would diverge. Each group
+//! therefore has a level in its M row. Only an entry in its log raises that level ([`due`]), once the cluster
+//! has switched to it ([`eggs_proto::level`]). Below a level, a command has the same effects and writes the
+//! same rows as in the release before that level: the fields that the level added are stripped first
+//! (`as_at`), and new effects of old commands check the level through the `Context`.
 
 use std::mem::take;
 
@@ -20,15 +21,15 @@ use eggs_proto::retention::Lifetime;
 use crate::cluster::Cluster;
 use crate::context::read_meta;
 
-/// The command by which a leader raises its group to the level of the cluster; `None`: there is nothing to
-/// raise.
+/// Returns the command with which a leader raises its group to the cluster's level, or `None` if the group is
+/// already there.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::ShardCommand>, TableError> {
     let view: &dyn Table = &ByRef(view);
     let level = cluster.level.min(LEVEL);
-    // Nothing goes by the levels before.
+    // No behaviour depends on the levels below `LEVEL_PAST`.
     if level < LEVEL_PAST || read_meta(view)?.level >= level {
         return Ok(None);
     }
@@ -42,7 +43,8 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     }))
 }
 
-/// Stops a replica whose group does what this program does not know, before it does something else.
+/// Fails if the group's level is newer than this program supports, which stops the replica before it can
+/// diverge.
 pub(crate) fn known(level: u32) -> Result<(), TableError> {
     if level <= LEVEL {
         return Ok(());
@@ -53,25 +55,26 @@ pub(crate) fn known(level: u32) -> Result<(), TableError> {
     )))
 }
 
-/// The operation as a group of `level` knows it; `None`: it does not.
+/// Returns the operation as a group at `level` understands it, or `None` if the operation does not exist at
+/// that level.
 pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
     let is_known = above(level).all(|take| matches!(take(&mut op), Addition::Parts(_)));
     is_known.then_some(op)
 }
 
-/// What of an operation must not be ignored, though [`as_at`] would.
+/// Returns the name of a feature of the operation that [`as_at`] would strip but that must not be ignored.
 pub(crate) fn missing(level: u32, op: &Op) -> Option<&'static str> {
-    // A group that has today's level makes no copy.
+    // For a group at the current level there are no steps, so the operation is never cloned.
     above(level).find_map(|take| match take(&mut op.clone()) {
         Addition::Parts(what) => what,
         Addition::All(what) => Some(what),
     })
 }
 
-/// Takes out of an operation what came with one level.
+/// A function that strips from an operation everything that one level added.
 type Take = fn(&mut Op) -> Addition;
 
-/// The steps for the levels that a group of `level` does not have yet.
+/// Returns the steps for the levels that a group at `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
     const STEPS: [(u32, Take); 22] = [
         (LEVEL_PAST, take_level_2),
@@ -100,22 +103,22 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
 
-/// What came with a level of an operation.
+/// The part of an operation that a level added.
 enum Addition {
-    /// Some fields, if any. It has a name if it must not be ignored.
+    /// Zero or more fields. Carries the feature's name if the fields must not be ignored.
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
 }
 
-/// The part of level 5 that lets a writer have several spans in progress.
+/// Strips level 5 support for several spans in progress per writer.
 fn take_spans_aside(op: &mut Op) -> Addition {
     let Op::ExtendEden(op) = op else { return Addition::Parts(None) };
     let is_aside = take(&mut op.is_aside) | op.joins.take().is_some();
     Addition::Parts(is_aside.then_some("several spans in progress"))
 }
 
-/// The part of level 5 that keeps versions at their keys.
+/// Strips level 5 support for keeping versions at their keys.
 fn take_key_states(op: &mut Op) -> Addition {
     Addition::Parts(match op {
         Op::PutSmall(pb::PutSmall { new_version, .. }) | Op::LinkEden(pb::LinkEden { new_version, .. }) => {
@@ -134,7 +137,7 @@ fn take_key_states(op: &mut Op) -> Addition {
     })
 }
 
-/// The part of level 5 that is about layouts that follow the drives.
+/// Strips level 5 support for layouts that adapt to the drives.
 fn take_fitting(op: &mut Op) -> Addition {
     use pb::swap_span::Change::{Refit, SetFit};
     let take_from = |span: &mut Option<pb::NewSpan>| match span.as_mut().and_then(|span| span.body.as_mut()) {
@@ -153,7 +156,7 @@ fn take_fitting(op: &mut Op) -> Addition {
     Addition::Parts(is_fitted.then_some("layouts that follow the drives"))
 }
 
-/// The part of level 4 that is about the versions of S3.
+/// Strips level 4 support for S3 versions.
 fn take_versions(op: &mut Op) -> Addition {
     match op {
         Op::AddMarker(_) | Op::DropVersion(_) => Addition::All("versioning"),
@@ -162,7 +165,7 @@ fn take_versions(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 4 that is about what reaches out of an area.
+/// Strips level 4 support for checking what reaches outside an area.
 fn take_checks(op: &mut Op) -> Addition {
     let checks = match op {
         Op::MarkArea(op) => take(&mut op.checks),
@@ -172,7 +175,7 @@ fn take_checks(op: &mut Op) -> Addition {
     Addition::Parts(checks.then_some("checking areas"))
 }
 
-/// The part of level 4 that is about reserved places.
+/// Strips level 4 support for reserved block placements.
 fn take_reserved_places(op: &mut Op) -> Addition {
     let is_about_them = match op {
         Op::StartEden(op) => op.reserve.take().is_some(),
@@ -182,7 +185,7 @@ fn take_reserved_places(op: &mut Op) -> Addition {
     Addition::Parts(is_about_them.then_some("reserving places"))
 }
 
-/// The part of level 4 that is about limits on history and redundancy.
+/// Strips level 4 support for limits on history and redundancy.
 fn take_further_limits(op: &mut Op) -> Addition {
     let Op::SetQuota(pb::SetQuota { quota: Some(quota), sets_all }) = op else {
         return Addition::Parts(None);
@@ -192,7 +195,7 @@ fn take_further_limits(op: &mut Op) -> Addition {
     Addition::Parts(has_them.then_some("limits on history and redundancy"))
 }
 
-/// The part of level 4 that is about the policies on versions and expiry.
+/// Strips level 4 support for version and expiry policies.
 fn take_lifetimes(op: &mut Op) -> Addition {
     const WHAT: &str = "a policy on versions or expiry";
     let take_from = |kept: &mut pb::Kept| {
@@ -210,7 +213,7 @@ fn take_lifetimes(op: &mut Op) -> Addition {
             let has_versioning = take(&mut op.versioning) != 0;
             Addition::Parts((has_words || has_versioning).then_some(WHAT))
         }
-        // It stores none of them, but would refuse invalid values.
+        // A group below this level stores none of these values, but would refuse invalid ones.
         Op::SetPolicy(pb::SetPolicy { value: Some(value), .. }) => {
             if let Some(kept) = value.retention.as_mut().and_then(|retention| retention.kept.as_mut()) {
                 take_from(kept);
@@ -221,7 +224,7 @@ fn take_lifetimes(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 4 that is about locked snapshots.
+/// Strips level 4 support for locked snapshots.
 fn take_locked(op: &mut Op) -> Addition {
     const WHAT: &str = "the policy locked";
     match op {
@@ -234,7 +237,7 @@ fn take_locked(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 4 that is about the attributes of snapshots.
+/// Strips level 4 support for the attributes of snapshots.
 fn take_archive(op: &mut Op) -> Addition {
     match op {
         Op::CollectAttributes(_) => Addition::All("collecting attributes"),
@@ -242,7 +245,7 @@ fn take_archive(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 4 that is about files which mounts have not published yet.
+/// Strips level 4 support for files that mounts have not published yet.
 fn take_unpublished(op: &mut Op) -> Addition {
     match op {
         Op::LinkEden(op) => return Addition::Parts(take(&mut op.parks).then_some("parking a file")),
@@ -252,15 +255,14 @@ fn take_unpublished(op: &mut Op) -> Addition {
     Addition::Parts(None)
 }
 
-/// The part of level 4 that is about draining the last bucket.
+/// Strips level 4 support for draining the last bucket.
 fn take_return_to_disks(op: &mut Op) -> Addition {
     let Op::SwapSpan(op) = op else { return Addition::Parts(None) };
     let taken = op.change.take_if(|change| matches!(change, pb::swap_span::Change::ToDisks(_)));
     Addition::Parts(taken.map(|_| "moving spans back to the disks"))
 }
 
-/// The part of level 4 that is about what a new version inherits. Only the row of an eden file stores the
-/// field.
+/// Strips level 4 support for inheritance by new versions. Only the row of an eden file stores the field.
 fn take_inheritance(op: &mut Op) -> Addition {
     if let Op::StartEden(pb::StartEden { more: Some(more), .. }) = op {
         more.inheritance = 0;
@@ -268,7 +270,7 @@ fn take_inheritance(op: &mut Op) -> Addition {
     Addition::Parts(None)
 }
 
-/// The part of level 4 that is about open files and shared holds.
+/// Strips level 4 support for open files and read delegations (shared holds).
 fn take_uses(op: &mut Op) -> Addition {
     if let Op::TakeReaderLease(_) | Op::EndReaderLease(_) | Op::ExpireReaderLease(_) = op {
         return Addition::All("shared holds");
@@ -278,7 +280,7 @@ fn take_uses(op: &mut Op) -> Addition {
     Addition::Parts((take(&mut op.holder) != 0).then_some("reporting open files"))
 }
 
-/// The part of level 4 that is about the settings of directories.
+/// Strips level 4 support for handing over directory settings.
 fn take_handovers(op: &mut Op) -> Addition {
     match op {
         Op::SetSuccessor(_) => Addition::All("handing over settings"),
@@ -286,7 +288,7 @@ fn take_handovers(op: &mut Op) -> Addition {
     }
 }
 
-/// Takes out of an operation the fields that 0.2.0 did not know.
+/// Strips the fields that 0.2.0 did not know from an operation.
 fn take_level_3(op: &mut Op) -> Addition {
     match op {
         Op::PutSmall(op) => op.placeholder = false,
@@ -303,7 +305,7 @@ fn take_level_3(op: &mut Op) -> Addition {
     Addition::Parts(None)
 }
 
-/// The part of level 3 that is about pieces and loans.
+/// Strips level 3 support for pieces and loans.
 fn take_loans(op: &mut Op) -> Addition {
     const WHAT: &str = "sharing contents";
     let shares = match op {
@@ -323,7 +325,7 @@ fn take_loans(op: &mut Op) -> Addition {
     Addition::Parts(shares.then_some(WHAT))
 }
 
-/// The part of level 3 that is about leases, locks and keys.
+/// Strips level 3 support for leases, locks and keys.
 fn take_leases(op: &mut Op) -> Addition {
     Addition::Parts(match op {
         Op::PutSmall(pb::PutSmall { not_after, .. }) | Op::LinkEden(pb::LinkEden { not_after, .. }) => {
@@ -343,7 +345,7 @@ fn take_leases(op: &mut Op) -> Addition {
     })
 }
 
-/// The part of level 3 that is about buckets.
+/// Strips level 3 support for buckets.
 fn take_tiers(op: &mut Op) -> Addition {
     const WHAT: &str = "using buckets";
     match op {
@@ -353,8 +355,8 @@ fn take_tiers(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 3 that is about totals. The fields that it has added to older operations have no effect
-/// below it.
+/// Strips level 3 support for totals. The fields that totals added to older operations have no effect below
+/// that level.
 fn take_totals(op: &mut Op) -> Addition {
     match op {
         Op::SetQuota(_) => Addition::All("quotas"),
@@ -363,7 +365,7 @@ fn take_totals(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 3 that is about areas and S3. No row lists an area below it.
+/// Strips level 3 support for areas and S3. No row lists an area below that level.
 fn take_areas(op: &mut Op) -> Addition {
     match op {
         Op::MarkArea(_) => return Addition::All("areas"),
@@ -381,7 +383,7 @@ fn take_areas(op: &mut Op) -> Addition {
     Addition::Parts(None)
 }
 
-/// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
+/// Strips the fields that were added between 0.1.0 and 0.2.0 from an operation.
 fn take_level_2(op: &mut Op) -> Addition {
     Addition::Parts(match op {
         Op::StartEden(op) => take_xattrs(&mut op.more),
@@ -417,7 +419,7 @@ fn take_level_2(op: &mut Op) -> Addition {
         Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_) => {
             return Addition::All("changing two directories without the coordinator");
         }
-        // They are as they were, or, as SetLevel, for groups of every level.
+        // Level 2 did not change these operations. SetLevel is valid at every level.
         Op::ExtendEden(_)
         | Op::ReplaceBlocks(_)
         | Op::AbandonEden(_)
@@ -497,7 +499,7 @@ fn take_xattrs(more: &mut Option<pb::MoreAttributes>) -> Option<&'static str> {
     given.then_some("extended attributes of a new inode")
 }
 
-/// Takes out a field that 0.1.0 can do without.
+/// Strips a field that 0.1.0 can safely ignore.
 fn ignore<T>(field: &mut Option<T>) -> Option<&'static str> {
     *field = None;
     None

@@ -1,163 +1,171 @@
-//! The metadata of one shard as a deterministic state machine.
+//! The metadata of one shard, as a deterministic state machine.
 //!
-//! Reading order: [`schema`] (what is stored under which key), [`machine`] (commands in, answers out), `ops/`
-//! (one file per operation), [`prepare`] (what the leader chooses before it logs), [`read`], [`list`] and
-//! [`mod@walk`] (what changes nothing), [`read_mode`] (which replica answers them, and when), [`check`]
-//! (fsck), [`level`] (what waits until all hosts are upgraded), [`shapes`] (how the spans are spread).
+//! Suggested reading order: [`schema`] (what is stored under which key), [`machine`] (applies commands and
+//! produces replies), `ops/` (one file per operation), [`prepare`] (the leader's choices before it logs a
+//! command), [`read`], [`list`] and [`mod@walk`] (read-only requests), [`read_mode`] (which replica answers
+//! reads, and when), [`check`] (fsck), [`level`] (features that wait until all hosts are upgraded),
+//! [`shapes`] (how spans are spread).
 //!
-//! Invariants, cited by [`check`] and the tests. `check` looks for LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20,
-//! SH-22, SH-24 and SH-29 in the rows; the rest are about how states follow each other, and the tests hold
-//! them.
+//! The following invariants are cited by [`check`] and the tests. `check` verifies LN-1 to LN-3, SH-1 to
+//! SH-10, SH-19, SH-20, SH-22, SH-24 and SH-29 against the rows. The others describe state transitions and
+//! are enforced by the tests.
 //!
-//! - **LN-1** Each piece lies within its file's own spans, or within a published file that has a loan for it,
-//!   or is of zeros. A file with loans is not purged: it stays, nameless. So does every file with contents
-//!   while its shard may have lost loans.
-//! - **LN-2** A loan is returned only after its borrower has expired, was purged, or is published without
-//!   pieces of the lender. Until then a file of the borrower's shard lists it. Only a late `Lend` leaves a
-//!   loan that nothing lists, and fsck returns that.
-//! - **LN-3** The pieces of a file cover it and have together its CRC. Lenders are published before their
-//!   borrowers, and a published file gets no pieces, so borrowing makes no cycle.
+//! - **LN-1** Each piece lies within its file's own spans, lies within a published file that has a loan
+//!   (shared reference) for it, or consists of zeros. A file with loans is not purged, but is kept without a
+//!   name. The same applies to every file with contents while its shard may have lost loans.
+//! - **LN-2** A loan is returned only after its borrower has expired, has been purged, or has been published
+//!   without pieces of the lender. Until then, a file on the borrower's shard lists the loan. Only a late
+//!   `Lend` leaves a loan that nothing lists, and fsck returns such loans.
+//! - **LN-3** The pieces of a file cover it, and their combined CRC equals the file's CRC. Lenders are
+//!   published before their borrowers and a published file gets no new pieces, so borrowing cannot form a
+//!   cycle.
 //! - **SH-1** Every row has a known tag, a well-formed key and a value that decodes.
-//! - **SH-2** The directory of every edge, living or dead, exists on this shard (removed ones do).
-//! - **SH-3** The target of a living edge, or of a dead one that owns it, exists when its inode belongs to
-//!   this shard. A living edge never leads to a file in writing.
-//! - **SH-4** A removed directory has no living edges; the root is never removed and owns itself.
-//! - **SH-5** The intervals `[created_at, died_at)` of one name do not overlap; the living one comes last. An
-//!   interval is empty only if one command has published and unlinked the file, from level 3 on.
-//! - **SH-6** A file is published (F) or in writing (E), never both; every span belongs to one.
-//! - **SH-7** The spans of a file begin at 0, leave no gap, sum to its size and have together its CRC; a file
-//!   with pieces has a second size and CRC for them. The pending span of a file in writing begins at its
-//!   size; that of copies of blocks holds just these. An expired file lists the blocks that are not erased
-//!   yet.
-//! - **SH-8** B holds, for every block service and file, how many blocks of the file's spans are there, or
-//!   how many of its deferred objects.
-//! - **SH-9** Inodes and blocks made by this shard have ids below its counters; nothing in it is dated later
-//!   than its clock.
-//! - **SH-10** A lock on an edge or a directory is of a transaction whose step that locks it is remembered as
-//!   done. What a shard does alone respects every lock and leaves none.
-//! - **SH-11** A refused operation changes nothing. A refused step of the coordinator records the refusal,
-//!   and changes nothing else.
-//! - **SH-12** The past does not change: whenever it is read, a directory held the same entries at an
-//!   instant, except for names that were purged or collected since. A group that has level 2 refuses what
-//!   such names may be missing from.
-//! - **SH-13** A coordinator's step runs once; repeated, it gives its first answer, and once its transaction
-//!   has been forgotten everywhere it is refused.
-//! - **SH-14** A span becomes part of a file only with the proofs of exactly its blocks.
-//! - **SH-15** No command, read or listing makes the machine panic or fail, whatever its bytes. A level that
-//!   the program does not know stops it before it applies anything.
-//! - **SH-16** Of the edges that lead or led to an inode, one owns it: the living one, or the dead one marked
-//!   so. While a coordinator's transaction changes which, that one is locked, or the transaction is not over.
-//! - **SH-17** Leave to erase is given for the blocks of expired eden files only. What such a file lists
-//!   never becomes part of a file again, and is listed until its erasure is proven or its block service is
-//!   gone for good. From level 4 on, such a file says when it has expired, and a listing with a horizon gives
-//!   no leave for later ones (BK-2).
-//! - **SH-18** The contents of a published file never change. Its blocks do: by proven copies of the blocks
-//!   that are there, or all at once by spans of the same size and CRC; in the same step the old ones are
-//!   listed as garbage.
+//! - **SH-2** The directory of every edge, living or dead, exists on this shard. Removed directories still
+//!   exist.
+//! - **SH-3** The target of a living edge, or of a dead edge that owns it, exists if its inode belongs to
+//!   this shard. A living edge never points to a pending file.
+//! - **SH-4** A removed directory has no living edges. The root is never removed and owns itself.
+//! - **SH-5** The intervals `[created_at, died_at)` of one name do not overlap, and the living one comes
+//!   last. An interval can be empty only from level 3 on, if a single command both published and unlinked the
+//!   file.
+//! - **SH-6** A file is either published (F) or pending (E), never both. Every span belongs to such a file.
+//! - **SH-7** The spans of a file start at 0, have no gaps, and add up to the file's size and CRC. A file
+//!   with pieces has a second size and CRC for its spans. The pending span of a pending file starts at the
+//!   file's size. For a file that holds block copies, the pending span contains only those copies. An expired
+//!   file lists the blocks that have not been erased yet.
+//! - **SH-8** For every block service and file, B holds the number of the file's span blocks, or deferred
+//!   objects, on that service.
+//! - **SH-9** Inodes and blocks created by this shard have ids below its counters. No timestamp in the shard
+//!   is later than its clock.
+//! - **SH-10** A lock on an edge or a directory belongs to a transaction whose locking step is recorded as
+//!   done. Operations that a shard performs alone respect every lock and leave no locks behind.
+//! - **SH-11** A refused operation changes nothing. A refused coordinator step records the refusal and
+//!   changes nothing else.
+//! - **SH-12** History does not change: reading a directory at a given instant always returns the same
+//!   entries, except for names that have since been purged or collected. A group at level 2 refuses reads
+//!   from which such names may be missing.
+//! - **SH-13** A coordinator step runs once. A retry gets the original reply, or is refused once the
+//!   transaction has been forgotten everywhere.
+//! - **SH-14** A span becomes part of a file only with proofs for exactly its blocks.
+//! - **SH-15** No command, read or listing makes the machine panic or fail, whatever bytes it contains. A
+//!   level that the program does not support stops the machine before it applies anything.
+//! - **SH-16** Exactly one of the edges that point or pointed to an inode owns it: the living edge, or the
+//!   dead edge marked as the owner. While a coordinator transaction changes the owner, either that edge is
+//!   locked or the transaction is unfinished.
+//! - **SH-17** Permission to erase is given only for the blocks of expired eden files. A block that such a
+//!   file lists never becomes part of a file again, and stays listed until its erasure is proven or its block
+//!   service is permanently gone. From level 4 on, such a file records when it expired, and a listing with a
+//!   horizon gives no permission for files that expired later (BK-2).
+//! - **SH-18** The contents of a published file never change. Its blocks can be replaced, either by proven
+//!   copies of the existing blocks, or all together by spans with the same size and CRC. The old blocks are
+//!   listed as garbage in the same step.
 //! - **SH-19** The blocks of a span are on different block services.
-//! - **SH-20** A holds former attributes of inodes of this shard, at most 16 for each inode. From level 4 on,
-//!   earlier ones are archived in `a`, and stay while a snapshot has them or a new one could (GC-5). Every
-//!   `x` and `g` row has its `a` row.
-//! - **SH-21** What a group does depends on its rows alone: below level 2 a command has the effects and the
-//!   rows that it had in 0.1.0, below level 3 those of 0.2.0, and only an entry of the group's own log raises
-//!   the level.
-//! - **SH-22** G lists every directory that has a time for the collector's next look, once each. K has
-//!   instants of snapshots before the last death that was removed from the directory.
-//! - **SH-23** A placeholder is a living edge to an empty or scratch file of its own shard. No instant shows
-//!   it, it is never marked as thinned, and it leaves no dead edge. Its file goes in the step that replaces
-//!   or unlinks it.
-//! - **SH-24** N counts the spans of the files that counting has reached and that are published or have a
-//!   writer, by their shapes under the failure domains in W, and by the domains that they cannot do without.
-//!   U has the same numbers for each file, but for spans that are neither under-spread, nor fitted and
-//!   narrow. P lists only directories with a policy of their own, and all of them that counting has reached.
-//! - **SH-25** A leader reports counts only if they include all files and go by the failure domains of its
-//!   map.
-//! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it,
-//!   if the directory is removed, has no dead entries, and neither it nor the edge is locked.
-//! - **SH-27** A reserved place is listed as garbage of its eden file until LinkEden makes it a block of a
-//!   span. That needs a proof of the block's size and CRC, and a disk that the leader would still choose. No
-//!   bucket has reserved places.
-//! - **SH-28** From level 4 on, a large directory has an index. Each entry that was born or has died since
-//!   then has its `b` or `d` row, and each such row has its entry.
-//! - **SH-29** Only an entry that owns a regular file has a version state, from level 4 on. A living one is
-//!   neither a delete marker nor dropped. A marker owns an empty file of its shard. No instant shows it, it
-//!   is listed only on request, and it is never undeleted.
-//! - **SH-30** A marker is added only to a key without an object. DropVersion changes no past instant, and
+//! - **SH-20** The A table holds former attributes of this shard's inodes, at most 16 per inode. From level 4
+//!   on, earlier ones are archived in `a`, and are kept while an existing or future snapshot could need them
+//!   (GC-5). Every `x` and `g` row has its `a` row.
+//! - **SH-21** A group's behaviour depends only on its rows. Below level 2, a command has the same effects
+//!   and rows as in 0.1.0, and below level 3 the same as in 0.2.0. Only an entry in the group's own log
+//!   raises the level.
+//! - **SH-22** G lists every directory that has a collector visit scheduled, exactly once. K holds the
+//!   instants of snapshots that precede the last death removed from the directory.
+//! - **SH-23** A placeholder is a living edge to an empty or scratch file on its own shard. It is not visible
+//!   at any past instant, is never marked as thinned, and leaves no dead edge. Its file is deleted in the
+//!   step that replaces or unlinks it.
+//! - **SH-24** N counts the spans of all published or actively written files that counting has reached. It
+//!   groups them by their shapes under the failure domains in W, and by the domains that they cannot afford
+//!   to lose. U has the same counts per file, except for spans that are neither under-spread nor fitted and
+//!   narrow. P lists only directories with a policy of their own, and lists all such directories that
+//!   counting has reached.
+//! - **SH-25** A leader reports counts only if they include all files and use the failure domains of its map.
+//! - **SH-26** From level 3 on, a shard collects a directory and the dead edge that owns it without the
+//!   coordinator, provided that the directory is removed, has no dead entries, and neither it nor the edge is
+//!   locked.
+//! - **SH-27** A reserved block placement is listed as garbage of its eden file until LinkEden makes it a
+//!   block of a span. That requires a proof of the block's size and CRC, and a disk that the leader would
+//!   still choose. Placements are never reserved in buckets.
+//! - **SH-28** From level 4 on, a large directory has an index. Each entry that was created or has died since
+//!   the index began has a `b` or `d` row, and each such row has an entry.
+//! - **SH-29** From level 4 on, an entry can have a version state, but only if it owns a regular file. A
+//!   living entry is neither a delete marker nor dropped. A marker owns an empty file on its shard. It is not
+//!   visible at any instant, is listed only on request, and is never undeleted.
+//! - **SH-30** A marker is added only to a key without an object. DropVersion changes no past instant. It
 //!   leaves a key without an object, or revives a version, only if its writer has seen every death of the
 //!   key.
-//! - **SH-31** An entry with an object lock or a legal hold keeps its file, living or dead. It passes both on
-//!   only to another entry of its key in its directory. Only a purge with the cluster secret breaks a lock,
-//!   and the date of one that holds only rises.
-//! - **SH-32** A fitted span is placed with one block on a drive, and so that it survives a failure domain if
-//!   three take blocks. Its parity is below the cluster's goal only if too few drives take blocks, whatever
-//!   room they have. Only a fitted span is refitted.
-//! - **SH-33** From level 5 on, an entry whose inode goes to another key, or is undeleted, says so and keeps
-//!   its state as a version.
-//! - **SH-34** A span that was placed aside joins a file with the same cookie, at its end, and with the
-//!   proofs of all its blocks. Its own eden file gives the blocks up in the same step.
+//! - **SH-31** An entry with an object lock or a legal hold keeps its file, whether living or dead. It passes
+//!   both on only to another entry for the same key in the same directory. Only a purge with the cluster
+//!   secret breaks a lock, and the date of an active lock can only be extended.
+//! - **SH-32** A fitted span is placed with one block per drive, and so that it survives the loss of a
+//!   failure domain if three domains accept blocks. Its parity is below the cluster's goal only if too few
+//!   drives accept blocks, regardless of their free space. Only fitted spans are refitted.
+//! - **SH-33** From level 5 on, an entry whose inode moves to another key or is undeleted records that fact
+//!   and keeps its version state.
+//! - **SH-34** A staged span joins only a file with the same cookie, at the end of that file, and with proofs
+//!   for all its blocks. The span's own eden file releases the blocks in the same step.
 //!
-//! Of totals (`tally`, [`totals`]):
+//! Totals (`tally`, [`totals`]):
 //!
-//! - **TO-1** The tally of a directory is the sum of its counted entries and of its C rows. Unless the
-//!   directory is still being counted, every unlocked living entry is counted, and every dead one that owns
-//!   its target.
-//! - **TO-2** If the totals in a C row are old, the row is awaited, or an inode at or below its child is
-//!   unpropagated, or a child below it is awaited. So a reader that has listed H knows which totals it can
-//!   believe.
-//! - **TO-3** A C row takes only a report that is later than its own, and that knows its entry.
+//! - **TO-1** The tally of a directory is the sum of its counted entries and its C rows. Unless the directory
+//!   is still being counted, every unlocked living entry is counted, as is every dead entry that owns its
+//!   target.
+//! - **TO-2** If the totals in a C row are stale, then the row is awaited, an inode at or below its child is
+//!   unpropagated, or a child below it is awaited. A reader that has listed H therefore knows which totals it
+//!   can trust.
+//! - **TO-3** A C row accepts a report only if the report is newer than the row's own and knows the row's
+//!   entry.
 //!
-//! Of [`quota`]s:
+//! [`quota`] invariants:
 //!
-//! - **QU-1** What adds to a tree with a quota is logged only with credit. The registry grants that while its
-//!   last count of the tree, and all credit that had not ended when the count began, stay under the quota's
-//!   ceiling.
-//! - **QU-2** A write is refused only by a count that began after it was asked for. What adds nothing needs
-//!   no credit.
-//! - **QU-3** A new leader of the registry counts no tree before the credit of its predecessors has ended.
-//! - **QU-4** A quota refuses no change from a queue while the holder's reserve lasts. A holder that draws on
-//!   it is told to stop.
-//! - **QU-5** Replicas do not know credit. They refuse as busy an operation whose charge rests on a row that
-//!   has changed since.
+//! - **QU-1** A write that adds to a tree with a quota is logged only with credit. The registry grants credit
+//!   while its last count of the tree, plus all credit that had not ended when that count began, stays under
+//!   the quota's ceiling.
+//! - **QU-2** A write is refused only on the basis of a count that began after the write was requested. A
+//!   write that adds nothing needs no credit.
+//! - **QU-3** A new registry leader counts no tree until the credit granted by its predecessors has ended.
+//! - **QU-4** A quota refuses no queued change while the holder's reserve lasts. A holder that draws on the
+//!   reserve is told to stop.
+//! - **QU-5** Replicas know nothing about credit. They refuse an operation as busy if its charge is based on
+//!   a row that has changed since.
 //!
-//! Of areas (`areas`, `rights`, [`read_access`]):
+//! Areas (`areas`, `rights`, [`read_access`]):
 //!
 //! - **AR-1** No row lists an area that its inode is not in. A file with hard links is in the areas of all
 //!   its names.
-//! - **AR-2** Without a grant, a caller gets no listing but that of AR-3, no attributes of a file and no
-//!   contents, and changes nothing.
-//! - **AR-3** A foreign directory shows a caller only the names that lead to its areas. Every other name gets
-//!   one refusal, whether it exists or not.
-//! - **AR-4** A lease is renewed only while its user may write wherever it has taken a lock, a hold or its
-//!   key. The end of another grant does not end it.
+//! - **AR-2** Without a grant, a caller gets no listing (except as in AR-3), no file attributes and no
+//!   contents, and can change nothing.
+//! - **AR-3** A foreign directory shows a caller only the names that lead to the caller's areas. Every other
+//!   name gets the same refusal, whether or not it exists.
+//! - **AR-4** A lease is renewed only while its user may write everywhere that it has taken a lock, a write
+//!   delegation or its key. The end of an unrelated grant does not end the lease.
 //!
-//! Of [`leases`]:
+//! [`leases`] and delegations (holds):
 //!
-//! - **LE-1** Unless it is given back or its key is changed, a lease ends only a whole lifetime after its
-//!   last renewal was sent, and after the leader that ends it began to lead.
-//! - **LE-2** Nothing is written under an ended lease: a fenced publication happens before its lock has
-//!   another holder, or never.
-//! - **LE-3** Conflicting locks never exist together. The numbers of grants and of keys only rise.
+//! - **LE-1** Unless it is released or its key is changed, a lease ends no earlier than a full lifetime after
+//!   its last renewal was sent, and a full lifetime after the leader that ends it began to lead.
+//! - **LE-2** Nothing is written under an ended lease: a fenced publication either happens before its lock
+//!   has another holder, or never happens.
+//! - **LE-3** Conflicting locks never coexist. The numbers of grants and of keys only increase.
 //! - **LE-4** Every lock, and every key with a lifetime, has a lease that lists it. The directory of a key
-//!   exists. M counts them all.
-//! - **HO-1** Only its holder reads or changes the present names of a held directory.
-//! - **HO-2** An operation from a queue is applied only while its lease lasts, and only if all before it in
-//!   its command were.
-//! - **HO-9** A write of another client is proposed only after each shared hold on its directories was
-//!   recalled, and that was acknowledged or the reader's lease, as it was at the recall, has run out. These
-//!   directories are not granted until the write is applied.
-//! - **HO-10** Those directories include all in which the write changes a living name, and the homes of all
-//!   attributes that it changes.
-//! - **HO-11** A new leader proposes no such write until each reader has dropped all holds, or a reader's
-//!   lifetime has passed. A lease whose end was proposed is never renewed.
-//! - **HO-12** Shared holds delay a write by one lifetime of a reader's lease at most, and by another one if
-//!   the leader is new. After a delay, the directory is not granted for 60 times as long.
-//! - **LN-4** All names of a file with hard links lead to the same version. Its anchor counts its links, and
-//!   stays until the last of them is purged.
+//!   exists. The M row counts all of them.
+//! - **HO-1** Only the holder of a write delegation reads or changes the current names in the delegated
+//!   directory.
+//! - **HO-2** A queued operation is applied only while its lease lasts, and only if all earlier operations in
+//!   its command were applied.
+//! - **HO-9** Another client's write is proposed only after every read delegation on its directories has been
+//!   recalled, and either the recall was acknowledged or the reader's lease (as it stood at the recall) has
+//!   run out. No delegation on these directories is granted until the write is applied.
+//! - **HO-10** The directories of a write include every directory in which it changes a living name, and the
+//!   home directory of every inode whose attributes it changes.
+//! - **HO-11** A new leader proposes no such write until every reader has dropped all delegations, or a
+//!   reader lease lifetime has passed. A lease whose end has been proposed is never renewed.
+//! - **HO-12** Read delegations delay a write by at most one reader lease lifetime, plus another one if the
+//!   leader is new. After a delay, no delegation on the directory is granted for 60 times as long.
+//! - **LN-4** All names of a file with hard links lead to the same version. The file's anchor counts its
+//!   links, and exists until the last of them is purged.
 //!
-//! What the collector may remove is said by GC-1 to GC-9 in `janitor/core`. This crate checks what one shard
-//! can see of them (`removal`, `ops/collect`).
+//! GC-1 to GC-9 in `janitor/core` define what the collector may remove. This crate checks the parts of them
+//! that a single shard can see (`removal`, `ops/collect`).
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Everything added to this crate after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod admit;
 mod areas;
@@ -235,6 +243,6 @@ pub use sign::{sign, sign_blocks, sign_garbage};
 pub use trees::weight;
 pub use walk::walk;
 
-// The names of 0.3.0.
+// Re-exports under the names used in 0.3.0.
 #[doc(hidden)]
 pub use {read_access as sight, read_mode as look, totals::read as reports};

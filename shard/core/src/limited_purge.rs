@@ -1,7 +1,7 @@
 //! Purges by users with grants (GC-13, ADR 0057).
 //!
-//! Such a user cannot see all that needs an entry, and no shard can. So the leader asks the registry about
-//! the [`entries`] of a request, and logs the answer with the user's reach.
+//! Neither such a user nor any shard can see everything that still needs an entry. The leader therefore asks
+//! the registry about the [`entries`] of a request, and logs the answer together with the user's reach.
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_op::Op;
@@ -12,10 +12,10 @@ use crate::removal::still_needed;
 use crate::rights::Rights;
 use crate::schema::{self, Key, ShardTable};
 
-/// The hard links of a file that one operation looks at. Further ones count as foreign.
+/// Maximum number of a file's hard links that one operation examines. Any further links count as foreign.
 const LINKS_MAX: usize = 128;
 
-/// The entries that a request would purge.
+/// Returns the entries that a request would purge.
 pub fn entries(write: &pb::Write) -> Vec<pb::DeadEntry> {
     let purged = |op: &pb::WriteOp| match &op.op {
         Some(Op::Purge(op)) => Some(entry(op)),
@@ -28,10 +28,10 @@ fn entry(op: &pb::Purge) -> pb::DeadEntry {
     pb::DeadEntry { directory: op.directory, name: op.name.clone(), died_at: op.died_at, target: op.target }
 }
 
-/// Refuses to purge what is still needed. Otherwise the purge keeps the instants of all snapshots readable,
-/// whichever the user has named.
+/// Refuses to purge an entry that is still needed. Otherwise, adjusts the purge so that the instants of all
+/// snapshots stay readable, regardless of which ones the user named.
 pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), Stop> {
-    // Commands have no answer below level 4.
+    // Below level 4, commands do not carry the registry's answer.
     let Some(checked) = &rights.reach.purges else { return Ok(()) };
     unless_spared(op, checked)?;
     if InodeId(op.directory).is_anchor() && has_foreign_link(view, rights, op.directory)? {
@@ -41,19 +41,19 @@ pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) ->
     Ok(())
 }
 
-/// The refusal of a purge whose entry the registry's answer names.
+/// Refuses a purge whose entry the registry's answer lists as spared.
 pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<(), pb::Error> {
     let entry = Some(entry(op));
     match checked.spared.iter().find(|spared| spared.entry == entry) {
-        // The entry may have been made since the check, even by this command.
+        // The entry may have been created since the check, even by this command.
         Some(spared) if spared.need.is_empty() => Err(ShardError::NotFound.into()),
         Some(spared) => Err(still_needed(&spared.message)),
         None => Ok(()),
     }
 }
 
-/// A file that was linked before a grant can have names outside the area. Only the shard of its anchor knows
-/// them all.
+/// Returns whether the file has a link outside the user's areas, which is possible if it was linked before
+/// the grant. Only the shard of the anchor knows all links.
 fn has_foreign_link(view: &dyn Table, rights: Rights<'_>, anchor: u64) -> Result<bool, Stop> {
     let links = view.first_rows(schema::CHILD, anchor, LINKS_MAX + 1)?;
     for (key, _) in &links {

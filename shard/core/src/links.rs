@@ -1,8 +1,10 @@
-//! Hard links (ADR 0044): files with several names, although every inode has one edge that owns it (SH-16).
+//! Hard links (ADR 0044). They give a file several names even though every inode has exactly one owning edge
+//! (SH-16).
 //!
-//! The versions of such a file are published under one name in a hidden directory, its *anchor*. Each name
-//! that people see owns a *link*: an inode without contents that points to the anchor. Links are on the
-//! anchor's shard, wherever their names are, so that shard alone knows when the last one is purged (LN-4).
+//! The versions of such a file are published under one name in a hidden directory, its *anchor*. Each
+//! user-visible name owns a *link*, an inode without contents that points to the anchor. Links are stored on
+//! the anchor's shard, wherever their names are, so that shard knows by itself when the last one is purged
+//! (LN-4).
 
 use bytes::Bytes;
 use eggs_machine::table::{prefix_end, scan};
@@ -18,16 +20,17 @@ use crate::rights::Rights;
 use crate::schema::{self, ShardTable};
 use crate::tally::Owner;
 
-/// Entries of an anchor that one operation removes. The collector takes the rest.
+/// Maximum number of an anchor's entries that one operation removes. The collector removes the rest.
 const ENTRIES_AT_ONCE: usize = 128;
-/// A link that has no name after this time was left by a client that has ended.
+/// A link that still has no name after this time was abandoned by a client that has exited.
 const STUB_LIFETIME_NS: u64 = 600 * 1_000_000_000;
-/// A publication looks at this many links to find the areas of a version. With more, the version gets all
-/// areas of its anchor.
+/// Maximum number of links that a publication examines to find the areas of a version. If there are more, the
+/// version gets all areas of its anchor.
 const LINKS_LOOKED_AT_MAX: usize = 1024;
 
-/// The attributes of a link are those of the version that it leads to, and a version has those of its anchor
-/// besides. `None`: the version of that instant (0: now) was collected.
+/// Completes the attributes of a hard-linked file. A link gets the attributes of the version it leads to, and
+/// a version also gets attributes from its anchor. Returns `None` if the version at instant `at` (0 means
+/// now) was collected.
 pub(crate) fn attributes(
     view: &dyn Table,
     own: pb::Attributes,
@@ -45,28 +48,28 @@ pub(crate) fn attributes(
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(anchor))?;
     let (names, changed_at) = match row {
         Some(row) if at.is_unset() => (row.named_links, own.changed_at.max(row.changed_at)),
-        // How many names there were then is not recorded. Programs that copy links need a count that is not
-        // too low.
+        // The historical number of names is not recorded. Use the total number of links, because programs
+        // that copy links need a count that is not too low.
         Some(row) if row.created_at <= at.0 => (row.links, own.changed_at),
         _ => return Ok(Some(pb::Attributes { linked: None, ..own })),
     };
     Ok(Some(pb::Attributes { linked: Some(pb::Linked { names, ..linked }), changed_at, ..own }))
 }
 
-/// Refuses to read or change contents by a link. A program that does not know links would keep them as those
-/// of an inode that never changes.
+/// Refuses to read or change contents through a link. A program that does not know about links would cache
+/// them as the contents of an immutable inode.
 pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
     if !inode.is_link() {
         return Ok(inode);
     }
-    // Clients take `UnsupportedVersion` for a failure of the whole cluster.
+    // Use `Malformed`, because clients treat `UnsupportedVersion` as a failure of the whole cluster.
     let message =
         format!("inode {inode} is a hard link, which this version cannot follow: upgrade this program");
     Err(pb::Error { message, ..ShardError::Malformed.bare() })
 }
 
 impl Context<'_, '_> {
-    /// The row of a link or version of this shard, if it has an anchor.
+    /// Returns the row of a link or version on this shard, if it has an anchor.
     pub fn anchored(&self, inode: InodeId) -> Result<Option<pb::FileRow>, TableError> {
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(inode))?;
         Ok(row.filter(|row| row.anchor != 0))
@@ -76,7 +79,7 @@ impl Context<'_, '_> {
         if anchor.is_anchor() { schema::get(&*self.tx, &schema::directory_key(anchor)) } else { Ok(None) }
     }
 
-    /// As [`Context::directory`], which refuses anchors, for the operations that write files.
+    /// Like [`Context::directory`], but also accepts anchors. Used by the operations that write files.
     pub fn directory_or_anchor(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
         match self.anchor_row(InodeId(id))? {
             Some(row) if row.links > 0 => Ok((InodeId(id), row)),
@@ -84,8 +87,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Where a file is published that should replace `expected`. If its writer calls it a version of that
-    /// file, and the file was linked while it was written, it goes to the anchor.
+    /// Returns where to publish a file that replaces `expected`. The file goes to the anchor if its writer
+    /// declares it a version of `expected`, and `expected` was hard-linked while the file was being written.
     pub fn destination(
         &self,
         (directory, name): (u64, &Bytes),
@@ -104,9 +107,9 @@ impl Context<'_, '_> {
         self.directory_or_anchor(directory).map(|(directory, row)| (directory, row, name))
     }
 
-    /// The areas of a file that is published in a directory with `areas`. In an anchor, these are only the
-    /// areas in which the file still has a name (AR-1). A file without any name keeps them all, for an
-    /// undelete.
+    /// Returns the areas of a file that is published in a directory with `areas`. In an anchor, these are
+    /// only the areas in which the file still has a name (AR-1). A file without any name keeps all areas, so
+    /// that it can be undeleted.
     pub fn areas_of_version(&self, directory: InodeId, areas: &[u64]) -> Result<Vec<u64>, TableError> {
         if !directory.is_anchor() || areas.is_empty() || !self.checks_areas() {
             return Ok(areas.to_vec());
@@ -138,13 +141,14 @@ impl Context<'_, '_> {
         if rights.covers(&areas) { Ok(()) } else { Err(rights.refusal().into()) }
     }
 
-    /// The present version if `inode` is a link, and otherwise `inode`.
+    /// Returns the current version if `inode` is a link, and `inode` itself otherwise.
     pub fn behind_link(&self, inode: InodeId) -> Result<InodeId, TableError> {
         let found = if inode.is_link() { read::attributes(&*self.tx, inode, Time::ZERO)? } else { None };
         Ok(found.and_then(|found| found.linked).map_or(inode, |linked| InodeId(linked.version)))
     }
 
-    /// A link has got a living name at an instant, or lost it. Of several reports the latest instant counts.
+    /// Records that a link gained or lost a living name at instant `at`. If there are several reports, the
+    /// one with the latest instant wins.
     pub fn mark_link(&mut self, link: InodeId, named: bool, at: Time) -> Result<(), TableError> {
         let row = if link.is_link() { self.anchored(link)? } else { None };
         let Some(row) = row.filter(|row| row.changed_at < at.0) else { return Ok(()) };
@@ -160,20 +164,20 @@ impl Context<'_, '_> {
         if had_names != (row.named_links > 0) {
             self.changing(anchor)?;
         }
-        // Programs do not see that a dead name is purged.
+        // Purging a dead name is invisible to programs, so it does not update the change time.
         if links == 0 || named != 0 {
             row.changed_at = self.time.0;
         }
         self.put(schema::directory_key(anchor), &row)
     }
 
-    /// A link that no edge owns goes for good.
+    /// Permanently deletes a link that no edge owns.
     pub fn purge_link(&mut self, link: InodeId) -> Result<(), TableError> {
         let Some(row) = self.anchored(link)? else { return Ok(()) };
         self.tx.delete(schema::file_key(link))?;
         self.tx.delete(schema::unpropagated_key(link))?;
         self.tx.delete(schema::child_key(InodeId(row.anchor), link))?;
-        // The first link reports the past of the file, and this one may have been the first.
+        // The first link reports the file's history, and the deleted link may have been the first.
         if let Some((key, _)) = self.tx.first_rows(schema::CHILD, row.anchor, 1)?.first()
             && let Some(schema::Key::Child(_, first)) = schema::Key::parse(key)
         {
@@ -194,7 +198,7 @@ impl Context<'_, '_> {
         self.purge_link(InodeId(stub.target))
     }
 
-    /// The collector has looked at an anchor.
+    /// Handles a collector visit to an anchor.
     pub fn visit_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
         for (key, value) in self.stubs(anchor)? {
             let stub: pb::DeadEdgeRow = schema::decode(value.clone())?;
@@ -210,8 +214,8 @@ impl Context<'_, '_> {
         self.tx.page(&prefix, &prefix_end(&prefix), ENTRIES_AT_ONCE)
     }
 
-    /// Removes an anchor that has no links, as far as that is possible now, and plans the collector's next
-    /// look at what is left.
+    /// Removes as much as currently possible of an anchor that has no links, and schedules the next collector
+    /// visit for the remainder.
     pub fn tidy_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
         let Some(mut row) = self.anchor_row(anchor)? else { return Ok(()) };
         if row.links == 0 {
@@ -249,14 +253,16 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Gives up what a dead entry of an anchor without links owns. False: the entry must stay.
+    /// Releases the version that a dead entry of an anchor without links owns. Returns false if the entry
+    /// must be kept.
     fn release_version(&mut self, edge: &pb::DeadEdgeRow) -> Result<bool, TableError> {
         let version = InodeId(edge.target);
         let row: pb::FileRow = schema::get(&*self.tx, &schema::file_key(version))?.unwrap_or_default();
         if edge.transaction != 0 || hold_files::is_held(&row, self.time) {
             return Ok(false);
         }
-        // GC-2: the name that the file had before its first link may still be kept. That entry owns it again.
+        // GC-2: the name that the file had before its first link may still be retained. If so, that entry
+        // becomes the owner again.
         if let Some(before) = &edge.came_from {
             let key = schema::dead_key(InodeId(before.directory), &before.name, Time(edge.created_at));
             if let Some(older) = schema::get::<pb::DeadEdgeRow, _>(&*self.tx, &key)? {

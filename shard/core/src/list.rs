@@ -1,8 +1,9 @@
-//! Listing a directory: what lives in it, what lived in it at an instant, what died in it.
+//! Directory listings: the current entries, the entries at a past instant, or the dead entries.
 //!
-//! Names come in byte order. At an instant the living and the dead map are merged: of each name, the version
-//! that was visible then (SH-5 makes it at most one). Rows are read in order while names have few versions.
-//! Where a name has many, the listing seeks the next name, so that its cost does not grow with the versions.
+//! Names are returned in byte order. A listing at an instant merges the living and dead maps, and returns the
+//! version of each name that was visible then (at most one, by SH-5). Rows are read sequentially while names
+//! have few versions. If a name has many versions, the listing seeks to the next name, so that its cost does
+//! not grow with the number of versions.
 
 mod newest_first;
 
@@ -22,32 +23,33 @@ use crate::schema::{self, Key, Step};
 use crate::tally;
 use crate::{holds, name_index, removal, versions};
 
-/// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries:
-/// names that were not visible, versions of other times.
+/// Maximum number of rows that a page examines if the caller can only resume from an entry. Applies once the
+/// page has an entry. Examined rows include names that were not visible and versions from other times.
 const SCAN_ROWS_MAX: usize = 1 << 16;
-/// Rows one page looks at when the asker goes on between entries: a few milliseconds.
+/// Maximum number of rows that a page examines if the caller can resume between entries. This takes a few
+/// milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
 /// Skipping this many rows takes about as long as adding an entry with its attributes.
 const ROWS_PER_ENTRY: usize = 16;
-/// Finding the first row of a read takes about as long as reading this many rows in order. It counts as much
-/// in the limits above.
+/// A seek takes about as long as reading this many rows sequentially, and counts as this many rows against
+/// the limits above.
 const SEEK_ROWS: usize = 8;
-/// The most rows that are read together.
+/// Maximum number of rows read in one batch.
 const ROWS_AT_ONCE: usize = 256;
-/// Rows of the dead map that a listing of the past reads first, when it does not know yet how many versions
-/// names have.
+/// Size of the first batch from the dead map in a historical listing, before it is known how many versions
+/// the names have.
 const ROWS_AT_FIRST: usize = 32;
-/// Rows that are read together to see whether names have few versions.
+/// Size of a probe, a batch that is read to test whether names have few versions.
 const ROWS_TO_TRY: usize = 16;
-/// Single rows that are read before the first such try. The next one comes after twice as many, then after
-/// four times as many, and so on, because tries read rows in vain where names have very many versions.
+/// Number of single-row reads before the first probe. Later probes back off exponentially, because they waste
+/// reads where names have very many versions.
 const SINGLE_ROWS_MIN: usize = 16;
 
 pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb::ListReply, Stop> {
     let directory = local_directory(shard, op.directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
     let now = !op.dead && op.at == 0;
-    // What lived in a removed directory can still be looked at; now, it is not there.
+    // A removed directory still has a history that can be listed, but it does not exist in the present.
     let Some(row) = row.filter(|row| row.owner != 0 || !now) else {
         if op.at != 0 && is_gone(view, directory)? {
             return Err(not_kept(format_args!("directory {directory}"), Time(op.at).next()).into());
@@ -64,7 +66,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
         return Err(ShardError::InvalidName.with("prefix or start of a listing").into());
     }
     op.only.as_ref().map_or(Ok(()), check_names)?;
-    // A host of 0.3.0 would answer in the other order.
+    // A 0.3.0 host would reply in the opposite order.
     if op.newest_first && read_meta(view)?.level < LEVEL_NEEDS {
         let what = "listing versions must wait until all hosts have the new version";
         return Err(ShardError::UnsupportedVersion.with(what).into());
@@ -90,7 +92,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
     } else {
         let is_known = removal::is_known(view, directory, &row, Time(op.at))?;
         if !is_known && !op.goes_on {
-            // Programs of 0.1.0 would not hear which names are missing.
+            // 0.1.0 clients cannot be told which names are missing.
             return Err(not_kept(format_args!("directory {directory}"), Time(row.removed_until)).into());
         }
         page.of_wanted_names(|page| page.at(directory, Time(op.at), is_known))?;
@@ -107,8 +109,8 @@ fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
     Ok(())
 }
 
-/// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many
-/// transactions, that is assumed.
+/// Returns whether some transaction has locked a name and not yet released the lock. Conservatively returns
+/// true if there are many transactions.
 pub(crate) fn may_have_locked_names(view: &dyn Table) -> Result<bool, TableError> {
     let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
     let mut locked = BTreeSet::new();
@@ -149,7 +151,7 @@ impl<'a> Page<'a> {
             if !self.reply.more {
                 continue;
             }
-            // The last name of the page may be one that is not known.
+            // The last name of the page may be an unknown name.
             if let Some(before) =
                 before.filter(|_| self.reply.looked_at.is_empty() && !self.reply.unknown.is_empty())
             {
@@ -160,7 +162,7 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// Adds an entry; false when the page is full, and then it was not added.
+    /// Adds an entry. Returns false without adding it if the page is full.
     fn add(&mut self, mut entry: pb::Entry) -> Result<bool, TableError> {
         if self.reply.entries.len() >= self.limit || self.bytes >= PAGE_BYTES {
             self.reply.more = true;
@@ -187,7 +189,8 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// Adds a name whose version of then was collected; false when the page is full.
+    /// Adds a name whose version at the requested instant has been collected. Returns false if the page is
+    /// full.
     fn add_unknown(&mut self, name: &Bytes) -> bool {
         if self.reply.entries.len() + self.reply.unknown.len() >= self.limit || self.bytes >= PAGE_BYTES {
             self.reply.more = true;
@@ -198,8 +201,9 @@ impl<'a> Page<'a> {
         true
     }
 
-    /// Name by name: the first death after the instant decides, else what lives. `is_known`: what is not
-    /// there then was not there.
+    /// Lists the directory as of `at`. For each name, uses the first edge that died after `at`, or else the
+    /// living edge. `is_known` means that a name without a matching edge really did not exist at that
+    /// instant.
     fn at(&mut self, directory: InodeId, at: Time, is_known: bool) -> Result<(), TableError> {
         let mut living = self.living_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
         let mut dead = self.dead_rows(directory, ROWS_AT_FIRST.min(self.limit + 1));
@@ -220,7 +224,8 @@ impl<'a> Page<'a> {
                 let edge: pb::EdgeRow = schema::decode(value)?;
                 name = key.slice_ref(living_name(&key)?);
                 thinned = edge.thinned;
-                // The name of a locked placeholder may have been exchanged by then. The asker finds that out.
+                // The name of a locked placeholder may have been exchanged by that instant. The caller
+                // resolves this.
                 let is_hidden = edge.placeholder && edge.transaction == 0;
                 entry = (edge.created_at <= at.0 && !is_hidden).then(|| living_entry(name.clone(), edge));
             }
@@ -243,7 +248,8 @@ impl<'a> Page<'a> {
                     dead.skip_to(end);
                     let edge: pb::DeadEdgeRow = schema::decode(value)?;
                     thinned = edge.thinned;
-                    // As it was then: living. What lives now came later (SH-5).
+                    // Report the entry as living, as it was then. The current living edge was created later
+                    // (SH-5).
                     entry = (edge.created_at <= at.0).then(|| pb::Entry {
                         name: name.clone(),
                         target: edge.target,
@@ -263,7 +269,7 @@ impl<'a> Page<'a> {
                 last = Some(name);
                 continue;
             }
-            // A full page is continued after its last entry, or after a name that is not known.
+            // A full page resumes after its last entry or its last unknown name.
             if !self.reply.more {
                 self.stop_after(name, Time::ZERO);
             } else if let Some(last) = last.filter(|_| !self.reply.unknown.is_empty()) {
@@ -295,7 +301,7 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// As [`Page::add`], for a row of the dead map. It passes over a delete marker that is not wanted.
+    /// Like [`Page::add`], but for a row of the dead map. Skips delete markers unless they were requested.
     fn add_dead(
         &mut self,
         directory: InodeId,
@@ -325,8 +331,9 @@ impl<'a> Page<'a> {
         })
     }
 
-    /// Reads run on the thread that serves all groups, so a page looks at a bounded number of rows. Askers
-    /// that cannot go on between entries get one first, however long that takes.
+    /// Returns whether the page has examined enough rows. The number is bounded because reads run on the
+    /// thread that serves all groups. Callers that cannot resume between entries always get at least one
+    /// entry, however long that takes.
     fn has_looked_enough(&self, rows: usize) -> bool {
         if !self.op.goes_on {
             rows >= SCAN_ROWS_MAX && !self.reply.entries.is_empty()
@@ -345,7 +352,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// The living rows of names with the prefix, after the page before.
+    /// Returns the living rows of names with the prefix, starting after the previous page.
     fn living_rows(&self, directory: InodeId, page: usize) -> Rows<'a> {
         let prefix = schema::living_key(directory, &self.op.prefix);
         let from = match &self.op.after_name[..] {
@@ -360,8 +367,8 @@ impl<'a> Page<'a> {
         Rows::new(self.view, from, prefix_end(&prefix), page)
     }
 
-    /// The dead rows of names with the prefix, after the page before: for the dead map after a death,
-    /// else after a name.
+    /// Returns the dead rows of names with the prefix, starting after the previous page. A listing of the
+    /// dead map resumes after a death, and other listings resume after a name.
     fn dead_rows(&self, directory: InodeId, page: usize) -> Rows<'a> {
         let mut prefix = schema::id_key(schema::DEAD, directory.0);
         prefix.extend_from_slice(&self.op.prefix);
@@ -370,7 +377,7 @@ impl<'a> Page<'a> {
             name if self.op.dead && !self.op.newest_first => {
                 after(&schema::dead_key(directory, name, Time(self.op.after_died_at))).max(prefix.clone())
             }
-            // The older deaths of the name are left.
+            // The older deaths of this name have not been listed yet.
             name if self.op.dead && self.op.after_died_at != 0 => {
                 schema::dead_key(directory, name, Time::ZERO).max(prefix.clone())
             }
@@ -428,31 +435,32 @@ fn not_a_key() -> TableError {
     TableError("a key of the living or dead map is invalid".to_owned())
 }
 
-/// Rows in order, read in pages whose length depends on how many of their rows the reader skips.
+/// An ordered row cursor whose batch size adapts to how many rows the reader skips.
 ///
-/// Every page begins with a seek. If fewer rows are skipped than a seek costs, reading them is cheaper than
-/// seeking the next one, and pages get longer. Otherwise rows are read one by one, each at the place to which
-/// the reader skips.
+/// Every batch begins with a seek. If the skipped rows cost less than a seek, reading through them is cheaper
+/// than seeking, so batches grow. Otherwise rows are read one at a time, each at the position that the reader
+/// skips to.
 struct Rows<'a> {
     view: &'a dyn Table,
     from: Vec<u8>,
     to: Vec<u8>,
-    /// How many are read next, and at most.
+    /// Size of the next batch. `page_max` is its upper limit.
     page: usize,
     page_max: usize,
     rows: std::iter::Peekable<std::vec::IntoIter<Row>>,
-    /// Rows of the present page, and those of them that the reader skipped without looking at them.
+    /// Number of rows in the current batch. `skipped` counts the ones that the reader skipped without looking
+    /// at them.
     read: usize,
     skipped: usize,
-    /// Single rows that were read since reading in order was the cheaper way.
+    /// Number of single-row reads since sequential reading was last cheaper.
     singles: usize,
     ended: bool,
-    /// All rows that were read, with what the seeks cost.
+    /// Total number of rows read, including the cost of seeks.
     looked_at: usize,
 }
 
 impl<'a> Rows<'a> {
-    /// `page`: how many are read first.
+    /// Creates a cursor whose first batch has `page` rows.
     fn new(view: &'a dyn Table, from: Vec<u8>, to: Vec<u8>, page: usize) -> Self {
         let rows = Vec::new().into_iter().peekable();
         let page_max = page.max(ROWS_AT_ONCE);
@@ -480,11 +488,11 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// How many rows to read after a page that was used up.
+    /// Returns the size of the next batch, after the current one is used up.
     fn next_page(&mut self) -> usize {
         let needed = self.read - self.skipped;
         if self.read > needed * SEEK_ROWS {
-            // One name with many versions among others does not end reading in order.
+            // A single name with many versions does not end sequential reading.
             return if self.page > ROWS_TO_TRY { ROWS_TO_TRY } else { 1 };
         }
         if self.page > 1 {
@@ -506,13 +514,13 @@ impl<'a> Rows<'a> {
         Ok(self.rows.next())
     }
 
-    /// The next row, if its key is below `end`.
+    /// Returns the next row if its key is below `end`.
     fn next_before(&mut self, end: &[u8]) -> Result<Option<Row>, TableError> {
         self.fill()?;
         Ok(self.rows.next_if(|(key, _)| key[..] < *end))
     }
 
-    /// Goes on at the first row not below `key`.
+    /// Skips to the first row whose key is at least `key`.
     fn skip_to(&mut self, key: Vec<u8>) {
         self.skipped += std::iter::from_fn(|| self.rows.next_if(|(row, _)| row[..] < key[..])).count();
         if self.rows.len() == 0 && key > self.from {
@@ -550,8 +558,8 @@ mod tests {
         }
     }
 
-    /// Lists names with so many dead versions each as of their first instant. Returns the pages and rows that
-    /// this reads.
+    /// Creates one name per element of `versions`, with that many dead versions, and lists them at their
+    /// first instant. Returns the number of pages and rows read.
     fn reads(versions: &[u64]) -> (usize, usize) {
         let directory = InodeId::ROOT;
         let row = pb::DirectoryRow { owner: directory.0, ..Default::default() };
@@ -592,7 +600,7 @@ mod tests {
         versions.iter_mut().step_by(50).for_each(|versions| *versions = 1000);
         let (pages, rows) = reads(&versions);
         assert!(pages < 120 && rows < 6000, "{pages} pages, {rows} rows");
-        // Nor do many of them, soon after they are behind.
+        // After a run of names with many versions, the listing soon speeds up again.
         let versions = [[200; 200].as_slice(), &[1; 2000]].concat();
         let (pages, rows) = reads(&versions);
         assert!(pages < 300 && rows < 3000, "{pages} pages, {rows} rows");
@@ -637,7 +645,7 @@ mod tests {
         let row = pb::DirectoryRow { owner: directory.0, ..Default::default() };
         let changes = vec![(schema::directory_key(directory).into(), Some(row.encode_to_vec().into()))];
         counting.table.apply(Batch { changes });
-        // All of them were dead by then.
+        // All entries were dead by that instant.
         let op = pb::List { directory: directory.0, at: 100, goes_on: true, ..Default::default() };
         let Ok(reply) = list(directory.shard(), &counting, &op) else { panic!("no listing") };
         assert!(reply.entries.is_empty() && reply.more && !reply.looked_at.is_empty());

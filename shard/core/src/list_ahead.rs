@@ -1,4 +1,4 @@
-//! The directories that a walk of a tree enters next, listed with the one that it has asked for.
+//! Read-ahead for tree walks: lists the directories that a walk will enter next along with the requested one.
 
 use eggs_machine::Table;
 use eggs_proto::{InodeId, Message, ShardId, pb};
@@ -7,20 +7,22 @@ use crate::context::Stop;
 use crate::list::list;
 use crate::read::PAGE_BYTES;
 
-/// Directories that are looked at, and their entries together: a few milliseconds.
+/// Limits on the number of directories examined and on their total entries, which keep the work to a few
+/// milliseconds.
 const DIRECTORIES_MAX: usize = 32;
 const ENTRIES_MAX: usize = 1024;
 /// A directory with more entries is worth a request of its own.
 const EACH_MAX: u32 = 256;
 
-/// `page` is the answer to the request without `ahead`. With the result it still fits a message.
+/// Lists the directories that follow `page`, which is the reply to the request without `ahead`. The result
+/// and `page` together still fit in one message.
 pub(crate) fn list_ahead(
     shard: ShardId,
     view: &dyn Table,
     page: &pb::ListReply,
     (ahead, token): (&pb::ListAhead, u64),
 ) -> Result<Vec<pb::ListedAhead>, Stop> {
-    // The next one is the last.
+    // A stack, with the next directory on top.
     let mut left: Vec<u64> = ahead.next.iter().take(DIRECTORIES_MAX).rev().copied().collect();
     left.extend(subdirectories(shard, page).rev());
     let mut listed = Vec::new();

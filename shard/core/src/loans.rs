@@ -1,16 +1,17 @@
-//! Loans keep files from being purged while others have pieces of them (LN-1, LN-2).
+//! Loans are shared references that keep a file from being purged while other files have pieces of it (LN-1,
+//! LN-2).
 //!
-//! The lender's shard has an R row for each loan, and the borrower's row lists its lenders. Within a shard
-//! one command changes both. Across shards the order makes up for that:
+//! The lender's shard has an R row for each loan, and the borrower's row lists its lenders. Within a shard,
+//! one command changes both. Across shards, this order keeps them consistent:
 //!
-//! 1. The eden file lists the lender, so the loan will be returned whatever becomes of the writer.
-//! 2. `Lend` makes the loan, and answers with a receipt.
+//! 1. The eden file lists the lender, so the loan will be returned even if the writer fails.
+//! 2. `Lend` creates the loan and replies with a receipt.
 //! 3. Pieces are accepted only with that receipt.
-//! 4. When the borrower goes or loses its pieces, an expired eden file lists the loan as garbage.
+//! 4. When the borrower is deleted or loses its pieces, an expired eden file lists the loan as garbage.
 //! 5. The janitor sends `ReturnLoans`, and then `ForgetGarbage`.
 //!
-//! Ids are used once and a published file gets no new lenders, so a loan that is over stays over: a return
-//! may come late, or twice.
+//! Ids are never reused and a published file gets no new lenders, so a loan that has ended stays ended. A
+//! return can therefore safely arrive late or twice.
 
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};
@@ -21,12 +22,12 @@ use crate::context::{Context, Stop, local, read_meta};
 use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 
-/// Loans that one command ends because their borrowers go. Each may purge a file that has loans itself. The
-/// rest become garbage.
+/// Maximum number of loans that one command ends because their borrowers are deleted. Ending a loan may purge
+/// a file that has loans itself. The remaining loans become garbage.
 const ENDED_MAX: usize = 1024;
 
 impl Context<'_, '_> {
-    /// Adds files of other shards to those of which a file in writing may have loans.
+    /// Records files on other shards as possible lenders of a pending file.
     pub fn list_lenders(&self, row: &mut pb::EdenRow, lenders: &[u64]) -> Result<(), pb::Error> {
         for &lender in lenders {
             let lender = regular_file(lender)?;
@@ -37,7 +38,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Whether another file may need the contents of this one.
+    /// Returns whether another file may need the contents of this one.
     pub fn may_be_lent(&self, file: InodeId, row: &pb::FileRow) -> Result<bool, TableError> {
         if self.meta().level < LEVEL_LOANS || !file.is_file() {
             return Ok(false);
@@ -45,7 +46,7 @@ impl Context<'_, '_> {
         Ok(self.meta().loans_unsure_since != 0 && row.size > 0 || self.tx.has_rows(schema::LOAN, file.0)?)
     }
 
-    /// Ends up to `limit` loans within this shard. Takes their lenders out of the list, and returns them.
+    /// Ends up to `limit` loans within this shard. Removes their lenders from `lenders` and returns them.
     pub fn end_loans(
         &mut self,
         borrower: InodeId,
@@ -59,8 +60,8 @@ impl Context<'_, '_> {
         Ok(ended)
     }
 
-    /// Drops what costs little of the pieces and loans of a file that expires now. Returns the lenders that
-    /// have lost a loan.
+    /// Drops as many of an expiring file's pieces and loans as can be dropped cheaply. Returns the lenders
+    /// whose loan was ended.
     pub fn stop_borrowing(
         &mut self,
         file: InodeId,
@@ -72,7 +73,7 @@ impl Context<'_, '_> {
     }
 }
 
-/// Only regular files lend and borrow.
+/// Checks that `id` is a regular file, because only regular files can lend and borrow.
 pub(crate) fn regular_file(id: u64) -> Result<InodeId, pb::Error> {
     match InodeId(id) {
         id if id.is_file() && !id.is_link() => Ok(id),
@@ -83,7 +84,7 @@ pub(crate) fn regular_file(id: u64) -> Result<InodeId, pb::Error> {
     }
 }
 
-/// Adds a lender to an ordered list. Returns whether it is new there.
+/// Adds a lender to a sorted list. Returns whether it was newly added.
 pub(crate) fn insert(lenders: &mut Vec<u64>, lender: InodeId) -> Result<bool, pb::Error> {
     let Err(at) = lenders.binary_search(&lender.0) else { return Ok(false) };
     if lenders.len() >= LENDERS_MAX {
@@ -101,12 +102,12 @@ pub(crate) fn bounded(loans: &[pb::Loan]) -> Result<&[pb::Loan], pb::Error> {
     }
 }
 
-/// For which file the loans were made that the eden file `file` lists.
+/// Returns the borrower of the loans that the eden file `file` lists.
 pub(crate) fn borrower(file: InodeId, row: &pb::EdenRow) -> u64 {
     if row.borrower == 0 { file.0 } else { row.borrower }
 }
 
-/// Whether a borrower of the view's shard is published or has a writer, and lists the lender.
+/// Returns whether a borrower on the view's shard lists the lender, and is published or has a writer.
 pub(crate) fn is_in_use(view: &dyn Table, lender: InodeId, borrower: InodeId) -> Result<bool, TableError> {
     if let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(borrower))? {
         return Ok(row.lenders.contains(&lender.0));
@@ -125,7 +126,8 @@ pub(crate) fn states(
     for loan in bounded(&op.loans)? {
         let borrower = local(shard, loan.borrower)?;
         let eden: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(borrower))?;
-        // Such a file can still list the lender, before a return that is decided now arrives.
+        // A file that does not exist yet, or still has a writer, could list the lender before a return
+        // decided now would arrive.
         reply.push_states(if borrower.counter() >= next_file || eden.is_some_and(|row| !row.expired) {
             pb::LoanState::Pending
         } else if is_in_use(view, InodeId(loan.lender), borrower)? {

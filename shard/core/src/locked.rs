@@ -1,8 +1,8 @@
-//! No login purges what a locked snapshot has (BK-7, ADR 0061).
+//! Prevents any login from purging what a locked snapshot contains (BK-7, ADR 0061).
 //!
-//! A shard knows neither paths nor snapshots. So its leader asks the registry the [`question`] of a request
-//! that has no cluster secret, and logs the outcome with [`guard`]. Users with grants have a stricter check
-//! ([`crate::limited_purge`]).
+//! A shard knows neither paths nor snapshots. For a request without the cluster secret, the leader therefore
+//! sends the request's [`question`] to the registry, and logs the outcome with [`guard`]. Users with grants
+//! are subject to a stricter check ([`crate::limited_purge`]).
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::locked::needs_secret;
@@ -11,11 +11,11 @@ use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::limited_purge::{self, unless_spared};
 
-/// The entries to ask the registry about. `None`: no lock can concern the request.
+/// Returns the entries to ask the registry about, or `None` if no lock can affect the request.
 pub fn question(write: &pb::Write) -> Option<Vec<pb::DeadEntry>> {
     let is_concerned = |op: &Op| matches!(op, Op::Purge(_)) || op.ends_loans();
     let mut ops = write.ops.iter().filter_map(|op| op.op.as_ref());
-    // `prepare` refuses longer ones.
+    // `prepare` refuses longer requests.
     (write.ops.len() <= BATCH_OPS_MAX && ops.any(is_concerned)).then(|| limited_purge::entries(write))
 }
 
@@ -35,7 +35,8 @@ fn check(op: &mut Op, checked: &pb::PurgeCheck) -> Result<(), pb::Error> {
     match op {
         Op::Purge(op) => {
             unless_spared(op, checked)?;
-            // Without these instants, the purge of any entry would end the past of its directory.
+            // Pass on the snapshot instants. Otherwise, purging any entry would make the earlier history of
+            // its directory unreadable.
             if has_lock {
                 op.removal = Some(pb::Removal { pinned: checked.pinned.clone(), ..Default::default() });
             }

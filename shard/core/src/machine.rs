@@ -1,4 +1,4 @@
-//! The state machine: commands with every choice made go in, answers come out.
+//! The shard state machine. It applies commands in which all choices are already made, and returns replies.
 
 use bytes::Bytes;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
@@ -20,7 +20,7 @@ pub struct ShardMachine {
 impl Machine for ShardMachine {
     type Effect = Effect;
 
-    /// The root directory, on its shard.
+    /// Creates the root directory, if it belongs to this shard.
     fn genesis<T: Table + ?Sized>(&self, tx: &mut Tx<'_, T>) -> Result<(), TableError> {
         if self.shard != InodeId::ROOT.shard() {
             return Ok(());
@@ -140,7 +140,7 @@ macro_rules! dispatch {
         { $($own:ident $own_module:ident::$own_function:ident $own_arguments:tt;)* }
         { $($step:ident $number:literal $step_module:ident::$step_function:ident;)* }
     ) => {
-        /// Runs an operation by the table in `eggs_proto`.
+        /// Runs an operation, using the table in `eggs_proto`.
         fn dispatch(
             context: &mut Context<'_, '_>,
             op: Op,
@@ -162,9 +162,10 @@ macro_rules! dispatch {
 
 eggs_proto::shard_writes!(dispatch);
 
-/// Runs a coordinator's step unless it has an outcome already, and remembers the outcome, refusals included
-/// (SH-13): the coordinator decides by the first answer, so a repetition, or a duplicate that comes late,
-/// must never do what the first one refused. A hold is no outcome: the coordinator repeats the step.
+/// Runs a coordinator step unless it already has an outcome, and records the outcome, including refusals
+/// (SH-13). The coordinator acts on the first reply, so a retry or a late duplicate must never do what the
+/// first attempt refused. A refusal caused by a write delegation is not recorded, because the coordinator
+/// retries the step.
 fn once(
     context: &mut Context<'_, '_>,
     transaction: u64,
@@ -191,7 +192,7 @@ fn once(
 }
 
 impl Context<'_, '_> {
-    /// The remembered outcome of a step.
+    /// Returns the recorded outcome of a step.
     pub fn outcome(&self, transaction: u64, step: Step) -> Result<Option<pb::WriteResult>, TableError> {
         match schema::get(&*self.tx, &schema::transaction_key(TransactionId(transaction), step))? {
             None => Ok(None),
@@ -200,7 +201,7 @@ impl Context<'_, '_> {
         }
     }
 
-    /// The inode that a step has made, or 0.
+    /// Returns the inode that a step created, or 0.
     pub fn made_by(&self, transaction: u64, step: Step) -> Result<u64, TableError> {
         match self.outcome(transaction, step)?.and_then(|outcome| outcome.result) {
             Some(pb::write_result::Result::Link(reply)) => Ok(reply.inode),
@@ -213,7 +214,8 @@ impl Context<'_, '_> {
         self.put(schema::transaction_key(TransactionId(transaction), step), &row)
     }
 
-    /// Undoing a step that has not come yet forbids it: were it only late, it would run after its undo.
+    /// Forbids a step that is being undone but has not arrived yet. Otherwise a delayed step would run after
+    /// its undo.
     pub fn forbid_if_late(&mut self, transaction: u64, step: Step) -> Result<(), TableError> {
         if self.outcome(transaction, step)?.is_some() {
             return Ok(());

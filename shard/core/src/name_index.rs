@@ -1,11 +1,11 @@
-//! The names of a large directory in the order of time: the `b` and `d` tables (SH-28).
+//! The name index, which orders the names of a large directory by time: the `b` and `d` tables (SH-28).
 //!
-//! A living entry has a row under its birth, and a dead one under its death. The row comes and goes with its
-//! entry. So the index needs no trimming, and keeps no name that was purged. Entries from before the
-//! directory was large have no rows.
+//! A living entry has a row keyed by its creation time, and a dead entry has one keyed by its time of death.
+//! The row is created and deleted together with its entry, so the index needs no trimming and retains no
+//! purged names. Entries from before the directory became large have no rows.
 //!
-//! A file does not know its name, so a change of its attributes has no row. The index only says when the last
-//! such change was.
+//! A file does not know its name, so attribute changes have no rows. The index only records when the last
+//! such change happened.
 
 pub(crate) mod read;
 
@@ -17,8 +17,8 @@ use crate::context::Context;
 use crate::dead_edges::Death;
 use crate::schema::{self, ShardTable};
 
-/// `cp -p` and `rsync` set the attributes of a file just after they have made it. Within this time, the row
-/// of its birth stands for that too.
+/// An attribute change within this time of a file's creation is covered by the file's birth row. `cp -p` and
+/// `rsync` set attributes just after creating a file.
 const AMENDED_WITHIN_NS: u64 = 10_000_000_000;
 
 pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
@@ -26,7 +26,7 @@ pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
 }
 
 impl Context<'_, '_> {
-    /// Call it before the living entry is written.
+    /// Indexes the creation of an entry. Must be called before the living entry is written.
     pub fn index_birth(&mut self, directory: InodeId, name: &[u8], at: Time) -> Result<(), TableError> {
         if !self.index_if_large(directory)? {
             return Ok(());
@@ -34,7 +34,8 @@ impl Context<'_, '_> {
         self.put(schema::birth_key(directory, at, name), &pb::Done {})
     }
 
-    /// Call it before the dead entry is written. A placeholder leaves none.
+    /// Indexes the death of an entry. Must be called before the dead entry is written. A placeholder leaves
+    /// no death row.
     pub fn index_death(&mut self, death: Death<'_>, old: &pb::EdgeRow) -> Result<(), TableError> {
         let Death { directory, name, died_at } = death;
         if !self.index_if_large(directory)? {
@@ -47,7 +48,7 @@ impl Context<'_, '_> {
         self.put(schema::death_key(directory, died_at, name), &pb::Done {})
     }
 
-    /// The dead entry goes for good.
+    /// Removes the index row of a dead entry that is being permanently deleted.
     pub fn unindex(&mut self, death: Death<'_>) -> Result<(), TableError> {
         if self.index(death.directory)?.is_none() {
             return Ok(());
@@ -55,8 +56,8 @@ impl Context<'_, '_> {
         self.tx.delete(schema::death_key(death.directory, death.died_at, death.name))
     }
 
-    /// The attributes of a file change now. Readers find hard links and files of other shards by their C
-    /// rows.
+    /// Records that the attributes of a file are changing. Readers find hard links and files on other shards
+    /// through their C rows.
     pub fn index_attributes(&mut self, file: &pb::FileRow) -> Result<(), TableError> {
         let directory = InodeId(file.counted_in);
         if directory.is_null() || directory.shard() != self.shard {
@@ -74,8 +75,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// A name was unlocked. It had no C row while it was locked, so a reader may have missed a change of its
-    /// target.
+    /// Records that a name was unlocked. The name had no C row while it was locked, so a reader may have
+    /// missed a change to its target.
     pub fn index_unlock(&mut self, directory: InodeId) -> Result<(), TableError> {
         if let Some(index) = self.index(directory)? {
             self.tally(directory)?.index = Some(pb::NameIndex { missed_at: self.time.0, ..index });
@@ -95,8 +96,8 @@ impl Context<'_, '_> {
         Ok(row.as_ref().and_then(of))
     }
 
-    /// Returns whether the directory has an index. It waits for the end of counting, since files know their
-    /// directory only then.
+    /// Creates the index if the directory is large, and returns whether the directory has one. The index is
+    /// not created until counting has finished, because only then do files know their directory.
     fn index_if_large(&mut self, directory: InodeId) -> Result<bool, TableError> {
         if self.meta().level < LEVEL_NEEDS || directory.is_anchor() {
             return Ok(false);

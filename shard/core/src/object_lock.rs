@@ -1,11 +1,12 @@
 //! Object locks and legal holds (SH-31, ADR 0081).
 //!
-//! A lock is in the entry that owns the file, so every operation that would take the file from that entry
-//! checks it when it is applied. Unlink and replace do not: the dead entry keeps both the file and the lock.
+//! A lock is stored in the entry that owns the file, so every operation that would take the file from that
+//! entry checks the lock when it is applied. Unlink and replace need no check, because the dead entry keeps
+//! both the file and the lock.
 //!
-//! A shard knows no inherited policies. So before its leader logs a lock, it asks the registry the
-//! [`questions`] of the request, and [`refuse`]s what that does not allow. [`Allowed`] remembers the answers.
-//! The same goes for [`renames`] of directories.
+//! A shard does not know inherited policies. Before the leader logs a lock, it therefore sends the request's
+//! [`questions`] to the registry, and [`refuse`]s whatever the registry does not allow. [`Allowed`] caches
+//! the answers. [`renames`] of directories are checked in the same way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,12 +24,13 @@ use crate::context::{Context, Stop, read_meta};
 use crate::rights::Rights;
 use crate::schema;
 
-/// Dates are rounded up to this for the registry, so that a stream of uploads with one retention costs it one
-/// write in this time.
+/// Dates sent to the registry are rounded up to a multiple of this, so that a stream of uploads with the same
+/// retention costs the registry one write per interval.
 const ROUNDING_NS: u64 = 60_000_000_000;
-/// For this long after the policy `object-lock` is unset, files can still be locked.
+/// Lifetime of a cached answer. Files can still be locked for this long after the `object-lock` policy is
+/// unset.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
-/// When this many directories are remembered, all are forgotten.
+/// The cache is cleared when it reaches this many directories.
 const DIRECTORIES_MAX: usize = 4096;
 
 impl Context<'_, '_> {
@@ -37,7 +39,7 @@ impl Context<'_, '_> {
         Ok(state.unwrap_or_default().check_unlocked(self.lock_date())?)
     }
 
-    /// Copies a lock to the row of its file, where a change of attributes finds it.
+    /// Copies a lock to the row of its file, so that attribute changes can check it.
     pub fn note_lock(&mut self, file: InodeId, state: pb::VersionState) -> Result<(), TableError> {
         let key = schema::file_key(file);
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
@@ -47,8 +49,8 @@ impl Context<'_, '_> {
         self.put(key, &pb::FileRow { lock, ..row })
     }
 
-    /// Refuses to change what S3 shows as the time and the metadata of a locked version. Clients that encrypt
-    /// keep their keys there.
+    /// Refuses to change the S3 modification time or metadata of a locked version. Clients that encrypt store
+    /// their keys in the metadata.
     pub fn check_locked_metadata(&self, file: &pb::FileRow, op: &pb::SetAttributes) -> Result<(), Stop> {
         let set = op.set_xattrs.iter().filter(|xattr| !file.xattrs.contains(xattr)).map(|xattr| &xattr.name);
         let changes_metadata = set
@@ -58,14 +60,14 @@ impl Context<'_, '_> {
         self.check_unlocked(file.lock.filter(|_| changes_metadata || changes_time))
     }
 
-    /// Locks end by this time.
+    /// Returns the time against which lock expiry is checked.
     pub fn lock_date(&self) -> Date {
         self.date.unwrap_or(Date::uncorrected(self.time))
     }
 }
 
-/// The directory in which an operation adds a lock or a legal hold, and the date. Ending a legal hold needs
-/// no policy.
+/// Returns the directory in which an operation adds a lock or a legal hold, and the lock's date. Ending a
+/// legal hold needs no policy.
 fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
     let (directory, until, has_legal_hold) = match op.op.as_ref()? {
         Op::LockVersion(op) => (op.directory, op.until, op.legal_hold == Some(true)),
@@ -78,7 +80,7 @@ fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
     (until != 0 || has_legal_hold).then_some((directory, until))
 }
 
-/// What the registry must allow for a request: one question for each directory.
+/// Returns what the registry must allow for a request, as one question per directory.
 pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
     let mut dates = BTreeMap::<u64, u64>::new();
     // `prepare` refuses longer requests.
@@ -89,11 +91,11 @@ pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
     dates.into_iter().map(|(directory, until)| pb::AllowLock { directory, until, search: 0 }).collect()
 }
 
-/// Whether the registry may be asked for a user with grants. Its answer locks the cluster, even if the
-/// operation is refused later.
+/// Checks that the registry may be asked on behalf of a user with grants. The check must come first, because
+/// the registry's answer locks the cluster even if the operation is refused later.
 ///
 /// # Errors
-/// The user is not a writer of the directory, or the state cannot be read.
+/// Fails if the user is not a writer of the directory, or the state cannot be read.
 pub fn check_writer(view: &dyn Table, reach: &pb::Reach, directory: InodeId) -> Result<(), pb::Error> {
     let rights = Rights { reach, role: Role::Writer };
     match crate::areas::of(view, directory).map_err(|error| ShardError::Internal.with(error))? {
@@ -103,7 +105,7 @@ pub fn check_writer(view: &dyn Table, reach: &pb::Reach, directory: InodeId) -> 
     }
 }
 
-/// Marks the locks of a prepared command that are in one of the `refused` directories.
+/// Refuses the operations of a prepared command that add a lock in one of the `refused` directories.
 pub fn refuse(command: &mut pb::ShardCommand, refused: &BTreeMap<u64, pb::Error>) {
     for chosen in &mut command.ops {
         if let Some((directory, _)) = chosen.op.as_ref().and_then(locks_in)
@@ -114,7 +116,7 @@ pub fn refuse(command: &mut pb::ShardCommand, refused: &BTreeMap<u64, pb::Error>
     }
 }
 
-/// The names that an operation takes from their inodes. The targets are not known yet.
+/// Returns the names that an operation removes from their inodes. The targets are not filled in yet.
 pub fn renames(op: &pb::WriteOp) -> Vec<pb::AllowMove> {
     let leaves = |directory, name: &Bytes, new_name: &Bytes| pb::AllowMove {
         directory,
@@ -138,10 +140,10 @@ pub fn renames(op: &pb::WriteOp) -> Vec<pb::AllowMove> {
     }
 }
 
-/// Those renames that the registry must allow, with their targets.
+/// Returns only the renames that the registry must allow, with their targets filled in.
 ///
 /// # Errors
-/// If the state cannot be read.
+/// Fails if the state cannot be read.
 pub fn of_directories(
     view: &dyn Table,
     mut renames: Vec<pb::AllowMove>,
@@ -161,10 +163,10 @@ pub fn of_directories(
     Ok(renames)
 }
 
-/// By the directory and the name.
+/// Refusals, keyed by directory and name.
 pub type RefusedRenames = BTreeMap<(u64, Bytes), pb::Error>;
 
-/// Marks these renames in a prepared command.
+/// Marks the `refused` renames in a prepared command.
 pub fn refuse_renames(command: &mut pb::ShardCommand, refused: &RefusedRenames) {
     if refused.is_empty() {
         return;
@@ -179,10 +181,11 @@ pub fn refuse_renames(command: &mut pb::ShardCommand, refused: &RefusedRenames) 
     }
 }
 
-/// Gives a command the date by which its locks end, once all replicas obey that.
+/// Sets the date against which a command checks lock expiry, if the level guarantees that all replicas use
+/// it.
 ///
 /// # Errors
-/// If the state cannot be read.
+/// Fails if the state cannot be read.
 pub fn set_date(
     view: &dyn Table,
     command: &mut pb::ShardCommand,
@@ -196,7 +199,7 @@ pub fn set_date(
     Ok(())
 }
 
-/// What the registry has allowed recently.
+/// A cache of the locks that the registry has recently allowed.
 #[derive(Debug, Default)]
 pub struct Allowed(BTreeMap<u64, Permission>);
 

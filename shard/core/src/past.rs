@@ -1,9 +1,9 @@
-//! Attributes as they were: the A table.
+//! Attribute history: the A table.
 //!
-//! A change of attributes saves what it replaces, under its instant. To read an earlier instant, the changes
-//! after it are taken back, the latest first. Access times change without a trace, and so do modification
-//! times of directories: each entry changes them, and so does each run of `sync`, which would soon use up the
-//! rows that are kept.
+//! An attribute change saves the values it replaces, keyed by its instant. To read an earlier instant, the
+//! later changes are undone, newest first. Changes to access times are not recorded. Neither are changes to
+//! directory modification times, because every entry change and every run of `sync` updates them, which would
+//! quickly use up the retained rows.
 //!
 //! The table has the last [`PAST_ATTRIBUTES_MAX`] changes of an inode. Earlier ones move to the [`archive`],
 //! for snapshots.
@@ -20,7 +20,7 @@ use crate::schema::{self, Key, ShardTable};
 use crate::{read, xattrs};
 
 impl Context<'_, '_> {
-    /// Keeps what a change of attributes replaces. The caller writes the inode's row afterwards.
+    /// Saves the values that an attribute change replaces. The caller must write the inode's row afterwards.
     pub fn keep_attributes(
         &mut self,
         inode: InodeId,
@@ -41,7 +41,8 @@ impl Context<'_, '_> {
         self.put(schema::past_attributes_key(inode, self.time), &replaced)
     }
 
-    /// The inode goes for good. Its archive may be large, and is left to the collector.
+    /// Deletes the attribute history of an inode that is being permanently deleted. Its archive may be large,
+    /// and is left to the collector.
     pub fn forget_attributes(&mut self, inode: InodeId) -> Result<(), TableError> {
         for (key, _) in self.tx.first_rows(schema::PAST_ATTRIBUTES, inode.0, PAST_ATTRIBUTES_MAX)? {
             self.tx.delete(key)?;
@@ -50,7 +51,7 @@ impl Context<'_, '_> {
     }
 }
 
-/// The attributes of now as they were at an instant (0: now).
+/// Rolls the current `attributes` back to instant `at` (0 means now).
 pub(crate) fn at(
     view: &dyn Table,
     mut attributes: pb::Attributes,
@@ -71,14 +72,16 @@ pub(crate) fn at(
         since = take_back(&mut attributes, &[archived])?;
     }
     attributes.later = may_be_older && since > at;
-    // Moves, and entries of a directory, change it without a row of their own.
+    // Moves and changes to a directory's entries update the change time without a history row, so its earlier
+    // value is unknown.
     if attributes.changed_at > at.0 {
         attributes.changed_at = 0;
     }
     Ok(attributes)
 }
 
-/// The attributes of an inode before `changes`, which are all its A rows. `None` if it was purged.
+/// Returns the attributes of an inode before `changes`, which must be all of its A rows. Returns `None` if
+/// the inode was purged.
 fn before_changes(
     view: &dyn Table,
     inode: InodeId,
@@ -89,8 +92,8 @@ fn before_changes(
     Ok(Some(attributes))
 }
 
-/// Takes back changes, which are passed oldest first. Returns the instant since when the inode is known to
-/// have had the result.
+/// Undoes `changes`, which are passed oldest first. Returns the instant since which the inode is known to
+/// have had the resulting attributes.
 fn take_back(attributes: &mut pb::Attributes, changes: &[Row]) -> Result<Time, TableError> {
     let mut since = None;
     for (_, value) in changes.iter().rev() {
@@ -113,7 +116,7 @@ fn instant_of((key, _): &Row) -> Result<Time, TableError> {
     }
 }
 
-/// The modification time that a directory had at an instant (0: now); 0 when it has changed since.
+/// Returns a directory's modification time at instant `at` (0 means now), or 0 if it has changed since.
 pub(crate) fn mtime_at(row: &pb::DirectoryRow, at: Time) -> u64 {
     let changed_at = if row.mtime_set_at == 0 { row.mtime } else { row.mtime_set_at };
     let is_known = at.is_unset() || changed_at.cast_signed() <= at.0.cast_signed();

@@ -1,7 +1,9 @@
-//! Pieces: contents that are ranges of other files, of the file's own spans, or zeros (LN-1, LN-3).
+//! Pieces: file contents that consist of ranges of other files, ranges of the file's own spans, or zeros
+//! (LN-1, LN-3).
 //!
-//! A piece names bytes, never blocks. So every block still belongs to one file, and a lender can be repaired
-//! and restriped without its borrowers. [`crate::loans`] keeps the lenders from being purged.
+//! A piece refers to bytes, never to blocks. Every block therefore still belongs to exactly one file, and a
+//! lender can be repaired and restriped without involving its borrowers. [`crate::loans`] keeps the lenders
+//! from being purged.
 
 use std::collections::BTreeMap;
 
@@ -16,26 +18,26 @@ use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 use crate::{loans, span};
 
-/// Pieces in every row of a file but the last: some 4 KB.
+/// Number of pieces in each of a file's rows except the last. Such a row is about 4 KB.
 const ROW_PIECES: usize = 128;
-/// Rows of the file with the most pieces.
+/// Maximum number of piece rows per file.
 pub(crate) const ROWS_MAX: usize = PIECES_MAX / ROW_PIECES;
-/// Pieces that come with the attributes of a file.
+/// Number of pieces returned along with the attributes of a file.
 const FIRST_PIECES: usize = 1024;
 
-/// Pieces that are checked and not written yet.
+/// Pieces that have been validated but not written yet.
 #[derive(Default)]
 pub(crate) struct Accepted<'a> {
-    /// Where the first one begins.
+    /// The offset of the first piece.
     offset: u64,
     pieces: &'a [pb::Piece],
-    /// Those of this shard.
+    /// The lenders on this shard.
     lenders: Vec<InodeId>,
 }
 
 impl Context<'_, '_> {
-    /// Checks pieces for the end of a file whose spans have `own_size` bytes, and adds them to the sums and
-    /// lenders in `row`.
+    /// Validates pieces that are being appended to a file whose spans have `own_size` bytes, and adds them to
+    /// the sums and lenders in `row`.
     pub fn accept_pieces<'a>(
         &self,
         file: InodeId,
@@ -75,8 +77,8 @@ impl Context<'_, '_> {
         Ok(Accepted { offset, pieces: &new.pieces, lenders })
     }
 
-    /// Notes in `row` which files the pieces name, and returns their sizes. Refuses a file that has no loan
-    /// and cannot get one here.
+    /// Records the files that the pieces refer to in `row`, and returns their sizes. Refuses a lender that
+    /// has no loan and cannot get one on this shard.
     fn accept_lenders(
         &self,
         file: InodeId,
@@ -116,7 +118,8 @@ impl Context<'_, '_> {
             self.put(schema::loan_key(lender, file), &pb::LoanRow {})?;
         }
         let mut all = pb::PiecesRow::default();
-        // The last row is filled up, so that a file has at most `ROWS_MAX` however its pieces came.
+        // Fill up the last row, so that a file has at most `ROWS_MAX` rows regardless of how its pieces
+        // arrived.
         if let Some(last) = new.offset.checked_sub(1) {
             let key = schema::pieces_key(file, last);
             all = schema::get(&*self.tx, &key)?.unwrap_or(pb::PiecesRow { offset: new.offset, ..all });
@@ -132,8 +135,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Makes the pieces of `written`, if it has any, the contents of the file that gets this name. `row`
-    /// comes with the sums of its spans.
+    /// Makes the pieces of `written`, if it has any, the contents of the file that is published under this
+    /// name. On entry, `row` holds the sums of the file's spans.
     pub fn publish_pieces(
         &mut self,
         file: InodeId,
@@ -157,8 +160,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Deletes a file's mark and up to `rows` rows of its pieces, and returns how many. Unsets `composition`
-    /// if no piece is left.
+    /// Deletes a file's mark and up to `rows` rows of its pieces, and returns the number of rows deleted.
+    /// Unsets `composition` if no piece is left.
     pub fn drop_pieces(
         &mut self,
         file: InodeId,
@@ -177,7 +180,7 @@ impl Context<'_, '_> {
     }
 }
 
-/// What is wrong with a piece whose source has `source_size` bytes.
+/// Validates a piece whose source has `source_size` bytes. The error says what is wrong with the piece.
 pub(crate) fn validate(piece: &pb::Piece, source_size: u64) -> Result<(), &'static str> {
     let is_within = piece.source_offset.checked_add(piece.size).is_some_and(|end| end <= source_size);
     if piece.size == 0 {
@@ -200,13 +203,13 @@ pub(crate) fn add(sums: &mut pb::Composition, piece: &pb::Piece) {
     sums.crc = span::combine(sums.crc, piece.crc, piece.size);
 }
 
-/// The size and CRC of a file's spans.
+/// Returns the size and CRC of a file's own spans.
 pub(crate) fn own_sums(row: &pb::FileRow) -> (u64, u32) {
     row.composition.map_or((row.size, row.crc), |sums| (sums.own_size, sums.own_crc))
 }
 
-/// The refusal for a program that would take a file's own spans for its contents. `UnsupportedVersion` would
-/// make it give up on the whole cluster.
+/// Builds the error for an old client that would mistake a file's own spans for its contents. The code is not
+/// `UnsupportedVersion`, because that would make the client give up on the whole cluster.
 pub(crate) fn unknown_to_asker(file: InodeId) -> pb::Error {
     let message =
         format!("inode {file} has shared contents, which this version cannot read: upgrade this program");
@@ -219,14 +222,14 @@ pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPieces) -> Resul
     Ok(pb::GetPiecesReply { composition, ..page(view, file, op.offset, page_limit(op.limit))? })
 }
 
-/// The sums and the first pieces of a file, without spans.
+/// Returns the sums and the first pieces of a file, without spans.
 pub(crate) fn first(view: &dyn Table, file: InodeId) -> Result<pb::Composed, TableError> {
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let pieces = page(view, file, 0, FIRST_PIECES)?.pieces;
     Ok(pb::Composed { composition: row.and_then(|row| row.composition), pieces, ..Default::default() })
 }
 
-/// The pieces from the one that holds `offset` on.
+/// Returns a page of pieces, starting with the one that contains `offset`.
 fn page(
     view: &dyn Table,
     file: InodeId,

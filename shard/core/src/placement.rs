@@ -1,19 +1,20 @@
-//! Which block services the blocks of a span go to.
+//! Chooses the block services for the blocks of a span.
 //!
-//! In this order:
-//! 1. Every block goes to another service (SH-19), and that of a fitted span to another drive (SH-32).
-//! 2. A failure domain gets the blocks of a new fitted span that are due to it, because its room would be
-//!    left over otherwise.
-//! 3. Failure domains are used evenly: none gets a second block of the span while one that could take it has
-//!    fewer. When one gets a second all the same, the writer is told: the span is under-spread. Then drives
-//!    are used evenly.
+//! The rules, in order of priority:
+//! 1. Every block goes to a different service (SH-19), and every block of a fitted span to a different drive
+//!    (SH-32).
+//! 2. A failure domain gets the blocks of a new fitted span that are due to it, because its capacity would
+//!    otherwise go unused.
+//! 3. Failure domains are used evenly: no domain gets a second block of the span while another domain that
+//!    could take it has fewer. If a domain does get a second block, the writer is told that the span is
+//!    under-spread. After domains, drives are used evenly.
 //! 4. Drives that are due come before the others.
-//! 5. Services keep a reserve free, as long as others in as good a place have room. Beyond that a block
-//!    service has a reserve of its own, which nothing gets (BL-10).
-//! 6. Among equals the choice is random, weighted by free space, so that disks come to be equally full. But
-//!    none is more than [`EAGERNESS_MAX`] times as likely as another: new data is what is read most, and an
-//!    empty disk among full ones would have to serve all of it. A slow one has less weight. So have the
-//!    domains and disks to which the writer is sending most.
+//! 5. Services keep a reserve free as long as equally suitable services have free space. In addition, each
+//!    block service has a reserve of its own that is never used (BL-10).
+//! 6. Ties are broken randomly, weighted by free space, so that disks become equally full. No disk is more
+//!    than [`EAGERNESS_MAX`] times as likely as another, because new data is read most and an empty disk
+//!    among full ones would have to serve all of it. Slow disks have less weight, as do the domains and disks
+//!    to which the writer is sending the most.
 
 use std::collections::BTreeMap;
 
@@ -24,29 +25,30 @@ use eggs_rules::hardware::{DiskPool, SLOW_SHARE};
 
 use crate::cluster::{Candidate, Cluster, Domain};
 
-/// See the top of the file. Four new disks beside forty full ones still get a fair part of all writes.
+/// Maximum ratio between the free-space weights of two disks (rule 6 above). Four new disks next to forty
+/// full ones still get a fair share of all writes.
 const EAGERNESS_MAX: u64 = 8;
 
-/// Each block that the writer is sending to a domain or a disk, beyond the least, makes it this many times
-/// less likely …
+/// Each block that the writer is sending to a domain or disk, beyond the number sent to the least busy one,
+/// makes it this many times less likely to be chosen.
 const BUSY_FACTOR: u64 = 32;
-/// … up to this many blocks.
+/// Maximum number of blocks to which `BUSY_FACTOR` applies.
 const BUSY_BLOCKS_MAX: usize = 3;
 
-/// What to place.
+/// The blocks to place, and the constraints on their placement.
 pub(crate) struct Wanted<'a> {
     pub pool: DiskPool,
     pub blocks: usize,
     pub block_size: u64,
-    /// Services that hold blocks of the span already: not used, and their domains count as used.
+    /// Services that already hold blocks of the span. They are not chosen, and their domains count as used.
     pub holding: &'a [u64],
     /// Services not to use.
     pub avoid: &'a [u64],
-    /// As in `NewBlocks`.
+    /// See `NewBlocks`.
     pub busy: &'a [u64],
-    /// When there are any: no others.
+    /// If not empty, only these services may be chosen.
     pub only: &'a [u64],
-    /// Blocks of the span that a failure domain may have at most.
+    /// Maximum number of the span's blocks in one failure domain.
     pub per_domain: usize,
     pub is_fitted: bool,
     /// Slow services are not used.
@@ -54,7 +56,7 @@ pub(crate) struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
-    /// All blocks of an exact span.
+    /// Creates a request for all blocks of an exact span.
     pub fn new(storage_class: u32, blocks: usize, block_size: u64) -> Wanted<'static> {
         Wanted {
             pool: DiskPool::Class(storage_class),
@@ -78,7 +80,7 @@ impl Wanted<'_> {
         service.available_bytes >= self.block_size && self.may_take(service)
     }
 
-    /// If it has room.
+    /// Returns whether the service may be chosen, ignoring its free space.
     fn may_take(&self, service: &Candidate) -> bool {
         let id = service.id.0;
         !self.avoid.contains(&id)
@@ -87,7 +89,7 @@ impl Wanted<'_> {
             && (self.only.is_empty() || self.only.contains(&id))
     }
 
-    /// Whether one block more leaves the service its reserve.
+    /// Returns whether the service can take one more block without using its reserve.
     fn has_room(&self, service: &Candidate) -> bool {
         let reserve = service.capacity_bytes / DISK_RESERVE_SHARE;
         service.available_bytes.saturating_sub(self.block_size) >= reserve
@@ -96,13 +98,13 @@ impl Wanted<'_> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Placement {
-    /// One for each block.
+    /// One service per block.
     pub services: Vec<u64>,
     /// Blocks of the span share a failure domain.
     pub under_spread: bool,
 }
 
-/// `None` when there are not enough services.
+/// Chooses a service for each block. Returns `None` if there are not enough services.
 pub(crate) fn choose(
     cluster: &Cluster,
     wanted: &Wanted<'_>,
@@ -155,13 +157,14 @@ pub(crate) fn choose(
     services.map(|services| Placement { services, under_spread })
 }
 
-/// Whether the blocks can be placed without the reserve of any service.
+/// Returns whether the blocks can be placed without using any service's reserve.
 pub(crate) fn has_room(cluster: &Cluster, wanted: &Wanted<'_>) -> bool {
     let services = cluster.writable_in(wanted.pool);
     services.filter(|service| wanted.can_take(service) && wanted.has_room(service)).count() >= wanted.blocks
 }
 
-/// Why there are not enough services, for people; `layout` is what the span is stored as.
+/// Returns a human-readable explanation of why there are not enough services. `layout` names the span's
+/// layout.
 pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> String {
     let services = cluster.writable_in(wanted.pool).collect::<Vec<_>>();
     let needed = wanted.blocks;
@@ -173,7 +176,8 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
     let (disks, take) = if needed == 1 { ("disk", "that takes") } else { ("disks", "that take") };
     let there_are =
         |count: usize| if count == 1 { "there is 1".to_owned() } else { format!("there are {count}") };
-    // A writer avoids a disk that has refused its block, and the map may still show a little more room there.
+    // A writer avoids a disk that has refused its block, but the map may still show a little more free space
+    // on that disk.
     let is_full = |service: &Candidate| {
         !wanted.holding.contains(&service.id.0) && service.available_bytes < 2 * wanted.block_size
     };
@@ -194,14 +198,15 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
     }
 }
 
-/// Clients know a full cluster by the beginning of this.
+/// Formats the error message for a full cluster. Clients recognize the condition by the start of this
+/// message.
 pub(crate) fn full(why: &str) -> String {
     format!("{}: the cluster is full ({why})", ShardError::NoSpace)
 }
 
 #[derive(Default)]
 struct Free {
-    /// Blocks of the span in this domain, and how many are due to it.
+    /// Number of the span's blocks in this domain. `due` is the number that it should get.
     used: usize,
     due: usize,
     candidates: Vec<Weighed>,
@@ -210,11 +215,11 @@ struct Free {
 struct Weighed {
     id: u64,
     drive: u64,
-    /// Blocks of the span on that drive.
+    /// Number of the span's blocks on this drive.
     on_drive: usize,
     weight: u64,
     is_due: bool,
-    /// Has more than its reserve.
+    /// Whether the service has free space beyond its reserve.
     roomy: bool,
 }
 
@@ -227,7 +232,7 @@ impl Free {
         });
     }
 
-    /// The order at the top of this file. The least comes first.
+    /// Returns the sort key for the rules at the top of this file. The lowest key wins.
     fn rank(&self, service: &Weighed) -> impl Ord + use<> {
         (self.used >= self.due, self.used, service.on_drive, !service.is_due, !service.roomy)
     }
@@ -248,12 +253,13 @@ fn pick(domains: &mut [Free], wanted: &Wanted<'_>, entropy: &mut dyn FnMut() -> 
     Some(service.id)
 }
 
-/// Free MiB, and one so that a full disk that is still chosen from has a weight.
+/// Returns the free space in MiB, plus one so that a full disk that is still a candidate has a nonzero
+/// weight.
 fn free_mib(service: &Candidate) -> u64 {
     (service.available_bytes >> 20) + 1
 }
 
-/// An index, each as likely as its weight; `None` when all are 0.
+/// Picks a random index with a probability proportional to its weight. Returns `None` if all weights are 0.
 fn weighted(weights: impl Iterator<Item = u64> + Clone, random: u64) -> Option<usize> {
     let total: u128 = weights.clone().map(u128::from).sum();
     let mut at = (u128::from(random) * total) >> 64;
@@ -316,7 +322,7 @@ mod tests {
         choose(cluster, wanted, &mut entropy(seed)).map(|placement| placement.services)
     }
 
-    /// A small generator; any would do.
+    /// A small random number generator. The algorithm does not matter.
     fn entropy(mut state: u64) -> impl FnMut() -> u64 {
         move || {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -358,7 +364,7 @@ mod tests {
             distinct.sort_unstable();
             distinct.dedup();
             prop_assert_eq!(distinct.len(), blocks);
-            // A domain with a block to spare has at most one less than any other.
+            // A domain that could take another block has at most one block fewer than any other domain.
             for (mine, room) in used.iter().zip(&capacity) {
                 if mine < room {
                     prop_assert!(used.iter().all(|other| *other <= mine + 1), "{:?} {:?}", used, capacity);
@@ -426,7 +432,7 @@ mod tests {
         assert_eq!(chosen(&cluster, &wanted(1, &[2, 4], &[]), 1), Some(vec![3]));
     }
 
-    /// What a span has on a service that takes no new blocks still uses its domain.
+    /// A span's block on a service that accepts no new blocks still counts against that service's domain.
     #[test]
     fn domains_of_services_without_writes_count() {
         let mut infos = vec![info(1, "a", 1 << 30), info(2, "a", 1 << 30), info(3, "b", 1 << 30)];

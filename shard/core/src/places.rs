@@ -1,5 +1,5 @@
-//! Where directories are and were, and how long they say that their past is kept: what the collector decides
-//! by.
+//! The current and former parents of directories, and their retention policies. The collector bases its
+//! decisions on these.
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
@@ -10,7 +10,7 @@ use crate::context::{Context, Stop, local_directory, read_meta};
 use crate::schema::{self, Key, ShardTable};
 use crate::shapes::ALL;
 
-/// Directories that one page of [`list_policies`] looks at: a few milliseconds.
+/// Maximum number of directories that one page of [`list_policies`] examines. This takes a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
 
 pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Result<pb::GetPlacesReply, Stop> {
@@ -22,8 +22,8 @@ pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Resul
         let directory = local_directory(shard, directory)?;
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
         let Some(mut place) = row.map(|row| of(directory, row)) else { continue };
-        // A janitor of 0.3.0 does not know versions. It would try to collect them, and forget the former
-        // places that keep them.
+        // A 0.3.0 janitor does not know about versions. It would try to collect them, and would forget the
+        // former parents that retain them.
         place.keeps_all |= place.retention.as_ref().is_some_and(|own| own.versioning.is_some());
         reply.directories.push(place);
     }
@@ -31,7 +31,7 @@ pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Resul
 }
 
 impl Context<'_, '_> {
-    /// Keeps the P row of a directory whose policies are these now (SH-24).
+    /// Updates the P row of a directory to match its current policies (SH-24).
     pub fn note_policies(&mut self, directory: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
         match row.policies {
             _ if self.meta().level < LEVEL_PLACEHOLDERS => Ok(()),
@@ -41,8 +41,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// Those that say something themselves, or that have dead entries. The janitor asks for the former each day,
-/// so they have an index.
+/// Lists the directories that have policies of their own, or those that have dead entries. The janitor
+/// requests the former every day, so they are indexed.
 pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, Stop> {
     let mut reply = pb::ListPoliciesReply::default();
     let mut looked_at = 0;
@@ -74,7 +74,7 @@ pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<p
 
 fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
     if directory.is_anchor() {
-        // It is in no place. Nothing keeps the versions of one that has no links.
+        // An anchor has no parent. If it has no links, nothing retains its versions.
         let kept = Some(pb::Kept { keep_ns: Some(0), ..Default::default() });
         let retention = (row.links == 0).then(|| pb::Retention { kept, ..Default::default() });
         return pb::DirectoryPlaces { directory: directory.0, retention, ..Default::default() };

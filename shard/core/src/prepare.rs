@@ -1,5 +1,5 @@
-//! What the leader chooses before it logs a write: cookies, places of blocks, and whether proofs are
-//! good (only the leader has the keys). Everything else is decided when the command is applied.
+//! The choices that the leader makes before it logs a write: cookies, block placement, and whether proofs are
+//! valid (only the leader has the keys). Everything else is decided when the command is applied.
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError};
@@ -21,14 +21,14 @@ use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
 use crate::{fitting, holds, level, reserved, schema, shapes, span};
 
-/// Makes the choices for a write on the leader's current state.
+/// Makes the choices for a write, based on the leader's current state.
 ///
-/// `authorized`: the sender has the cluster secret or is a daemon, so coordinator steps are allowed.
-/// `entropy` gives random numbers.
+/// `authorized` means that the sender has the cluster secret or is a daemon, so coordinator steps are
+/// allowed. `entropy` provides random numbers.
 ///
 /// # Errors
-/// The whole request is refused and nothing is to be logged. An operation that is refused on its own
-/// is logged as such, so that its batch keeps its answers in order.
+/// Fails if the whole request is refused, in which case nothing must be logged. An operation that is refused
+/// individually is logged as refused, so that the replies of its batch stay in order.
 pub fn prepare<T: Table + ?Sized>(
     shard: ShardId,
     view: &T,
@@ -45,7 +45,7 @@ pub fn prepare<T: Table + ?Sized>(
     if write.encoded_len() > MESSAGE_BYTES_MAX {
         return Err(ShardError::TooLarge.with("write request"));
     }
-    // Each changes a row, as an operation does.
+    // Each held file changes a row, so it counts like an operation.
     let held: usize = write.ops.iter().map(held_files).sum();
     if held > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{held} files to hold at once")));
@@ -121,7 +121,7 @@ fn directories_made(op: &pb::WriteOp) -> usize {
     }
 }
 
-/// On what grounds the collector removes something.
+/// Returns the grounds on which the collector removes something, if the operation has any.
 fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
     match op {
         Op::Collect(op) => op.removal.as_mut(),
@@ -144,7 +144,7 @@ struct Preparation<'a> {
     now: Time,
     entropy: &'a mut dyn FnMut() -> u64,
     cluster: &'a Cluster,
-    /// Of the group.
+    /// The group's level.
     level: u32,
 }
 
@@ -190,7 +190,7 @@ impl Preparation<'_> {
         };
         match outcome {
             Ok(()) => chosen.op = Some(op),
-            // What was refused need not be in the log.
+            // A refused operation does not need to be logged, only its refusal.
             Err(Stop::Refused(error)) => chosen.refused = Some(error),
             Err(Stop::Failed(error)) => return Err(error),
         }
@@ -222,7 +222,7 @@ impl Preparation<'_> {
         self.place(&mut op.span, if op.instead { Attempt::Again } else { Attempt::First }, chosen)
     }
 
-    /// Places a span, or leaves it out so that its writer sends it in another layout or to a bucket.
+    /// Places a span, or omits it so that its writer resends it in another layout or to a bucket.
     fn place(
         &mut self,
         span: &mut Option<pb::NewSpan>,
@@ -252,7 +252,7 @@ impl Preparation<'_> {
             }
             let request = fitting::request(new.size, new.crc, storage_class, limits)?;
             let mut request = FitRequest { avoid: &avoid, keeps_reserve: spills, ..request };
-            // Those disks have failed for an earlier span, and may be back.
+            // The avoided disks failed for an earlier span, and may have recovered since.
             if attempt == Attempt::First && !avoid.is_empty() && !spills && hardware.fit(&request).is_err() {
                 request.avoid = &[];
             }
@@ -332,11 +332,12 @@ impl Preparation<'_> {
             holding: &meant.kept(),
             avoid: &elsewhere,
             only: &only,
-            // What is moved without need does not come closer to the others than it was.
+            // An optional move must not put a block in a domain with more of the span's blocks than it had
+            // before.
             per_domain: if only.is_empty() { usize::MAX } else { self.least_shared(&meant) },
             ..Wanted::new(class, meant.indexes.len(), span::block_size(blocks.stripes, blocks.cell_size))
         };
-        // A damaged block may come back to the disk it is on, if that is all there is.
+        // A damaged block may be rewritten to the disk that it is on, if there is no alternative.
         let anywhere = Wanted { avoid: &avoid, ..apart };
         let cluster = self.cluster;
         let layout = layout_name(blocks.data, blocks.parity);
@@ -351,7 +352,8 @@ impl Preparation<'_> {
         Ok(placed?)
     }
 
-    /// Blocks of the span in the failure domain of one that is to be replaced; of several the least.
+    /// Returns the number of the span's blocks in the failure domain of a block that is being replaced. If
+    /// several are being replaced, returns the minimum.
     fn least_shared(&self, meant: &Meant) -> usize {
         let domain = |service: u64| self.cluster.services.get(&service).map(|service| service.domain);
         let shared = |service: u64| {
@@ -365,12 +367,13 @@ impl Preparation<'_> {
         let proofs = std::mem::take(&mut op.proofs);
         let row = self.eden(op.eden, op.cookie)?;
         let blocks = row.replacement.and(row.pending).and_then(|pending| pending.blocks);
-        // That it holds no copies is said when it is applied.
+        // An eden file without copies is reported when the command is applied.
         let Some(blocks) = blocks else { return Ok(()) };
         Ok(self.prove(&blocks, &proofs, &[], chosen)?)
     }
 
-    /// Keeps what is proven to be erased, and what is on block services that are gone for good.
+    /// Keeps only the blocks in the request that are proven to be erased, or whose block service is
+    /// permanently gone.
     fn forget_garbage(&self, op: &mut pb::ForgetGarbage) -> Result<(), pb::Error> {
         if !self.cluster.is_known() {
             return Err(ShardError::Busy.with("the block services are not known yet"));
@@ -391,8 +394,8 @@ impl Preparation<'_> {
         Ok(())
     }
 
-    /// Checks the proofs of a certification against the span in progress, and notes which blocks they
-    /// are of: by the time of applying it may be others (SH-14).
+    /// Verifies the proofs of a certification against the span in progress, and records which blocks they
+    /// prove, because the span may have other blocks by the time the command is applied (SH-14).
     fn verify(
         &mut self,
         file: u64,
@@ -408,8 +411,8 @@ impl Preparation<'_> {
         Ok(self.prove(&blocks, &proofs, &row.moved, chosen)?)
     }
 
-    /// Checks the proofs of blocks that were written, one for each in order. `moved`: blocks that others have
-    /// proven since.
+    /// Verifies the write proofs of blocks, one per block in order. `moved` lists the blocks that have since
+    /// been moved and proven by others.
     fn prove(
         &self,
         blocks: &pb::Blocks,
@@ -437,7 +440,7 @@ impl Preparation<'_> {
         Ok(())
     }
 
-    /// As [`crate::context::Context::eden`], but on the leader's view.
+    /// Like [`crate::context::Context::eden`], but on the leader's view.
     fn eden(&self, file: u64, cookie: u64) -> Result<pb::EdenRow, Stop> {
         of_writer(self.view, local(self.shard, file)?, cookie, self.now)
     }

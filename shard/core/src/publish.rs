@@ -1,4 +1,4 @@
-//! What LinkEden and PutSmall have in common: a file gets its first name, and its row.
+//! Code shared by LinkEden and PutSmall, which give a file its first name and its row.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -8,17 +8,17 @@ use crate::context::{Context, Stop, permissions};
 use crate::edges::quoted;
 use crate::schema;
 
-/// A file that is saved again and again is one file to people: all of its versions have one identity and one
-/// birth.
+/// The lineage of a file. Users see a file that is saved repeatedly as one file, so all of its versions share
+/// one identity and one birth time.
 struct Line {
     identity: u64,
-    /// 0: when its inode was made.
+    /// The birth time, or 0 to use the time at which the inode was created.
     born_at: u64,
     anchor: u64,
 }
 
 impl Context<'_, '_> {
-    /// The row of a file that now gets the name that `replaced` has had.
+    /// Builds the row of a file that is being published, taking over the name of `replaced` if given.
     pub fn published(
         &self,
         (file, directory, areas): (InodeId, InodeId, &[u64]),
@@ -55,17 +55,17 @@ impl Context<'_, '_> {
         })
     }
 
-    /// Whether a new file is a placeholder with contents (SH-23). In the place of an ordinary file it is a
-    /// version like any other.
+    /// Returns whether a new file is a placeholder with contents (SH-23). A scratch file that replaces an
+    /// ordinary file is a normal version instead.
     pub fn is_scratch(&self, more: Option<&pb::MoreAttributes>, replaced: Option<&pb::EdgeRow>) -> bool {
         more.is_some_and(|more| more.scratch)
             && self.meta().level >= LEVEL_NEEDS
             && replaced.is_none_or(|replaced| replaced.placeholder)
     }
 
-    /// The file of `row` only appends to `before`, and inherits its `grows_from`. Only one file does, also
-    /// after an undelete: so of two files with the same `grows_from`, the shorter one is the beginning of the
-    /// other.
+    /// Records that the file of `row` only appends to `before`, so it inherits that file's `grows_from`. Only
+    /// one file can do so, even after an undelete. If two files have the same `grows_from`, the shorter one
+    /// is therefore a prefix of the other.
     pub fn grow(&mut self, before: InodeId, row: &mut pb::FileRow) -> Result<(), TableError> {
         let key = schema::file_key(before);
         let old: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
@@ -76,7 +76,7 @@ impl Context<'_, '_> {
         self.put(key, &pb::FileRow { continued: true, ..old })
     }
 
-    /// What `file` continues: the regular file that it replaces, or nothing.
+    /// Returns the lineage of `file`, which continues the regular file that it replaces, if there is one.
     fn line(&self, file: InodeId, replaced: Option<&pb::EdgeRow>) -> Result<Line, TableError> {
         let before =
             replaced.map(|edge| InodeId(edge.target)).filter(|before| before.is_file() && !before.is_link());
@@ -95,7 +95,7 @@ impl Context<'_, '_> {
     }
 }
 
-/// Refuses when a name that is to be replaced does not lead to what was expected (0: to whatever).
+/// Fails if the name being replaced does not point to `expected` (0 accepts any target).
 pub(crate) fn expect(expected: u64, old: Option<&pb::EdgeRow>, name: &[u8]) -> Result<(), Stop> {
     if expected != 0 && old.is_none_or(|old| old.target != expected) {
         return Err(ShardError::Changed.with(quoted(name)).into());

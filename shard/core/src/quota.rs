@@ -1,9 +1,9 @@
-//! Holds quotas against all writers (QU-1 to QU-5, ADR 0076).
+//! Enforces quotas for all writers (QU-1 to QU-5, ADR 0076).
 //!
-//! Before the leader logs a write, `growth` finds what each operation adds under which quotas, and the
-//! [`Spender`] pays for that with credit of the registry. What the leader lacks for this, its shell fetches,
-//! and tries again. Replicas know nothing of credit. They only check what the leader has assumed, since other
-//! writes may have been ahead in the log.
+//! Before the leader logs a write, `growth` determines what each operation adds under which quotas, and the
+//! [`Spender`] pays for it with credit from the registry. If the leader lacks something for this, its I/O
+//! shell fetches it and retries. Replicas know nothing about credit. They only verify the leader's
+//! assumptions, because other writes may have been ahead in the log.
 
 mod growth;
 mod spender;
@@ -17,25 +17,25 @@ pub use self::spender::{Charge, Purse, Spender, Verdict};
 use crate::context::{Context, Stop};
 use crate::schema::{self, ShardTable};
 
-/// What the registry must say before a write can be logged.
+/// Information that must be fetched before a write can be logged.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Lack {
     /// The quotas at and above these directories.
     Places(Vec<InodeId>),
     /// The sizes of these files of other shards, for [`Purse::measured`].
     Sizes(Vec<InodeId>),
-    /// For [`Spender::answered`].
+    /// Credit, to be passed to [`Spender::answered`].
     Credit(Vec<pb::WantedCredit>),
 }
 
-/// The quotas at and above a directory, if the registry has named them recently.
+/// Looks up the quotas at and above a directory, if the registry has reported them recently.
 pub type Above<'a> = &'a dyn Fn(InodeId) -> Option<Vec<pb::Quota>>;
 
-/// Charges a prepared command, and refuses those of its operations that do not fit. If something is lacking,
-/// nothing is charged, and the command must not be logged.
+/// Charges a prepared command, and refuses its operations that exceed a quota. If information is missing,
+/// nothing is charged and the command must not be logged.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn admit(
     (shard, view): (ShardId, &dyn Table),
     command: &mut pb::ShardCommand,
@@ -61,8 +61,8 @@ pub fn admit(
     Ok(None)
 }
 
-/// The operation stays in the command: a caller without rights gets that refusal first, and learns nothing of
-/// the quota.
+/// Marks an operation as refused but keeps it in the command, so that a caller without rights gets the
+/// permission error first and learns nothing about the quota.
 fn refuse(chosen: &mut pb::ChosenOp, error: pb::Error) {
     chosen.refused = Some(error);
 }
@@ -104,7 +104,7 @@ impl Context<'_, '_> {
         Ok(edge.is_some_and(|edge| edge.target == assumed.target || edge.size.unwrap_or(0) >= assumed.bytes))
     }
 
-    /// Of the file's own spans on disks.
+    /// Returns the lowest parity among the file's own spans on disks.
     fn least_parity(&self, op: &pb::LinkEden) -> Result<u32, TableError> {
         let of = |span: pb::Span| {
             span.blocks.as_ref().filter(|_| !span.is_object()).map_or(u32::MAX, |it| it.parity)

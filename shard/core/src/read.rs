@@ -1,5 +1,5 @@
-//! Reads that change nothing: attributes, spans, files in writing. Listing is in [`crate::list`],
-//! walking in [`crate::walk`].
+//! Read-only requests for attributes, spans and pending files. Listings are in [`crate::list`], and path
+//! walks in [`crate::walk`].
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{ByRef, Table, TableError};
@@ -14,10 +14,10 @@ use crate::ops::expire_eden;
 use crate::schema::{self, Key};
 use crate::{check, links, past, pieces};
 
-/// A page ends when its entries have this many bytes, so that a reply fits a message with room for
+/// A page ends once its entries reach this many bytes, so that the reply still fits in a message including
 /// the last entry.
 pub(crate) const PAGE_BYTES: usize = MESSAGE_BYTES_MAX / 2;
-/// Spans that come with the attributes of a file have no more bytes than this, the first of them aside.
+/// Size limit for the spans returned along with a file's attributes. The first span is always included.
 const FIRST_SPANS_BYTES: usize = 256 << 10;
 /// The most files that expire in one command.
 const EXPIRE_PER_COMMAND: u32 = 256;
@@ -40,11 +40,11 @@ macro_rules! read {
         }
         { $($other:ident $other_text:literal $other_present:ident $other_asker:ident;)* }
     ) => {
-        /// Answers every read of one shard but walks, garbage, logs and status; [`crate::list_due`] is about
-        /// several.
+        /// Answers any read of a single shard except walks, garbage, logs and status. [`crate::list_due`]
+        /// covers several shards.
         ///
         /// # Errors
-        /// The state cannot be read. Everything else is an answer.
+        /// Fails only if the state cannot be read. All other errors are returned as replies.
         pub fn read<T: Table + ?Sized>(
             shard: ShardId,
             view: &T,
@@ -71,11 +71,11 @@ fn check_rows(shard: ShardId, view: &dyn Table, op: &pb::Check) -> Result<pb::Ch
     Ok(check(shard, view, op)?)
 }
 
-/// The command by which a leader expires files past their deadline; `None`: there is nothing to expire, and a
-/// shard at rest logs nothing.
+/// Returns the command with which a leader expires files that are past their deadline. Returns `None` if
+/// there is nothing to expire, so that an idle shard logs nothing.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::ShardCommand>, TableError> {
     let view: &dyn Table = &ByRef(view);
     if !expirable(view, now)? {
@@ -91,11 +91,11 @@ pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Shard
     }))
 }
 
-/// Whether an [`pb::ExpireEden`] is due.
+/// Returns whether an [`pb::ExpireEden`] is due.
 ///
-/// This looks at no more rows than the command does. Purged files stay in the table while a disk that has
-/// their blocks is away, and there may be millions of them. When one command does not reach the end of the
-/// table, it takes several to go round, and the next one is due whatever it will find.
+/// This examines no more rows than the command does, because purged files stay in the table while a disk with
+/// their blocks is offline, and there may be millions of them. If one command does not reach the end of the
+/// table, several are needed for a full pass, and the next one is always due.
 fn expirable(view: &dyn Table, now: Time) -> Result<bool, TableError> {
     if read_meta(view)?.expire_after != 0 {
         return Ok(true);
@@ -119,8 +119,8 @@ fn stat(shard: ShardId, view: &dyn Table, op: &pb::Stat) -> Result<pb::StatReply
     Ok(pb::StatReply { attributes: Some(attributes) })
 }
 
-/// Of an inode of the view's shard, at an instant (0: now). A removed directory still has them; a file in
-/// writing has none.
+/// Returns the attributes of an inode on the view's shard at instant `at` (0 means now). A removed directory
+/// still has attributes, but a pending file does not.
 pub(crate) fn attributes(
     view: &dyn Table,
     inode: InodeId,
@@ -130,7 +130,7 @@ pub(crate) fn attributes(
     now.map_or(Ok(None), |now| links::attributes(view, past::at(view, now, at)?, at))
 }
 
-/// The attributes in the inode's own row. `at` is for [`of_directory`].
+/// Returns the attributes stored in the inode's own row. `at` is passed to [`of_directory`].
 pub(crate) fn stored(
     view: &dyn Table,
     inode: InodeId,
@@ -145,7 +145,8 @@ pub(crate) fn stored(
     })
 }
 
-/// With the modification time of an instant, since there are no rows of former ones; the rest is of now.
+/// Converts a directory row to attributes. The modification time is adjusted to `at`, because it has no
+/// history rows. All other fields are current.
 pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> pb::Attributes {
     pb::Attributes {
         inode: inode.0,
@@ -212,14 +213,14 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
     }
 }
 
-/// The row of a published file of the view's shard, which may be nameless.
+/// Loads the row of a published file on the view's shard. The file may be nameless.
 pub(crate) fn file_row(view: &dyn Table, file: InodeId) -> Result<pb::FileRow, Stop> {
     let row = schema::get(view, &schema::file_key(file))?;
     row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
 }
 
-/// Whether an inode of the view's shard was purged. One that is not made yet, as far as this replica has
-/// come, was not.
+/// Returns whether an inode on the view's shard was purged. An inode that this replica has not created yet
+/// does not count as purged.
 pub(crate) fn is_gone(view: &dyn Table, inode: InodeId) -> Result<bool, TableError> {
     let key = if inode.is_directory() { schema::directory_key(inode) } else { schema::file_key(inode) };
     if let Some(row) = view.get(&key)? {
@@ -229,7 +230,7 @@ pub(crate) fn is_gone(view: &dyn Table, inode: InodeId) -> Result<bool, TableErr
     Ok(inode.kind().is_some_and(|kind| inode.counter() < *next_inode(&mut meta, kind)))
 }
 
-/// The refusal of an instant before `oldest`.
+/// Builds the error for a read of an instant before `oldest`.
 pub(crate) fn not_kept(what: impl std::fmt::Display, oldest: Time) -> pb::Error {
     let since = std::time::Duration::from_nanos(oldest.0);
     let what = format_args!("{what} can be read as of {:.3} s after 1970", since.as_secs_f64());
@@ -258,7 +259,7 @@ fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::
     Ok(pb::GetSpansReply { spans, more, own_size })
 }
 
-/// The file, when it is being written and is to become a published one.
+/// Loads the row of a file that is being written and is meant to be published.
 pub(crate) fn in_writing(view: &dyn Table, file: InodeId) -> Result<pb::EdenRow, Stop> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
     let row = row.filter(|row| !row.expired && row.replacement.is_none());
@@ -291,8 +292,8 @@ fn open(view: &dyn Table, inode: InodeId) -> Result<pb::Opened, TableError> {
     Ok(pb::Opened { attributes: Some(attributes), ..contents })
 }
 
-/// The first spans and pieces of an inode: a help beside its attributes, so no more than
-/// [`FIRST_SPANS_BYTES`] of spans.
+/// Returns the first spans and pieces of an inode. They are only a prefetch sent along with its attributes,
+/// so the spans are limited to [`FIRST_SPANS_BYTES`].
 pub(crate) fn first_contents(
     view: &dyn Table,
     attributes: &pb::Attributes,
@@ -309,13 +310,13 @@ pub(crate) fn first_contents(
     Ok(pb::Opened { composed: Some(composed), ..Default::default() })
 }
 
-/// The span that begins at `offset`.
+/// Returns the span that begins at `offset`.
 pub(crate) fn span_at(view: &dyn Table, file: InodeId, offset: u64) -> Result<Option<pb::Span>, TableError> {
     let (spans, _) = spans(view, file, offset, 1, usize::MAX)?;
     Ok(spans.into_iter().next().filter(|span| span.offset == offset))
 }
 
-/// The spans from the one that holds `offset` on, and whether there are more.
+/// Returns spans starting with the one that contains `offset`, and whether there are more.
 pub(crate) fn spans(
     view: &dyn Table,
     file: InodeId,
@@ -338,7 +339,7 @@ pub(crate) fn spans(
     Ok((spans, more))
 }
 
-/// A page's size: what was asked for, within the limit; 0 is the limit.
+/// Returns the requested page size, capped at the maximum. A request for 0 gets the maximum.
 pub(crate) fn page_limit(limit: u32) -> usize {
     match limit {
         0 => PAGE_ENTRIES_MAX as usize,
@@ -361,7 +362,7 @@ fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, S
             return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
-        // To people, reserved places are no unfinished file.
+        // Skip reserved placements, which users do not regard as unfinished files.
         if row.reserved.is_some() {
             return Ok(true);
         }
@@ -379,7 +380,8 @@ fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, S
     Ok(pb::ListEdenReply { files, more })
 }
 
-/// For the file's writer alone. The certificates are made as the answer leaves.
+/// Returns the state of a pending file, to its writer only. The certificates are added when the reply is
+/// sent.
 fn stat_eden(shard: ShardId, view: &dyn Table, op: &pb::StatEden) -> Result<pb::StatEdenReply, Stop> {
     let file = local(shard, op.file)?;
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;

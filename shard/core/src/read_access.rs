@@ -1,15 +1,16 @@
-//! What a caller with grants may read (AR-2, ADR 0055). Today's lists of areas decide, whatever instant is
-//! read.
+//! Read access control for callers with grants (AR-2, ADR 0055). The current area lists decide, regardless of
+//! the instant that is read.
 //!
-//! A read of one inode is refused before it runs. From the answers of the others, all that is foreign is
-//! taken out.
+//! A forbidden read of a single inode is refused before it runs. Other reads run, and everything foreign is
+//! then removed from their replies.
 //!
-//! The directories above a caller's areas are its [`ways`]. They show their policies, how much of a quota is
-//! used, and the names that lead to the areas. A walk that leaves them gets one refusal, whether the name
-//! exists or not (AR-3). By its id, another directory shows only its parents and how it stores files, which
-//! the writer of a hard link needs (JA-14).
+//! The ancestors of a caller's areas are its [`ways`]. They show their policies, their quota usage, and the
+//! names that lead to the areas. A walk that leaves them gets the same refusal whether or not the name exists
+//! (AR-3). Any other directory, accessed by id, shows only its parents and its storage policies, which the
+//! writer of a hard link needs (JA-14).
 //!
-//! A pass from below level 4 has no ways. Its user walks through all directories, as with the mode 0711.
+//! A pass issued below level 4 has no ways. Its user can walk through all directories, as if they had mode
+//! 0711.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::access::Role;
@@ -26,14 +27,14 @@ mod ways;
 
 /// The mode that foreign directories show.
 const WALK_ONLY: u32 = 0o711;
-/// The mode of those on the caller's ways.
+/// The mode that directories on the caller's ways show.
 const READ_ONLY: u32 = 0o555;
 
-/// Answers a read of `shard` with `read`, as far as `reach` allows. `views` gives the shards that `read`
+/// Answers a read of `shard` with `read`, as far as `reach` allows. `views` provides the shards that `read`
 /// uses.
 ///
 /// # Errors
-/// The state cannot be read. Everything else is an answer.
+/// Fails only if the state cannot be read. All other errors are returned as replies.
 pub fn within<'a, T: Table + ?Sized + 'a>(
     reach: Option<&pb::Reach>,
     views: impl Fn(ShardId) -> Option<&'a T>,
@@ -54,7 +55,7 @@ pub fn within<'a, T: Table + ?Sized + 'a>(
 struct Sight<'a, 'r, T: ?Sized> {
     rights: Rights<'r>,
     views: &'r dyn Fn(ShardId) -> Option<&'a T>,
-    /// Of the shard that is asked.
+    /// The view of the shard that received the request.
     view: &'r dyn Table,
 }
 
@@ -80,19 +81,19 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         if is_foreign { Err(self.rights.refusal().into()) } else { Ok(()) }
     }
 
-    /// Whether the inode is known here, and the caller may not read it.
+    /// Returns true if the inode is known here and the caller may not read it.
     fn is_foreign(&self, inode: u64) -> Result<bool, TableError> {
         (self.views)(InodeId(inode).shard())
             .map_or(Ok(false), |view| self.rights.is_foreign(&ByRef(view), inode))
     }
 
-    /// Whether the inode is known here, and the caller may read it.
+    /// Returns true if the inode is known here and the caller may read it.
     fn is_own(&self, inode: u64) -> Result<bool, TableError> {
         let Some(view) = (self.views)(InodeId(inode).shard()) else { return Ok(false) };
         Ok(areas::of(&ByRef(view), InodeId(inode))?.is_some_and(|areas| self.rights.covers(&areas)))
     }
 
-    /// Whether the inode is a hard link of this shard, to a file that the caller may read.
+    /// Returns whether the inode is a hard link on this shard to a file that the caller may read.
     fn is_link_of_own(&self, inode: u64) -> Result<bool, TableError> {
         if !InodeId(inode).is_link() {
             return Ok(false);
@@ -122,7 +123,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
             // `StatEden` needs the cookie, and `GetPlaces` shows what `Stat` does.
             Op::StatEden(_) | Op::GetPlaces(_) => Ok(()),
             Op::Walk(_) | Op::Stat(_) | Op::OpenMany(_) | Op::GetTotals(_) | Op::ListUntold(_) => Ok(()),
-            // So an operation that is added later is refused until it has a line here.
+            // Refuse by default, so that a new operation is denied until it is listed here.
             _ => self.refuse_if(true),
         }
     }
@@ -130,7 +131,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     fn show(&self, op: &Op, mut reply: Reply) -> Result<Reply, Stop> {
         match (&mut reply, op) {
             (Reply::Walk(walk), Op::Walk(op)) => self.walk(op, walk)?,
-            // That a directory is held would tell that it exists.
+            // Reporting that a directory is delegated would reveal that it exists.
             (Reply::Error(error), Op::Walk(_)) if error.held != 0 => {
                 self.refuse_if(self.is_hidden(error.held)?)?;
             }
@@ -195,8 +196,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         self.attributes(&mut walk.attributes)
     }
 
-    /// Whether a walk that ends at a directory has met a name that the caller may not know of. One that ends
-    /// in an area has not, also if a directory above was moved since the pass was made.
+    /// Returns whether a walk that ends at a directory passed a name that must be hidden from the caller. A
+    /// walk that ends inside an area never counts, even if an ancestor was moved after the pass was issued.
     fn leaves_ways(&self, op: &pb::Walk, walk: &pb::WalkReply) -> Result<bool, TableError> {
         if self.is_own(walk.inode)? {
             return Ok(false);
@@ -230,7 +231,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         self.refuse_if(!InodeId(inode).is_directory())
     }
 
-    /// Of a lender, a ticket shows only the contents.
+    /// Filters an opened inode. A ticket for a foreign lender reveals only its contents.
     fn opened(&self, opened: &mut pb::Opened) {
         let Some(foreign) = opened.attributes.take_if(|found| !self.rights.covers(&found.areas)) else {
             return;
@@ -243,7 +244,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         }
     }
 
-    /// Before the directory was marked, inodes could leave it for foreign ones, and come from there.
+    /// Removes foreign details from entries. Before the directory was marked, inodes could move between it
+    /// and foreign directories.
     fn entries(&self, directory: u64, entries: &mut [pb::Entry]) -> Result<(), TableError> {
         let row: Option<pb::DirectoryRow> =
             schema::get(self.view, &schema::directory_key(InodeId(directory)))?;
@@ -263,14 +265,14 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     }
 }
 
-/// The policies that say how bytes are protected.
+/// Returns only the policies that determine how data is protected.
 fn of_storage(all: pb::Policies) -> pb::Policies {
     let tiers = pb::Tiers::of(&all).if_set();
     let retention = tiers.map(|_| pb::Retention { tiers, ..Default::default() });
     pb::Policies { span: all.span, block: all.block, stripe: all.stripe, retention, ..Default::default() }
 }
 
-/// What writers below a foreign directory must know of it.
+/// Reduces the report of a foreign directory to what writers below it must know.
 fn of_quota(report: pb::TotalsReport) -> Option<pb::TotalsReport> {
     let pb::Totals { files, symlinks, directories, bytes, .. } = report.totals.unwrap_or_default();
     let totals = Some(pb::Totals { files, symlinks, directories, bytes, ..Default::default() });
@@ -278,7 +280,7 @@ fn of_quota(report: pb::TotalsReport) -> Option<pb::TotalsReport> {
     quota.map(|_| pb::TotalsReport { inode, totals, version, quota, ..Default::default() })
 }
 
-/// `Vec::retain`, for a question that can fail.
+/// Like `Vec::retain`, but with a fallible predicate.
 fn keep<I>(items: &mut Vec<I>, is_kept: impl Fn(&I) -> Result<bool, TableError>) -> Result<(), TableError> {
     for item in std::mem::take(items) {
         if is_kept(&item)? {

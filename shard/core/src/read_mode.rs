@@ -1,8 +1,9 @@
-//! How a host answers reads: from the state of which replica, and what must happen first.
+//! Decides which replica's state a host uses to answer a read, and what must happen first.
 //!
-//! The present is read from shards that this host leads; that it does is confirmed by consensus (CO-7). The
-//! past is read from any replica, but only once it cannot change any more (SH-12): when the shard's own clock
-//! has passed the instant. [`look_back`] says what to do until then. The shell does it and looks again.
+//! The present is read from shards that this host leads, and consensus confirms that it still does (CO-7).
+//! History is read from any replica, but only once it can no longer change (SH-12), which is when the shard's
+//! own clock has passed the instant. [`look_back`] says what to do until then. The I/O shell does that and
+//! calls it again.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -20,21 +21,22 @@ use crate::read::read;
 use crate::walk::walk;
 use crate::{departed, read_access};
 
-/// What a host does next for a read of the past. After all but an answer and a refusal, it looks again.
+/// The next action for a historical read. After any action other than an answer or a refusal, the host tries
+/// the read again.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Next {
     Answer(Box<Reply>),
-    /// Refuse, and name the leader: only that can settle the shard.
+    /// Refuse the read and name the leader, because only the leader can settle the shard.
     AskLeader,
-    /// The instant may have passed by the clock of another host. Wait until it has passed here.
+    /// Wait until the instant has passed on this host. It may already have passed on another host's clock.
     Wait(Duration),
-    /// Send an empty command to each of these shards, which this host leads. It moves the shard's own clock
-    /// to now. From then on, no write gets an earlier instant, even if it is on its way or comes after a
-    /// crash.
+    /// Send an empty command to each of these shards, which this host leads. The command advances the shard's
+    /// own clock to now. From then on, no write gets an earlier instant, even if it is in flight or arrives
+    /// after a crash.
     Settle(BTreeSet<ShardId>),
 }
 
-/// What a read is about, which decides how a host answers it.
+/// Whether a read is about the present or the past, which decides how a host answers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadKind {
     /// See [`look`].
@@ -43,14 +45,14 @@ pub enum ReadKind {
     Past,
 }
 
-/// How a host reads the present. The table in `eggs_proto` says it for each operation.
+/// How a host reads the present. The table in `eggs_proto` specifies this for each operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Present {
-    /// Without asking the others whether it still leads. Then the shard need not wake up for it. Garbage
-    /// stays garbage (SH-17), and before the collector removes anything from a directory that is due, it
-    /// looks again.
+    /// A possibly stale read that does not confirm leadership, so the shard need not wake up for it. This is
+    /// safe because garbage stays garbage (SH-17), and the collector rechecks a due directory before it
+    /// removes anything.
     Old,
-    /// It takes microseconds: it looks up a few rows, and does not list.
+    /// A read that takes microseconds, because it only looks up a few rows and lists nothing.
     Brief,
     Long,
 }
@@ -74,7 +76,7 @@ macro_rules! present {
 
 eggs_proto::shard_requests!(present);
 
-/// Of a request that is not a write.
+/// Classifies a request that is not a write.
 pub fn read_kind(op: &Op) -> ReadKind {
     match op {
         Op::ListUntold(op) if op.may_be_old => ReadKind::Present(Present::Old),
@@ -83,7 +85,7 @@ pub fn read_kind(op: &Op) -> ReadKind {
     }
 }
 
-/// The instant that a read is about; unset for the present.
+/// Returns the instant that a read is about, or an unset time for the present.
 pub fn instant(op: &Op) -> Time {
     Time(match op {
         Op::Walk(op) => op.at,
@@ -118,12 +120,12 @@ pub fn instant(op: &Op) -> Time {
     })
 }
 
-/// Answers a read of one shard, a walk that begins there, or what is due on all shards. `views` gives the
-/// shards that may be read here. Returns `None` if the shard is not among them. `reach` limits a caller with
-/// grants.
+/// Answers a read of one shard, a walk that starts on that shard, or a query for what is due on all shards.
+/// `views` provides the shards that may be read here. Returns `None` if `shard` is not among them. `reach`
+/// limits a caller with grants.
 ///
 /// # Errors
-/// The state cannot be read. Everything else is an answer.
+/// Fails only if the state cannot be read. All other errors are returned as replies.
 pub fn look<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     shard: ShardId,
@@ -148,12 +150,12 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     })
 }
 
-/// Answers a read of the past, or says what must happen first. `local` gives the state of every replica here,
-/// and `led` only that of shards which this host leads. A walk ends at the first shard whose past can still
-/// change here.
+/// Answers a historical read, or says what must happen first. `local` provides the state of every replica on
+/// this host, and `led` only the shards that this host leads. A walk ends at the first shard whose history
+/// can still change here.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn look_back<'a, T: Table + ?Sized + 'a>(
     local: impl Fn(ShardId) -> Option<&'a T>,
     led: impl Fn(ShardId) -> Option<&'a T>,
@@ -180,7 +182,7 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
     }
     let open = RefCell::new(BTreeSet::from([shard]));
     if let Op::Walk(op) = op {
-        // Its result may still change. But it shows which other shards must be settled for this walk.
+        // The walk's result may still change, but running it shows which other shards must be settled.
         let view = |shard| {
             let view = led(shard)?;
             if !is_settled(&ByRef(view), at) {
@@ -193,8 +195,8 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
     Ok(Next::Settle(open.into_inner()))
 }
 
-/// Whether nothing can happen at `at` or before any more, because the shard's own clock is past it. A later
-/// instant may still be that of a write that was proposed and is not applied yet.
+/// Returns whether the shard's own clock has reached `at`, so that nothing can happen at or before that
+/// instant any more. A later instant may still belong to a write that was proposed but is not applied yet.
 fn is_settled(view: &dyn Table, at: Time) -> bool {
     // If the row cannot be read, the read itself will report that.
     group::clock(view).map_or(true, |clock| clock >= at)

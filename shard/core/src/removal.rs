@@ -1,9 +1,9 @@
-//! Removing dead entries for good, and what the past says of it afterwards.
+//! Permanently removes dead entries, and records the resulting gaps in history.
 //!
-//! A removal leaves instants at which something is missing. Mostly these are the oldest ones: the directory's
-//! `whole_since` rises behind them. Where only one name loses an old version, its next version is marked
-//! instead (`thinned`), and the rest of the directory stays whole. The K table has the instants of snapshots
-//! at which nothing is missing all the same.
+//! A removal leaves instants at which something is missing. Usually these are the oldest instants, and the
+//! directory's `whole_since` is raised past them. If only one name loses an old version, its next version is
+//! marked instead (`thinned`), and the rest of the directory stays complete. The K table lists the snapshot
+//! instants at which nothing is missing despite the removals.
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
@@ -16,7 +16,7 @@ use crate::ops::hold_files::is_held;
 use crate::schema;
 use crate::tally::Owner;
 
-/// What a command says of a removal, with the instants of snapshots in order.
+/// Validates the removal parameters of a command, and returns them with the snapshot instants sorted.
 pub(crate) fn order(removal: Option<&pb::Removal>) -> Result<pb::Removal, pb::Error> {
     let mut order = removal.cloned().unwrap_or_default();
     if order.pinned.len() > PINS_MAX {
@@ -26,14 +26,15 @@ pub(crate) fn order(removal: Option<&pb::Removal>) -> Result<pb::Removal, pb::Er
     Ok(order)
 }
 
-/// Refuses a purge. With this code, clients of every version show the message.
+/// Builds the error that refuses a purge. It uses `Malformed` because clients of every version show the
+/// message for that code.
 pub(crate) fn still_needed(message: &str) -> pb::Error {
     pb::Error { message: message.to_owned(), ..ShardError::Malformed.bare() }
 }
 
 impl Context<'_, '_> {
-    /// Whether the collector may take an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can tell.
-    /// These rules do not apply to a purge.
+    /// Returns whether the collector may remove an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can
+    /// tell. These rules do not apply to a purge.
     pub fn may_collect(
         &self,
         row: &pb::DeadEdgeRow,
@@ -46,17 +47,18 @@ impl Context<'_, '_> {
         if row.version.is_some_and(|state| state.is_locked(self.lock_date())) {
             return Ok(false);
         }
-        // A janitor of 0.3.0 would take versions. Their policy is inherited, so this shard cannot tell them
-        // from other files.
+        // A 0.3.0 janitor would remove versions. The versioning policy is inherited, so this shard cannot
+        // tell versions from other files.
         let may_be_version = row.owned && InodeId(row.target).is_file() && self.meta().level >= LEVEL_NEEDS;
         if may_be_version && !removal.knows_versions {
             return Ok(false);
         }
-        // One of 0.4.0 would take those whose files have moved.
+        // A 0.4.0 janitor would remove versions whose files have moved.
         if !row.owned && crate::versions::has_left(row) && !removal.knows_moved_versions {
             return Ok(false);
         }
-        // No snapshot that was made since can have it: snapshots are of instants within the grace.
+        // The entry must have died a grace period before the snapshots were read. Then no newer snapshot can
+        // contain it, because snapshots are only taken of instants within the grace period.
         let read_at = removal.pins_read_at.min(self.time.0);
         if died_at.0.saturating_add(removal.grace_ns) > read_at {
             return Ok(false);
@@ -74,8 +76,8 @@ impl Context<'_, '_> {
         Ok(file.is_none_or(|file| !is_held(&file, self.time)))
     }
 
-    /// GC-2: an inode stays readable under the names that it had before. Those of other shards the collector
-    /// asks for.
+    /// Returns whether the inode's previous name is still in history. GC-2: an inode stays readable under its
+    /// former names. The collector checks names on other shards.
     fn has_older_name(&self, row: &pb::DeadEdgeRow, older: &pb::OtherName) -> Result<bool, TableError> {
         let directory = InodeId(older.directory);
         if directory.shard() != self.shard {
@@ -87,7 +89,7 @@ impl Context<'_, '_> {
         Ok(older.is_some_and(|older| older.target == row.target))
     }
 
-    /// The past does not have the entry any more, and says so (GC-3).
+    /// Removes an entry from history, and records that it is missing (GC-3).
     pub fn purge_edge(
         &mut self,
         death: Death<'_>,
@@ -100,8 +102,8 @@ impl Context<'_, '_> {
         if !self.has_past() {
             return Ok(());
         }
-        // No instant had it. If it tells of older versions that were collected, the next version does so from
-        // now on.
+        // The entry was not visible at any instant, so no gap results. If it carries the mark for collected
+        // older versions, pass the mark on to the next version.
         if row.created_at == death.died_at.0 && (!row.thinned || self.thin(death)?) {
             return Ok(());
         }
@@ -110,7 +112,7 @@ impl Context<'_, '_> {
         self.note_missing(death, row.created_at, removal, ends_past)
     }
 
-    /// Marks the next version of the name. False if there is no next version.
+    /// Marks the next version of the name as thinned. Returns false if there is no next version.
     fn thin(&mut self, death: Death<'_>) -> Result<bool, TableError> {
         let end = schema::dead_name_end(death.directory, death.name);
         if let Some((key, value)) = self.tx.page(&after(&death.key()), &end, 1)?.into_iter().next() {
@@ -121,7 +123,7 @@ impl Context<'_, '_> {
             return Ok(true);
         }
         let key = schema::living_key(death.directory, death.name);
-        // A placeholder is not a version: it would take the mark with it when it goes.
+        // A placeholder is not a version, and the mark would be lost when the placeholder is deleted.
         let next: Option<pb::EdgeRow> = schema::get(&*self.tx, &key)?;
         let Some(next) = next.filter(|next| !next.placeholder) else { return Ok(false) };
         if !next.thinned {
@@ -130,8 +132,9 @@ impl Context<'_, '_> {
         Ok(true)
     }
 
-    /// Snapshots at whose instants nothing is missing can still be read; of other instants before the death
-    /// that is not certain. With `ends_past` the directory is whole only from the death on.
+    /// Records that an entry is missing from history. Snapshots at whose instants nothing is missing stay
+    /// readable, but other instants before the death may be incomplete. If `ends_past` is set, the directory
+    /// is complete only from the death on.
     fn note_missing(
         &mut self,
         death: Death<'_>,
@@ -148,8 +151,8 @@ impl Context<'_, '_> {
         };
         let mut instants = before.instants.clone();
         if removal.pins_read_at != 0 {
-            // Of snapshots that are gone nothing need be known. An order that comes late does not know the
-            // newest (GC-5).
+            // Forget the instants of deleted snapshots. Keep recent instants, because a delayed request does
+            // not know the newest snapshots (GC-5).
             let is_new = |instant: u64| instant.saturating_add(removal.grace_ns) > removal.pins_read_at;
             instants.retain(|instant| is_new(*instant) || removal.pinned.binary_search(instant).is_ok());
         }
@@ -158,8 +161,8 @@ impl Context<'_, '_> {
         instants.retain(|instant| !(created_at..died_at).contains(instant));
         instants.sort_unstable();
         instants.dedup();
-        // People's purges do not say which snapshots are gone. Beside those of the order there can be as many
-        // that are newer.
+        // Bound the list, because user purges do not say which snapshots were deleted. In addition to the
+        // snapshots in the request, there can be as many newer ones.
         if instants.len() > 2 * PINS_MAX {
             instants.retain(|instant| removal.pinned.binary_search(instant).is_ok());
         }
@@ -176,8 +179,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// Whether nothing is missing that the directory held at an instant (0: now), but for names that lost old
-/// versions.
+/// Returns whether the directory's history is complete at instant `at` (0 means now), apart from names that
+/// have lost old versions.
 pub(crate) fn is_whole(
     view: &dyn Table,
     directory: InodeId,
@@ -187,7 +190,8 @@ pub(crate) fn is_whole(
     Ok(at.is_unset() || at.0 >= row.whole_since || is_kept(view, directory, at)?)
 }
 
-/// Whether a name that has lost old versions was not there at an instant before the next one came.
+/// Returns whether a name that has lost old versions is known to have been absent at `at`, an instant before
+/// its next version was created.
 pub(crate) fn is_known(
     view: &dyn Table,
     directory: InodeId,
@@ -197,7 +201,7 @@ pub(crate) fn is_known(
     Ok(at.0 >= row.removed_until || is_kept(view, directory, at)?)
 }
 
-/// Whether it is the instant of a snapshot at which nothing is missing.
+/// Returns whether `at` is the instant of a snapshot at which nothing is missing.
 fn is_kept(view: &dyn Table, directory: InodeId, at: Time) -> Result<bool, TableError> {
     let kept: Option<pb::KeptRow> = schema::get(view, &schema::kept_key(directory))?;
     Ok(kept.is_some_and(|kept| kept.instants.binary_search(&at.0).is_ok()))

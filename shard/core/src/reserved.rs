@@ -1,9 +1,9 @@
-//! Reserved places: eden files whose blocks have ids and disks before their contents are known (SH-27, ADR
-//! 0064).
+//! Reserved block placements ("places"): eden files whose blocks get ids and disks before their contents are
+//! known (SH-27, ADR 0064).
 //!
-//! The places are in the row's `garbage` until LinkEden makes a span of them. So they are erased if the file
-//! expires, whatever was written there, and repairs and drains, which look at spans, do not see them. Instead
-//! the leader checks the disks again when the file is linked.
+//! The placements are stored in the row's `garbage` until LinkEden turns them into a span. They are therefore
+//! erased if the file expires, whatever was written to them. Repairs and drains only look at spans and do not
+//! see them, so the leader checks the disks again when the file is linked.
 
 use eggs_machine::Table;
 use eggs_proto::limits::{CLASS_CLOUD, DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX, RESERVED_BLOCK_BYTES_MAX};
@@ -17,8 +17,8 @@ use crate::eden::check_services;
 use crate::placement::Wanted;
 use crate::{fitting, schema, span, xattrs};
 
-/// What the leader must place. A bucket has no reserved places, because other bytes under the id of an object
-/// stop it (BL-13).
+/// Returns the placement request for a reservation. Placements are never reserved in a bucket, because
+/// finding different bytes under an object's id stops the bucket (BL-13).
 pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<Wanted<'static>, pb::Error> {
     let pb::ReservedLayout { storage_class, data, parity, .. } = layout;
     if *op != (pb::StartEden { directory: op.directory, reserve: Some(layout), ..Default::default() }) {
@@ -32,8 +32,8 @@ pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<W
     Ok(Wanted::new(storage_class, (data + parity) as usize, RESERVED_BLOCK_BYTES_MAX.into()))
 }
 
-/// Refuses places for a fitted span if another layout fits the drives now. Its writer then learns that one in
-/// the usual way.
+/// Refuses a reservation for a fitted span if another layout fits the drives now. The writer then learns the
+/// new layout in the usual way.
 pub(crate) fn fitted(
     cluster: &Cluster,
     wanted: Wanted<'static>,
@@ -52,7 +52,8 @@ pub(crate) fn fitted(
     Ok(wanted.fitted(&fitted))
 }
 
-/// StartEden with `reserve`. The directory only shows the caller's rights, so another client may hold it.
+/// Applies StartEden with `reserve`. The directory is only used to check the caller's rights, so it may be
+/// delegated to another client.
 pub(crate) fn reserve(
     context: &mut Context<'_, '_>,
     op: &pb::StartEden,
@@ -87,7 +88,8 @@ pub(crate) fn reserve(
     Ok(context.keep_eden(file, &mut row, placed, choices)?)
 }
 
-/// The row that a StartEden at `now` would have made, if it had placed the span there.
+/// Returns the row that a StartEden at `now` would have created if it had placed the span on the reserved
+/// blocks.
 pub(crate) fn filled(
     (file, row): (InodeId, pb::EdenRow),
     contents: &pb::ReservedContents,
@@ -120,7 +122,8 @@ pub(crate) fn filled(
     })
 }
 
-/// Refuses blocks on a disk that the leader would not choose any more: a drain may have found it empty since.
+/// Refuses blocks on a disk that the leader would no longer choose, because a drain may have found that disk
+/// empty since the reservation.
 pub(crate) fn check_disks(cluster: &Cluster, pool: DiskPool, blocks: &[pb::Block]) -> Result<(), pb::Error> {
     let is_writable =
         |block: &pb::Block| cluster.writable_in(pool).any(|disk| disk.id.0 == block.block_service);

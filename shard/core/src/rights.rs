@@ -1,8 +1,8 @@
-//! What a caller with grants may change (AR-2, ADR 0055). [`crate::read_access`] has what it may read.
+//! Write access control for callers with grants (AR-2, ADR 0055). [`crate::read_access`] covers reads.
 //!
-//! Its [`pb::Reach`] is in the command, and is compared with the rows when the command is applied. A leader
-//! that prepares may not have the rows yet. An inode without a row is left to the operation, which finds
-//! nothing to change.
+//! The caller's [`pb::Reach`] is part of the command, and is compared with the rows when the command is
+//! applied, because the leader may not have the rows yet when it prepares the command. An inode without a row
+//! passes the check, and the operation then finds nothing to change.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role, granted};
@@ -26,7 +26,7 @@ impl Rights<'_> {
         granted(&self.reach.grants, areas) >= self.role
     }
 
-    /// Whether this shard has the inode, and the caller lacks the role in it.
+    /// Returns true if this shard has the inode and the caller lacks the required role for it.
     pub fn is_foreign(self, view: &dyn Table, inode: u64) -> Result<bool, TableError> {
         Ok(areas::of(view, InodeId(inode))?.is_some_and(|areas| !self.covers(&areas)))
     }
@@ -44,7 +44,7 @@ impl Rights<'_> {
         Ok(())
     }
 
-    /// Whether the caller may have the contents of a file of any shard.
+    /// Returns whether the caller may access the contents of a file on any shard.
     pub fn may_borrow(self, view: &dyn Table, file: u64) -> Result<bool, TableError> {
         let reading = Rights { role: Role::Reader, ..self };
         if crate::unchecked::is_closed(view, reading, InodeId(file))? {
@@ -54,14 +54,14 @@ impl Rights<'_> {
             || reading.covers(&areas::of(view, InodeId(file))?.unwrap_or_default()))
     }
 
-    /// Whether the caller may act on the file of an identity.
+    /// Returns whether the caller may act on the file with this identity.
     pub fn has_identity(self, view: &dyn Table, identity: u64) -> Result<bool, TableError> {
         Ok(self.reach.identities.binary_search(&identity).is_ok()
             || self.covers(&areas::of(view, InodeId(identity))?.unwrap_or_default()))
     }
 
-    /// For all but the user who has taken it, a lease has ended. For that user it ends with a grant that it
-    /// has used (AR-4).
+    /// Checks that the caller may use a lease. The lease appears ended to everyone except the user who took
+    /// it. For that user, it ends when a grant that it has used ends (AR-4).
     pub fn check_lease(self, view: &dyn Table, lease: u64) -> Result<(), Stop> {
         let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
         let is_granted = |&area: &u64| granted(&self.reach.grants, &[area]) >= Role::Writer;
@@ -76,7 +76,8 @@ impl Rights<'_> {
     }
 }
 
-/// The area of the grant by which the caller writes in an inode of this shard, or in the file of an identity.
+/// Returns the area of the grant under which the caller writes to `subject`, which is an inode on this shard
+/// or a file identity.
 pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Result<Option<u64>, TableError> {
     let ticket = reach.identities.binary_search(&subject).ok();
     let of_ticket = ticket.and_then(|at| reach.identity_areas.get(at)).copied().filter(|&area| area != 0);
@@ -85,7 +86,7 @@ pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Resu
 }
 
 impl Context<'_, '_> {
-    /// Refuses what the caller may not do, and takes out what it may not claim.
+    /// Refuses an operation that the caller may not perform, and strips the claims that it may not make.
     pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), Stop> {
         let rights = Rights { reach, role: op.needs().role };
         let view = &*self.tx;
@@ -111,7 +112,7 @@ impl Context<'_, '_> {
                 rights.check(view, &[op.directory])?;
                 crate::limited_purge::check(view, rights, op)
             }
-            // The past of `versions` says which entries are versions, so changing it could end them.
+            // The history of `versions` determines which entries are versions, so changing it could end them.
             Op::SetRetention(op) if !op.versioning_changes.is_empty() => Err(rights.refusal().into()),
             Op::SetRetention(op) => {
                 rights.check(view, &[op.directory])?;
@@ -141,7 +142,7 @@ impl Context<'_, '_> {
                 self.check_lenders(rights, op.pieces.as_ref())
             }
             Op::Lend(op) => {
-                // To the caller, the others are gone.
+                // Drop the loans that the caller may not take, as if their lenders did not exist.
                 for loan in std::mem::take(&mut op.loans) {
                     op.loans.extend(rights.may_borrow(view, loan.lender)?.then_some(loan));
                 }
@@ -160,7 +161,7 @@ impl Context<'_, '_> {
                     Ok(())
                 }
             }
-            // These need the cookie of a file or the token of a lease, or name nothing.
+            // These operations need a file's cookie or a lease's token, or refer to no inode.
             Op::CertifyEarly(_)
             | Op::ReplaceBlocks(_)
             | Op::AbandonEden(_)
@@ -176,13 +177,13 @@ impl Context<'_, '_> {
                     "permission denied: setting quotas needs the role admin in the whole cluster".to_owned();
                 Err(pb::Error { message, ..rights.refusal() }.into())
             }
-            // So an operation that is added later is refused until it has a line here.
+            // Refuse by default, so that a new operation is denied until it is listed here.
             _ => Err(rights.refusal().into()),
         }
     }
 
-    /// The janitor makes the snapshots of a policy, so the registry's limit for users with grants would not
-    /// count them (RG-37).
+    /// Refuses snapshot policy changes that need a cluster admin. The janitor creates a policy's snapshots,
+    /// so they would not count against the registry's limit for users with grants (RG-37).
     fn check_snapshot_policy(&self, rights: Rights<'_>, op: &pb::SetRetention) -> Result<(), Stop> {
         let row: Option<pb::DirectoryRow> =
             schema::get(&*self.tx, &schema::directory_key(InodeId(op.directory)))?;
@@ -203,7 +204,8 @@ impl Context<'_, '_> {
         Err(pb::Error { message, ..rights.refusal() }.into())
     }
 
-    /// A version of a file with hard links goes to its anchor, whatever directory is named.
+    /// Checks the destination of a publication. A version of a hard-linked file goes to its anchor, whichever
+    /// directory the request names.
     fn check_destination(&self, rights: Rights<'_>, directory: u64, expected: u64) -> Result<(), Stop> {
         let anchor = if expected == 0 { None } else { self.anchored(InodeId(expected))? };
         let anchor = anchor.map_or(directory, |version| version.anchor);
@@ -211,8 +213,8 @@ impl Context<'_, '_> {
         [directory, anchor].into_iter().try_for_each(|anchor| self.check_named(rights, anchor))
     }
 
-    /// A file with the identity of another one would give the right to lock that. Without the claim, a file
-    /// continues what it replaces.
+    /// Strips an identity that the caller may not claim, because having another file's identity would give
+    /// the right to lock that file. A file that claims no identity continues the file that it replaces.
     fn check_identity(
         &self,
         rights: Rights<'_>,
@@ -222,7 +224,7 @@ impl Context<'_, '_> {
         let Some(more) = more.filter(|more| more.identity != 0) else { return Ok(()) };
         let before: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(InodeId(expected)))?;
         let continues = before.is_some_and(|row| row.identity == more.identity && rights.covers(&row.areas));
-        // Numbers that are no inodes come from `TakeNumbers`, and nothing records who has taken them.
+        // Identities that are not inode ids come from `TakeNumbers`, and there is no record of who took them.
         let is_number = InodeId(more.identity).kind().is_none();
         if !(continues || is_number || rights.has_identity(&*self.tx, more.identity)?) {
             more.identity = 0;
@@ -230,7 +232,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// A piece gives its readers the lender's contents.
+    /// Checks that the caller may read every lender, because a piece exposes the lender's contents to its
+    /// readers.
     fn check_lenders(&self, rights: Rights<'_>, new: Option<&pb::NewPieces>) -> Result<(), Stop> {
         for piece in new.iter().flat_map(|new| &new.pieces).filter(|piece| piece.lender != 0) {
             if !rights.may_borrow(&*self.tx, piece.lender)? {

@@ -1,42 +1,42 @@
-//! Keys and rows of a shard's tables.
+//! The keys and rows of a shard's tables.
 //!
-//! A key is a tag byte, then big-endian integers and raw name bytes, so that keys sort as what they mean. A
-//! name holds no zero byte: where something follows it, a zero ends it, and names still sort by bytes (`"a"`
-//! before `"a!"`) because the zero is below all of theirs.
+//! A key is a tag byte followed by big-endian integers and raw name bytes, so that keys sort in their logical
+//! order. A name contains no zero byte. If something follows a name, a zero terminates it, and names still
+//! sort bytewise (`"a"` before `"a!"`) because zero is below every name byte.
 //!
 //! ```text
 //! D dir                    DirectoryRow      owner 0: removed
 //! L dir name               EdgeRow           the living map
-//! X dir name 0 died_at     DeadEdgeRow       the dead map; deaths of one name in order of time
+//! X dir name 0 died_at     DeadEdgeRow       the dead map; the deaths of one name are in time order
 //! b dir created_at name    (empty)           the living entries of a large directory, by time
-//! d dir died_at name       (empty)           its dead entries, by time
+//! d dir died_at name       (empty)           the dead entries of a large directory, by time
 //! F file                   FileRow           published files and symlinks
-//! S file last              Span              `last` is the offset of its last byte: the span that holds
-//!                                            an offset is the first key not below it, one seek
-//! Q file last              PiecesRow         the contents of a file with pieces, up to 128 in a row; `last` as in S
-//! R lender borrower        LoanRow           loans of this shard's files to files of any shard
+//! S file last              Span              `last` is the offset of the span's last byte, so one seek to
+//!                                            the first key at or above an offset finds its span
+//! Q file last              PiecesRow         the pieces of a file, up to 128 per row; `last` as in S
+//! R lender borrower        LoanRow           loans of this shard's files to files on any shard
 //! V file                   MarkRow           files with pieces that the janitor should restripe
-//! E file                   EdenRow           files in writing, and what is left of those given up
-//! A inode until            PastAttributesRow what a change of attributes at that instant replaced; the last 16
-//! a inode until            PastAttributesRow the archive: attributes before the last 16 changes, each row complete
-//! x inode until            ArchivedXattrsRow the extended attributes of the `a` rows since the `x` row before
-//! g time inode until       (empty)           `a` rows to be looked at when the grace has passed since
+//! E file                   EdenRow           pending files, and the remains of abandoned ones
+//! A inode until            PastAttributesRow the attributes replaced at that instant; the last 16 changes
+//! a inode until            PastAttributesRow the archive of older attributes; each row is self-contained
+//! x inode until            ArchivedXattrsRow the extended attributes of the `a` rows since the previous `x` row
+//! g time inode until       (empty)           `a` rows to visit one grace period after `time`
 //! B block_service file     BlockCountRow     reverse index for migration
-//! N subject                SpanCountRow      spans that are not garbage and have a shape, or need a failure domain
-//! U subject file           SpanCountRow      the same of one file, for under-spread shapes and for domains
-//! W                        DiskDomains       the failure domains that N and U go by
-//! G time dir               (empty)           dead entries to be looked at when the grace has passed since
-//! K dir                    KeptRow           instants of snapshots at which nothing that was removed is missing
+//! N subject                SpanCountRow      non-garbage spans that have a shape, or need a failure domain
+//! U subject file           SpanCountRow      per-file counts, for under-spread shapes and for domains
+//! W                        DiskDomains       the failure domains that N and U use
+//! G time dir               (empty)           dead entries to visit one grace period after `time`
+//! K dir                    KeptRow           snapshot instants that are complete despite removals
 //! P dir                    (empty)           directories with a policy of their own
-//! C dir inode              ChildRow          entries that have totals of their own; of an anchor: its links
+//! C dir inode              ChildRow          entries that have their own totals; for an anchor, its links
 //! H inode                  ChangedRow        inodes whose totals may not have reached the root
-//! H dir inode              ChangedRow        C rows whose totals have not come yet
-//! T transaction step       TransactionRow    outcome of a coordinator's step
-//! I lease                  LeaseRow          its id is the instant at which it was taken
+//! H dir inode              ChangedRow        C rows whose totals have not arrived yet
+//! T transaction step       TransactionRow    the outcome of a coordinator step
+//! I lease                  LeaseRow          the lease id is the instant at which it was taken
 //! O identity kind          LocksRow          the ranges of a file that leases hold or wait for
-//! J lease identity kind    ChangedRow        the O rows that name a lease, and when it was last told of each
+//! J lease identity kind    ChangedRow        the O rows that name a lease, with the last notification time
 //! Y dir name               KeyRow            keys
-//! Z dir                    ChangedRow        the last change of its keys, while it has any
+//! Z dir                    ChangedRow        the last change to the directory's keys, while it has any
 //! M                        ShardMetaRow      counters
 //! ```
 
@@ -79,7 +79,7 @@ pub const META: u8 = b'M';
 
 macro_rules! steps {
     ($clients:tt $daemons:tt { $($step:ident $number:literal $module:ident::$function:ident;)* }) => {
-        /// Coordinator steps as T keys hold them: their numbers in `WriteOp`.
+        /// Coordinator steps as stored in T keys, identified by their field numbers in `WriteOp`.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
         pub enum Step {
@@ -120,7 +120,7 @@ pub fn dead_key(directory: InodeId, name: &[u8], died_at: Time) -> Vec<u8> {
     [&[DEAD][..], &directory.0.to_be_bytes(), name, &[0], &died_at.0.to_be_bytes()].concat()
 }
 
-/// After every death of `name`, before those of the next name.
+/// Returns a key after every death of `name` and before the deaths of the next name.
 pub fn dead_name_end(directory: InodeId, name: &[u8]) -> Vec<u8> {
     [&[DEAD][..], &directory.0.to_be_bytes(), name, &[1]].concat()
 }
@@ -184,18 +184,19 @@ pub fn blocks_key(service: BlockServiceId, file: InodeId) -> Vec<u8> {
     two_ids(BLOCKS, service.0, file.0)
 }
 
-/// What spans are counted by.
+/// The category by which spans are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// In a key: 0, class, data, parity, `in_domains`, 0, `on_disks`, 0. Each number is one byte. A shape
-    /// with fields of level 5 has 2, `fit`, `is_small`, `on_drives` before that.
+    /// Spans with this shape. The key encoding is 0, class, data, parity, `in_domains`, 0, `on_disks`, 0,
+    /// with one byte per number. A shape with level 5 fields is prefixed with 2, `fit`, `is_small`,
+    /// `on_drives`.
     Shape(pb::Shape),
-    /// Spans that would be lost with this failure domain. In a key: 1, the domain.
+    /// Spans that would be lost with this failure domain. The key encoding is 1, followed by the domain.
     Domain(u64),
 }
 
 impl Subject {
-    /// Whether U rows name the files.
+    /// Returns whether U rows list the files for this subject.
     pub fn is_listed(&self) -> bool {
         !matches!(self, Subject::Shape(shape) if !shape.is_listed())
     }
@@ -259,7 +260,7 @@ pub fn listed_key(subject: &Subject, file: InodeId) -> Vec<u8> {
 
 pub const DOMAINS_KEY: &[u8] = &[DOMAINS];
 
-/// `at`: as in the directory's row.
+/// Returns the key of a G row. `at` is the visit time stored in the directory's row.
 pub fn visit_key(at: Time, directory: InodeId) -> Vec<u8> {
     two_ids(VISIT, at.0, directory.0)
 }
@@ -324,7 +325,7 @@ pub fn keys_version_key(directory: InodeId) -> Vec<u8> {
 
 pub const META_KEY: &[u8] = &[META];
 
-/// A key taken apart. `None` when it is none of ours (SH-1).
+/// A parsed key. Parsing returns `None` for a key that is not part of the schema (SH-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Key<'a> {
     Directory(InodeId),
@@ -435,19 +436,19 @@ fn take_u64(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::from_be_bytes(*first), rest))
 }
 
-/// Decodes a stored value; bytes that do not decode are damage, not an answer.
+/// Decodes a stored value. A decoding failure means corruption, so it is a table error and not a reply.
 pub fn decode<R: Message>(value: Bytes) -> Result<R, TableError> {
     R::decode(value).map_err(|error| TableError(format!("stored row: {error}")))
 }
 
-/// The row under `key`, decoded.
+/// Reads and decodes the row under `key`.
 pub fn get<R: Message, T: Table + ?Sized>(table: &T, key: &[u8]) -> Result<Option<R>, TableError> {
     table.get(key)?.map(decode).transpose()
 }
 
 /// Reads the rows that belong to one id.
 pub(crate) trait ShardTable: Table {
-    /// The first `limit` rows whose keys begin with `tag id`.
+    /// Returns the first `limit` rows whose keys begin with `tag id`.
     fn first_rows(&self, tag: u8, id: u64, limit: usize) -> Result<Vec<Row>, TableError> {
         let prefix = id_key(tag, id);
         self.page(&prefix, &prefix_end(&prefix), limit)
@@ -470,7 +471,7 @@ pub(crate) trait ShardTable: Table {
 
 impl<T: Table + ?Sized> ShardTable for T {}
 
-// The names of 0.3.0.
+// Aliases under the names used in 0.3.0.
 #[doc(hidden)]
 pub use self::{UNPROPAGATED as UNTOLD, unpropagated_key as untold_key};
 
@@ -487,7 +488,7 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Golden: keys are a stored format.
+    /// Keys are a stored format, so their encoding must not change.
     #[test]
     fn golden_keys() {
         let shape = pb::Shape {
@@ -564,7 +565,8 @@ mod tests {
         }
     }
 
-    /// The number of an operation's field in `WriteOp`: in the first two bytes, if it is 16 or more.
+    /// Returns the field number of an operation in `WriteOp`. Numbers from 16 on are encoded in the first two
+    /// bytes.
     fn number(op: Op) -> u16 {
         let bytes = prost::Message::encode_to_vec(&pb::WriteOp { op: Some(op) });
         (u16::from(bytes[0] & 0x7f) | (u16::from(bytes[1]) << 7)) >> 3
@@ -613,7 +615,7 @@ mod tests {
         ];
         let sorted = keys.clone();
         keys.sort();
-        // A name may go on with the byte 1, so the end of "a" may not hide its deaths.
+        // A name may continue with the byte 1, so the end key of "a" must not sort after that name's deaths.
         assert_eq!(keys, sorted);
     }
 }

@@ -1,7 +1,7 @@
-//! A directory is removed only by a caller who may end what is set on it (SE-2).
+//! Ensures that a directory is removed only by a caller who may also remove its settings (SE-2).
 //!
-//! The leader decides this, because the log does not have the caller's role in the cluster. Its rows have
-//! every setting that was acknowledged before the request.
+//! The leader decides this, because the log does not contain the caller's role in the cluster. The leader's
+//! rows include every setting that was acknowledged before the request.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Caller;
@@ -13,10 +13,10 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use crate::context::read_meta;
 use crate::schema;
 
-/// Marks the removals in a prepared command that `caller` may not make.
+/// Refuses the removals in a prepared command that `caller` may not perform.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn guard(view: &dyn Table, command: &mut pb::ShardCommand, caller: &Caller) -> Result<(), TableError> {
     for chosen in &mut command.ops {
         let Some(pb::WriteOp { op: Some(Op::LocalRmdir(op)) }) = &chosen.op else { continue };

@@ -1,10 +1,10 @@
-//! Counts the spans of files by how they are spread, and lists the files with under-spread ones (SH-24,
-//! SH-25). A span counts from its certification until its file is purged or loses its writer.
+//! Counts spans by how they are spread, and lists the files that have under-spread spans (SH-24, SH-25). A
+//! span counts from its certification until its file is purged or loses its writer.
 //!
-//! The shape of a span depends on the failure domains and drives of its disks. `apply` cannot ask the
-//! registry, so the leader logs them, and the W row keeps them. The N rows count by that row, and the U rows
-//! name the files. If a disk with blocks gets another domain, the shard counts again, in steps ([`due`]). So
-//! does a shard that has spans when it reaches level 3.
+//! The shape of a span depends on the failure domains and drives of its disks. `apply` cannot query the
+//! registry, so the leader logs this information and the W row stores it. The N rows hold the counts based on
+//! that row, and the U rows list the files. If a disk with blocks moves to another domain, the shard recounts
+//! in steps ([`due`]). A shard that already has spans when it reaches level 3 does the same.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,12 @@ use crate::schema::{self, Key, ShardTable, Subject};
 /// [`pb::ShardMetaRow::counted_until`] once the spans of all files are counted.
 pub(crate) const ALL: u64 = u64::MAX;
 
-/// Numbers of spans, or changes of them.
+/// Span counts, or changes to span counts.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(Vec<(Subject, i64)>);
 
 impl Tally {
-    /// Adds a span, or with `sign` -1 takes it away.
+    /// Adds a span, or subtracts it if `sign` is -1.
     pub fn add(&mut self, span: &pb::Span, domains: &pb::DiskDomains, sign: i64) {
         let shape = spread::shape_on_drives(span, |disk| domains.get(disk), |disk| domains.drive(disk));
         let Some((shape, needed)) = shape else { return };
@@ -44,19 +44,21 @@ impl Tally {
     }
 }
 
-/// Whether the N and U rows include a file, unless it is garbage, or the P rows a directory.
+/// Returns whether counting has reached an inode. If so, the N and U rows include it if it is a file that is
+/// not garbage, and the P rows cover it if it is a directory.
 pub(crate) fn is_counted(meta: &pb::ShardMetaRow, file: InodeId) -> bool {
     meta.counted_until.is_some_and(|until| file.0 <= until)
 }
 
-/// Whether a file is published, or has a writer that may publish it.
+/// Returns whether a file is published, or has a writer that may publish it.
 pub(crate) fn is_published_or_writing(view: &dyn Table, file: InodeId) -> Result<bool, TableError> {
     Ok(view.get(&schema::file_key(file))?.is_some()
         || schema::get::<pb::EdenRow, _>(view, &schema::eden_key(file))?.is_some_and(|row| !row.expired))
 }
 
 impl Context<'_, '_> {
-    /// Counts all spans of a file, or with `sign` -1 those of one that is about to lose them.
+    /// Adds all spans of a file to the counts. A `sign` of -1 subtracts them instead, before the file loses
+    /// them.
     pub fn count_file(&mut self, file: InodeId, sign: i64) -> Result<(), TableError> {
         if !is_counted(self.meta(), file) {
             return Ok(());
@@ -70,7 +72,7 @@ impl Context<'_, '_> {
         self.count(file, tally)
     }
 
-    /// A file gets another span, or other blocks for the span `old`.
+    /// Updates the counts when a file gets a new span, or when the span `old` gets different blocks.
     pub fn count_span(
         &mut self,
         file: InodeId,
@@ -101,7 +103,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Changes a row, which exists while it counts a span. Returns 1 if it is new, and -1 if it is gone.
+    /// Updates a count row, which exists only while it counts at least one span. Returns 1 if the row was
+    /// created, and -1 if it was deleted.
     fn add_to(&mut self, key: Vec<u8>, spans: i64, files: i64) -> Result<i64, TableError> {
         let old: pb::SpanCountRow = schema::get(&*self.tx, &key)?.unwrap_or_default();
         let spans = old.spans.saturating_add_signed(spans);
@@ -117,8 +120,8 @@ impl Context<'_, '_> {
         Ok(schema::get(&*self.tx, schema::DOMAINS_KEY)?.unwrap_or_default())
     }
 
-    /// Takes in the failure domains that the leader has logged. Its map may be older than that of the leader
-    /// before it, so a disk that it lacks keeps its domain while it has blocks.
+    /// Stores the failure domains that the leader has logged. The leader's map may be older than its
+    /// predecessor's, so a disk that is missing from it keeps its domain while it has blocks.
     pub fn learn_domains(&mut self, logged: &pb::DiskDomains) -> Result<(), TableError> {
         let hash = logged.digest();
         if !lacks(self.meta(), hash) {
@@ -142,25 +145,27 @@ impl Context<'_, '_> {
     }
 }
 
-/// Whether a shard counts, and goes by other domains than those with this hash.
+/// Returns whether a shard counts spans, and uses failure domains other than the ones with this hash.
 fn lacks(meta: &pb::ShardMetaRow, hash: u64) -> bool {
     meta.level >= LEVEL_PLACEHOLDERS && meta.domains_hash != hash
 }
 
-/// A shard gets level 5 a moment after the map has got drives.
+/// Returns whether the shard can adopt the map's domains. A shard reaches level 5 shortly after the map
+/// starts listing drives.
 fn can_follow(meta: &pb::ShardMetaRow, cluster: &Cluster) -> bool {
     cluster.is_known() && (meta.level >= LEVEL_DRIVES || cluster.domains.drives.is_empty())
 }
 
-/// The failure domains that a leader must log, because the shard goes by others.
+/// Returns the failure domains that the leader must log, if the shard is using different ones.
 pub(crate) fn new_domains(meta: &pb::ShardMetaRow, cluster: &Cluster) -> Option<pb::DiskDomains> {
     (can_follow(meta, cluster) && lacks(meta, cluster.domains_hash)).then(|| cluster.domains.clone())
 }
 
-/// The next command by which a leader makes its [`report`] possible; `None`: it is, or no command helps yet.
+/// Returns the next command that a leader must log before it can [`report`]. Returns `None` if it can report
+/// already, or if no command would help yet.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::ShardCommand>, TableError> {
     let view: &dyn Table = &ByRef(view);
     let meta = read_meta(view)?;
@@ -177,11 +182,11 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     Ok(Some(pb::ShardCommand { ops: vec![step], by: String::new(), reach: None, date: 0 }))
 }
 
-/// The counts for the leader's heartbeat. `None` unless they include all files, by the failure domains of
-/// `cluster` (SH-25).
+/// Returns the counts for the leader's heartbeat. Returns `None` unless they include all files and use the
+/// failure domains of `cluster` (SH-25).
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::SpanCounts>, TableError> {
     let view: &dyn Table = &ByRef(view);
     let meta = read_meta(view)?;
@@ -205,10 +210,10 @@ pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<p
     Ok((counts.shapes.is_empty() || meta.domains_hash == cluster.domains_hash).then_some(counts))
 }
 
-/// For the heartbeat of the root's shard: see [`pb::SpanCounts::root_policies`].
+/// Returns the root's policies for the heartbeat of its shard. See [`pb::SpanCounts::root_policies`].
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn root_policies(view: &dyn Table) -> Result<Option<Box<pb::Policies>>, TableError> {
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId::ROOT))?;
     let Some(pb::Policies { span, block, retention, .. }) = row.and_then(|row| row.policies) else {
@@ -222,7 +227,8 @@ pub fn root_policies(view: &dyn Table) -> Result<Option<Box<pb::Policies>>, Tabl
     Ok(Some(Box::new(pb::Policies { span, block, retention, ..Default::default() })))
 }
 
-/// While the shard counts again, files may be missing, or have other shapes by now.
+/// Lists the files with under-spread spans. During a recount, files may be missing or may have different
+/// shapes by now.
 pub(crate) fn list(view: &dyn Table, op: &pb::ListUnderSpread) -> Result<pb::ListUnderSpreadReply, Stop> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListUnderSpreadReply::default();

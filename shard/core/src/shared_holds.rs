@@ -1,22 +1,24 @@
-//! Shared holds: what a leader remembers of the readers that answer from their own memory (HO-9 to HO-12, ADR
-//! 0063).
+//! Read delegations, called shared holds in the code: the leader's state about readers that serve requests
+//! from their own cache (HO-9 to HO-12, ADR 0063).
 //!
-//! Only a reader's lease is a row (`leases/readers`). Renewals, holds and recalls are here, and go when the
-//! leader changes. [`changes`] says which directories a command may change, `flights` has the commands that
-//! are not applied yet, and `readers` the holds of one shard.
+//! Only a reader's lease is stored as a row (`leases/readers`). Renewals, holds and recalls are kept in
+//! memory here, and are lost when the leader changes. [`changes`] determines which directories a command may
+//! change, `flights` tracks the commands that are not applied yet, and `readers` tracks the holds of one
+//! shard.
 //!
-//! A shell calls [`SharedHolds`] like this. `now` is the time of a steady clock, since any beginning.
+//! The I/O shell calls [`SharedHolds`] as follows. `now` is a reading of a monotonic clock with an arbitrary
+//! origin.
 //!
 //! | when | calls |
 //! |---|---|
-//! | the role in a shard changes | `forget` |
+//! | the store's role in a shard changes | `forget` |
 //! | the store leads a shard, at the latest before the calls below | `lead` |
 //! | a command has effects | `apply` |
-//! | before a confirmed read of the present | `applied_all` if that is so, then `grant` if the request has a `Share` |
+//! | before a confirmed read of the present | `applied_all` if all proposals are applied, then `grant` if the request has a `Share` |
 //! | after that read, on the same state | `add_homes` |
 //! | `AwaitRecall`, once the leader is confirmed | `renew`, then `recalls` after the wait |
-//! | between preparing and proposing a client's write | `admit`, then `landed` if it is seen to be applied |
-//! | at `next` | `due`, and `expiry` just before proposing |
+//! | between preparing and proposing a client's write | `admit`, then `landed` if the write is seen to be applied |
+//! | at the time returned by `next` | `due`, and `expiry` just before proposing |
 //! | after each of these | `take_wakes` |
 
 pub mod changes;
@@ -43,14 +45,15 @@ use crate::leases::Effect;
 use crate::rights::Rights;
 use crate::schema::{self, Key};
 
-/// The longest that a leader keeps a write that waits for readers. Then it answers `Busy`, before callers
-/// take it for silent.
+/// Maximum time that a leader parks a write that waits for readers. It then replies `Busy`, before callers
+/// conclude that it is unresponsive.
 pub const WRITE_WAIT_MAX: Duration = Duration::from_millis(500);
-/// The holds of all readers on the shards that one store leads. Each takes about 100 bytes.
+/// Maximum number of holds across all readers and all shards that one store leads. Each takes about 100
+/// bytes.
 pub const HOLDS_MAX: usize = 1 << 20;
-/// How often a leader with readers looks for leases that have run out. No writer waits for that.
+/// Interval at which a leader with readers checks for expired leases. Writers never wait for this check.
 const SWEEP: Duration = Duration::from_secs(1);
-/// After this time a write is prepared again that cannot be judged yet.
+/// Delay before a write that cannot be decided yet is prepared again.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// The shared holds of all shards that a store leads.
@@ -67,7 +70,7 @@ struct Led {
     flights: Flights,
 }
 
-/// A request that the shell keeps, and that should go on now.
+/// A request that the shell has parked and should now resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wake {
     /// The `AwaitRecall` of this lease.
@@ -76,17 +79,17 @@ pub enum Wake {
     Writers(ShardId),
 }
 
-/// What becomes of a command that is prepared.
+/// The decision about a prepared command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// Propose it in the order of admission, before its shard is read again. Its directories are not granted
-    /// until it has landed.
+    /// Propose the command, in admission order and before its shard is read again. No holds on its
+    /// directories are granted until it has been applied.
     Propose(Flight),
-    /// Log nothing. Prepare it again at [`Wake::Writers`], or at this time.
+    /// Log nothing. Prepare the command again at [`Wake::Writers`], or at this time.
     Wait(Duration),
 }
 
-/// Names a command that was admitted.
+/// Identifies an admitted command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flight {
     shard: ShardId,
@@ -95,11 +98,11 @@ pub struct Flight {
 }
 
 impl SharedHolds {
-    /// Begins to lead a shard, unless that has been done since the last [`SharedHolds::forget`]. `entropy`
-    /// gives a random number.
+    /// Starts leading a shard, unless that was already done since the last [`SharedHolds::forget`]. `entropy`
+    /// provides a random number.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn lead(
         &mut self,
         shard: ShardId,
@@ -125,14 +128,14 @@ impl SharedHolds {
         Ok(())
     }
 
-    /// The store's role in a shard has changed.
+    /// Drops the state of a shard in which the store's role has changed.
     pub fn forget(&mut self, shard: ShardId) {
         let Some(led) = self.led.remove(&shard) else { return };
         self.wakes.extend(led.readers.leases().map(|lease| Wake::Reader(shard, lease)));
         self.wakes.push(Wake::Writers(shard));
     }
 
-    /// Takes in an effect of a shard that is led here.
+    /// Applies an effect from a shard that this store leads.
     pub fn apply(&mut self, shard: ShardId, effect: &Effect, now: Duration) {
         let Some(led) = self.led.get_mut(&shard) else { return };
         match *effect {
@@ -145,11 +148,11 @@ impl SharedHolds {
         }
     }
 
-    /// Grants what can be granted of `share`. The read must follow on the same state. `reach` limits a caller
-    /// with grants.
+    /// Grants as many of the holds in `share` as possible. The read must follow on the same state. `reach`
+    /// limits a caller with grants.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn grant(
         &mut self,
         shard: ShardId,
@@ -187,17 +190,17 @@ impl SharedHolds {
         Ok(led.map(|led| pb::Shared { session: led.readers.session(), directories }))
     }
 
-    /// Sets `Attributes.home` in the answer to a read of the present. It takes a look-up for each file, so
-    /// shards without readers go without. `views` is as for the read.
+    /// Sets `Attributes.home` in the reply to a read of the present. This costs one lookup per file, so it is
+    /// skipped for shards without readers. `views` must be the same as for the read.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn add_homes<'a, T: Table + ?Sized + 'a>(
         &self,
         views: impl Fn(ShardId) -> Option<&'a T>,
         reply: &mut Reply,
     ) -> Result<(), TableError> {
-        // There is a sweep for as long as there are readers.
+        // A sweep is scheduled whenever there are readers, so no sweep means no readers.
         if self.sweep_at.is_none() {
             return Ok(());
         }
@@ -213,18 +216,19 @@ impl SharedHolds {
         Ok(())
     }
 
-    /// What [`SharedHolds::add_homes`] would do now to an answer about one shard. `None`: nothing.
+    /// Captures what [`SharedHolds::add_homes`] would do now to a reply about one shard. Returns `None` if it
+    /// would do nothing.
     pub fn homes(&self, shard: ShardId) -> Option<Homes> {
         let led = self.led.get(&shard).filter(|led| !led.readers.is_empty())?;
         Some(Homes { shard, changing: led.flights.changing_files() })
     }
 
-    /// Renews a lease and takes in what the request acknowledges. Consensus must have confirmed the leader
-    /// since the request came. Returns for how long to keep the request, unless a [`Wake::Reader`] comes
-    /// after this call.
+    /// Renews a lease and records the recalls that the request acknowledges. Consensus must have confirmed
+    /// the leader since the request arrived. Returns how long to park the request, unless a [`Wake::Reader`]
+    /// comes after this call.
     ///
     /// # Errors
-    /// `LeaseEnded`, or `NotLeader`.
+    /// Returns `LeaseEnded` or `NotLeader`.
     pub fn renew(
         &mut self,
         shard: ShardId,
@@ -237,20 +241,20 @@ impl SharedHolds {
         Ok(if has_news { Duration::ZERO } else { op.kept_for() })
     }
 
-    /// The answer to a request that [`SharedHolds::renew`] has accepted.
+    /// Returns the reply to a request that [`SharedHolds::renew`] has accepted.
     ///
     /// # Errors
-    /// `LeaseEnded`, or `NotLeader`.
+    /// Returns `LeaseEnded` or `NotLeader`.
     pub fn recalls(&self, shard: ShardId, op: &pb::AwaitRecall) -> Result<pb::AwaitRecallReply, ShardError> {
         let led = self.led.get(&shard).ok_or(ShardError::NotLeader)?;
         led.readers.recalls(op.reader.unwrap_or_default())
     }
 
-    /// Decides whether a command may be proposed now, and recalls the holds that are in its way. `command`
-    /// must have its `reach`, and gets the refusals of [`changes::of`]. `writer` is `Write.reader`.
+    /// Decides whether a command may be proposed now, and recalls the holds that block it. `command` must
+    /// have its `reach` set, and receives the refusals from [`changes::of`]. `writer` is `Write.reader`.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn admit(
         &mut self,
         shard: ShardId,
@@ -271,8 +275,8 @@ impl SharedHolds {
         Ok(Admission::Propose(Flight { shard, session: led.readers.session(), number }))
     }
 
-    /// A command was applied, so all that were admitted before it were applied too, or never will be. A shell
-    /// that does not learn the outcome leaves this out.
+    /// Records that a command was applied, which means that all commands admitted before it were applied too
+    /// or never will be. A shell that does not learn the outcome omits this call.
     pub fn landed(&mut self, flight: Flight) {
         let led = self.led.get_mut(&flight.shard);
         if let Some(led) = led.filter(|led| led.readers.session() == flight.session) {
@@ -280,19 +284,19 @@ impl SharedHolds {
         }
     }
 
-    /// The leader has applied all that it has proposed.
+    /// Records that the leader has applied everything it proposed.
     pub fn applied_all(&mut self, shard: ShardId) {
         if let Some(led) = self.led.get_mut(&shard) {
             led.flights.land(u64::MAX);
         }
     }
 
-    /// When to call [`SharedHolds::due`]. Without readers nothing wakes up.
+    /// Returns when to call [`SharedHolds::due`] next. There are no wakeups while there are no readers.
     pub fn next(&self) -> Option<Duration> {
         self.sweep_at
     }
 
-    /// The shards that have leases to end.
+    /// Returns the shards that have leases to end.
     pub fn due(&mut self, now: Duration) -> Vec<ShardId> {
         if self.sweep_at.is_none_or(|at| now < at) {
             return Vec::new();
@@ -301,8 +305,8 @@ impl SharedHolds {
         self.led.iter().filter(|(_, led)| led.readers.has_lapsed(now)).map(|(&shard, _)| shard).collect()
     }
 
-    /// The command that ends the leases which have run out. They are never renewed again, so only this leader
-    /// may propose it, at once.
+    /// Returns the command that ends the expired leases. They are never renewed again, so the command must be
+    /// proposed immediately and only by this leader.
     pub fn expiry(&mut self, shard: ShardId, now: Duration) -> Option<pb::ShardCommand> {
         let end = |lease| {
             let op = Some(pb::write_op::Op::ExpireReaderLease(pb::ExpireReaderLease { lease }));
@@ -317,14 +321,14 @@ impl SharedHolds {
         std::mem::take(&mut self.wakes)
     }
 
-    /// How many holds there are, with the recalled ones that are not acknowledged.
+    /// Returns the number of holds, including recalled ones that are not acknowledged yet.
     pub fn holds(&self) -> usize {
         self.led.values().map(|led| led.readers.hold_count()).sum()
     }
 }
 
 impl Led {
-    /// Whether the caller may read a directory, and what it shows is not about to change.
+    /// Returns whether the caller may read a directory and its contents are not about to change.
     fn is_quiet(
         &self,
         view: &dyn Table,
@@ -335,7 +339,7 @@ impl Led {
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
         let Some(row) = row.filter(|row| row.owner != 0 && !directory.is_anchor()) else { return Ok(false) };
         let is_own = reach.is_none_or(|reach| Rights { reach, role: Role::Reader }.covers(&row.areas));
-        // An exclusive holder answers changes before the shard has them.
+        // The holder of a write delegation acknowledges changes before the shard has them.
         let holder: Option<pb::LeaseRow> =
             if row.held_by == 0 { None } else { schema::get(view, &schema::lease_key(row.held_by))? };
         let is_held = holder.is_some_and(|lease| lease.token != token);
@@ -343,8 +347,8 @@ impl Led {
     }
 }
 
-/// As in the row of a lease. A revoke gives the user another number, so a reader forgets all that it holds,
-/// and takes a new lease.
+/// Returns the user number as stored in a lease's row. A revocation gives the user a new number, so a reader
+/// drops all its holds and takes a new lease.
 fn user(reach: Option<&pb::Reach>) -> u64 {
     reach.map_or(0, |reach| reach.number)
 }

@@ -1,5 +1,5 @@
-//! What the leader adds as it answers: certificates, so that no secret is in the log, and where new
-//! directories go. A read is signed as a write is.
+//! Additions that the leader makes to a reply: certificates, which keeps secrets out of the log, and
+//! placement hints for new directories. Replies to reads are signed in the same way as replies to writes.
 
 use bytes::Bytes;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ServiceError, ShardError, mac, pb};
@@ -7,11 +7,12 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ServiceError, ShardError, mac
 use crate::cluster::Cluster;
 use crate::trees::stays;
 
-/// Signs every placed block of a reply, and says of the parents of new directories where the next ones go.
+/// Signs every placed block in a reply. For each new directory, adds a hint about where its parent's next
+/// subdirectories should go.
 ///
 /// # Errors
-/// If the key of a block service is unknown here, because this host has just started or the service is new.
-/// The client then repeats its request, which is answered from its session.
+/// Fails if the key of a block service is unknown here, because this host has just started or the service is
+/// new. The client then retries its request, which is answered from its session.
 pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Error> {
     for result in &mut reply.results {
         match &mut result.result {
@@ -35,7 +36,7 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Err
     Ok(())
 }
 
-/// Signs placed blocks. One whose service's key is not known stays unsigned.
+/// Signs placed blocks. A block stays unsigned if its service's key is unknown.
 pub fn sign_blocks(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
     for placed in blocks {
         let service = BlockServiceId(placed.block_service);
@@ -57,8 +58,8 @@ fn sign_reserved(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
     }
 }
 
-/// Signs the leave to erase every block. One whose service's key is not known stays unsigned: its service is
-/// not part of the cluster any more, or not known here yet.
+/// Signs the permission to erase each block. A block stays unsigned if its service's key is unknown, because
+/// the service has left the cluster or is not known here yet.
 pub fn sign_garbage(reply: &mut pb::ListGarbageReply, cluster: &Cluster) {
     for garbage in &mut reply.blocks {
         let service = BlockServiceId(garbage.block_service);

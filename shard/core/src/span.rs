@@ -1,4 +1,4 @@
-//! What a span may look like, and the CRCs that bind spans to files.
+//! Span validation, and the CRCs that bind spans to files.
 
 use crc32fast::Hasher;
 use eggs_proto::limits::{
@@ -7,15 +7,15 @@ use eggs_proto::limits::{
 };
 use eggs_proto::{ServiceError, ShardError, pb};
 
-/// Largest file: offsets fit an `i64` of POSIX with a span to spare.
+/// Maximum file size, chosen so that offsets fit in a POSIX `i64` with one span to spare.
 pub(crate) const FILE_BYTES_MAX: u64 = i64::MAX as u64 - SPAN_BYTES_MAX as u64;
 
-/// Bytes of each block.
+/// Returns the size of each block in bytes.
 pub(crate) fn block_size(stripes: u32, cell_size: u32) -> u64 {
     u64::from(stripes) * u64::from(cell_size)
 }
 
-/// Refuses a span that a client may not write: sizes, counts, and CRCs where the bytes are known.
+/// Validates a span from a client: its sizes, its counts, and its CRCs where the bytes are known.
 pub(crate) fn validate(span: &pb::NewSpan) -> Result<(), pb::Error> {
     let bad = |what: &dyn std::fmt::Display| Err(ShardError::BadSpan.with(what));
     if span.size == 0 || span.size > SPAN_BYTES_MAX {
@@ -64,7 +64,8 @@ fn validate_blocks(span: &pb::NewSpan, blocks: &pb::NewBlocks) -> Result<(), pb:
     Ok(())
 }
 
-/// The counts of a span in blocks: within limits, and no stripe more than it needs.
+/// Checks that the counts of a span in blocks are within limits, and that it has no more stripes than it
+/// needs.
 pub(crate) fn shape(
     data: u32,
     parity: u32,
@@ -89,7 +90,7 @@ pub(crate) fn shape(
     Ok(())
 }
 
-/// A span of a file as it is stored; blocks without ids and services yet.
+/// Converts a new span to its stored form. Its blocks have no ids or services yet.
 pub(crate) fn stored(span: pb::NewSpan) -> pb::Span {
     let pb::NewSpan { offset, size, crc, body } = span;
     let mut stored = pb::Span { offset, size, crc, ..Default::default() };
@@ -120,7 +121,7 @@ pub(crate) fn stored(span: pb::NewSpan) -> pb::Span {
     stored
 }
 
-/// The span of a file that lives in one piece of metadata.
+/// Builds the span of a file that is stored inline in the metadata.
 pub(crate) fn inline(bytes: bytes::Bytes, crc: u32) -> pb::Span {
     pb::Span {
         offset: 0,
@@ -139,8 +140,8 @@ pub(crate) fn combine(a: u32, b: u32, b_size: u64) -> u32 {
     hasher.finalize()
 }
 
-/// CRC-32 of `size` zero bytes. They only shift the register, which begins as all ones and is inverted at the
-/// end.
+/// Returns the CRC-32 of `size` zero bytes. Zeros only shift the register, which starts as all ones and is
+/// inverted at the end.
 pub(crate) fn crc_of_zeros(size: impl Into<u64>) -> u32 {
     !combine(u32::MAX, 0, size.into())
 }

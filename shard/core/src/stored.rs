@@ -1,4 +1,4 @@
-//! Which files there are, and which have blocks on a block service: what the janitor goes through.
+//! Listings for the janitor: all files, and the files with blocks on a given block service.
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
@@ -11,7 +11,7 @@ use crate::read::page_limit;
 use crate::schema::{self, Key};
 use crate::{block_index, pieces, uncopied};
 
-/// Symlinks are left out: they are never in blocks.
+/// Lists the published files. Symlinks are skipped, because they are never stored in blocks.
 pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::ListFilesReply, Stop> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListFilesReply::default();
@@ -46,9 +46,10 @@ pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::Lis
     Ok(reply)
 }
 
-/// Those whose blocks spans have are in an index. Blocks that are being written no span has yet: they are
-/// looked for in the files in writing. So is garbage that may wait for a backup, because its disk is not
-/// empty until it is erased (BK-2).
+/// Lists the files with blocks on a block service. Blocks that belong to spans are found through an index.
+/// Blocks that are still being written belong to no span yet, so the pending files are searched for them.
+/// They are also searched for garbage that may be waiting for a backup, because its disk is not empty until
+/// it is erased (BK-2).
 pub(crate) fn list_service_files(
     view: &dyn Table,
     op: &pb::ListServiceFiles,
@@ -74,7 +75,7 @@ pub(crate) fn list_service_files(
         Some(last) if reply.more => after(&schema::eden_key(InodeId(last.file))),
         _ => prefix_end(&[schema::EDEN]),
     };
-    // One more than fits, so that it is known whether there are more.
+    // Fetch one more than fits, to find out whether there are more.
     for found in outside_spans(view, op, &to, limit + 1)? {
         match reply.files.binary_search_by_key(&found.file, |listed| listed.file) {
             Ok(at) => reply.files[at].blocks += found.blocks,
@@ -86,14 +87,15 @@ pub(crate) fn list_service_files(
     Ok(reply)
 }
 
-/// With what its eden file says.
+/// Completes a listing entry with the state of its eden file.
 fn unpublished(view: &dyn Table, listed: pb::ServiceFile) -> Result<pb::ServiceFile, TableError> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(InodeId(listed.file)))?;
     let row = row.ok_or_else(|| TableError("blocks are counted of a file that is not there".to_owned()))?;
     Ok(pb::ServiceFile { deadline: row.deadline, expired: row.expired, ..listed })
 }
 
-/// Files after `after_file` with blocks on a service that B does not count, no more than `limit`.
+/// Returns up to `limit` files after `after_file` that have blocks on the service that the B table does not
+/// count.
 fn outside_spans(
     view: &dyn Table,
     op: &pb::ListServiceFiles,

@@ -1,11 +1,11 @@
 //! Counts entries as they change (TO-1), and marks the inodes whose totals must be propagated (TO-2).
 //!
-//! A plain file of this shard is counted by the size in its entry. Directories, hard links and files of other
-//! shards change without their entry, so each has a C row with the totals that it last reported
+//! A plain file on this shard is counted by the size in its entry. Directories, hard links and files on other
+//! shards can change without their entry changing, so each has a C row with the totals that it last reported
 //! ([`crate::totals`]).
 //!
-//! Operations hold copies of D rows and write them back. So tallies are changed beside them, and go into the
-//! rows when the command ends.
+//! Operations hold copies of D rows and write them back. Tallies are therefore updated separately, and stored
+//! in the rows when the command ends.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -17,10 +17,11 @@ use eggs_proto::{InodeId, pb};
 use crate::context::Context;
 use crate::schema::{self, Key, ShardTable};
 
-/// Links that one operation marks when their file has changed. `CountEntries` marks the rest.
+/// Maximum number of links that one operation marks when their file changes. `CountEntries` marks the rest.
 const LINKS_AT_ONCE: usize = 128;
 
-/// What the totals need to know of a living entry, or of a dead one that owns its target.
+/// The parts of an entry that the totals need. The entry is either living, or dead and the owner of its
+/// target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Owner<'a> {
     pub directory: InodeId,
@@ -28,7 +29,7 @@ pub(crate) struct Owner<'a> {
     pub target: InodeId,
     pub since: u64,
     pub is_dead: bool,
-    /// As in its row.
+    /// The size as stored in the entry's row.
     pub size: Option<u64>,
 }
 
@@ -45,13 +46,13 @@ impl<'a> Owner<'a> {
         Owner { directory, name, target, since, is_dead: true, size: row.size }
     }
 
-    /// Whether it is counted by a C row.
+    /// Returns whether the entry is counted through a C row.
     pub fn has_child(&self) -> bool {
         self.target.is_directory() || self.target.is_link() || self.target.shard() != self.directory.shard()
     }
 }
 
-/// The tally of a directory. One that has none is yet to be counted.
+/// Returns the tally of a directory. A directory without a stored tally has yet to be counted.
 pub(crate) fn of(row: &pb::DirectoryRow) -> Tally {
     row.tally.clone().unwrap_or_else(|| {
         let own = Totals { quotas: quota(row).is_some().into(), ..Totals::default() };
@@ -69,12 +70,12 @@ pub(crate) fn sum(tally: &Tally) -> Totals {
     sum
 }
 
-/// What a child adds to its directory.
+/// Returns a child's contribution to its directory.
 pub(crate) fn weight(child: InodeId, row: &ChildRow) -> Totals {
     row.totals.unwrap_or_default().as_entry(child, row.dead)
 }
 
-/// The size of the plain file that a dead entry owns, of whatever shard; 0 if that is not known.
+/// Returns the size of the plain file that a dead entry owns, on any shard, or 0 if the size is unknown.
 pub(crate) fn size_of_dead(
     view: &dyn Table,
     directory: InodeId,
@@ -94,12 +95,13 @@ impl Context<'_, '_> {
         self.meta().level >= LEVEL_TOTALS
     }
 
-    /// For the row of a directory that is made now.
+    /// Returns the tally for the row of a new directory.
     pub fn new_tally(&self) -> Option<Tally> {
         self.has_totals().then(Tally::default)
     }
 
-    /// A directory without a row is being made, or is gone.
+    /// Returns the cached tally of a directory. A directory without a row, which is being created or is gone,
+    /// gets an empty tally.
     pub fn tally(&mut self, directory: InodeId) -> Result<&mut Tally, TableError> {
         if !self.tallies.contains_key(&directory) {
             let row = schema::get(&*self.tx, &schema::directory_key(directory))?;
@@ -108,7 +110,7 @@ impl Context<'_, '_> {
         Ok(self.tallies.entry(directory).or_default())
     }
 
-    /// The tally of a directory whose totals change now.
+    /// Returns the tally of a directory whose totals are about to change, and marks it as unpropagated.
     pub fn changing(&mut self, directory: InodeId) -> Result<&mut Tally, TableError> {
         let now = self.time.0;
         let tally = self.tally(directory)?;
@@ -120,7 +122,8 @@ impl Context<'_, '_> {
         Ok(tally)
     }
 
-    /// A name of the directory has changed, or its attributes, or those of one of its files.
+    /// Records a change to one of the directory's names, to its attributes, or to the attributes of one of
+    /// its files.
     pub fn note_change(&mut self, directory: InodeId, is_deletion: bool) -> Result<(), TableError> {
         if self.has_totals() {
             let changed_at = self.time.0;
@@ -131,7 +134,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// A file has other attributes now, or spans that tiering must look at again.
+    /// Records that a file has new attributes, or spans that tiering must look at again.
     pub fn note_file(&mut self, file: InodeId) -> Result<(), TableError> {
         let row: pb::FileRow = schema::get(&*self.tx, &schema::file_key(file))?.unwrap_or_default();
         match InodeId(row.counted_in) {
@@ -163,7 +166,8 @@ impl Context<'_, '_> {
     pub fn uncount_entry(&mut self, owner: Owner<'_>) -> Result<(), TableError> {
         let Some(size) = owner.size else { return Ok(()) };
         if owner.has_child() {
-            // A transaction gives the new name before it ends the old one, and both may be in this directory.
+            // A transaction creates the new name before it removes the old one, and both may be in this
+            // directory.
             if self.child(owner.directory, owner.target)?.is_some_and(|row| row.since <= owner.since) {
                 self.changing(owner.directory)?;
                 self.put_child(owner.directory, owner.target, None)?;
@@ -175,7 +179,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// A living entry dies, and keeps its target. Returns the `size` for its row.
+    /// Updates the totals for a living entry that dies and keeps its target. Returns the `size` for its row.
     pub fn count_death(&mut self, living: Owner<'_>) -> Result<Option<u64>, TableError> {
         let child = if living.has_child() { self.child(living.directory, living.target)? } else { None };
         if let Some(row) = child {
@@ -186,7 +190,7 @@ impl Context<'_, '_> {
         self.count_entry(Owner { is_dead: true, ..living })
     }
 
-    /// Tells a file of this shard where it is counted, and returns its size.
+    /// Records in a local file's row where it is counted, and returns its size.
     fn take_in_file(&mut self, owner: Owner<'_>) -> Result<u64, TableError> {
         let key = schema::file_key(owner.target);
         let Some(row) = schema::get::<pb::FileRow, _>(&*self.tx, &key)? else { return Ok(0) };
@@ -205,7 +209,7 @@ impl Context<'_, '_> {
         let name = Bytes::copy_from_slice(owner.name);
         let totals = Some(Totals::of(target, 0));
         let mut row = ChildRow { name, since, dead, totals, version: 0 };
-        // A directory of this shard needs no janitor for this.
+        // The totals of a directory on this shard can be read directly, without the janitor.
         if target.is_directory() && target.shard() == self.shard {
             let tally = self.tally(target)?;
             if tally.counting.is_none() && tally.counted_since <= since {
@@ -241,7 +245,8 @@ impl Context<'_, '_> {
         self.put_or_delete(schema::child_key(directory, child), row.as_ref())
     }
 
-    /// A directory or an anchor goes for good. Only one that was never linked still has a child.
+    /// Deletes the totals of a directory or anchor that is being permanently deleted. Only one that was never
+    /// linked can still have a child.
     pub fn forget_totals(&mut self, directory: InodeId) -> Result<(), TableError> {
         if !self.has_totals() {
             return Ok(());

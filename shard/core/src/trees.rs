@@ -1,4 +1,5 @@
-//! Where new directories go, as the shard of their parent says. The rule is in [`eggs_proto::balance`].
+//! Placement hints for new directories, given by the shard of their parent. The rule is in
+//! [`eggs_proto::balance`].
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::balance::{self, SPREAD, has_enough};
@@ -8,22 +9,22 @@ use eggs_proto::{InodeId, ShardId, pb, xattrs};
 use crate::cluster::Cluster;
 use crate::context::read_meta;
 
-/// [`balance::weight`] of the shard.
+/// Returns the shard's [`balance::weight`].
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn weight<T: Table + ?Sized>(view: &T) -> Result<u64, TableError> {
     let view: &dyn Table = &ByRef(view);
     Ok(balance::weight(&read_meta(view)?))
 }
 
-/// Whether new directories in this one go to all shards in turn.
+/// Returns whether new subdirectories of this directory are spread round-robin over all shards.
 pub(crate) fn spreads(directory: InodeId, row: &pb::DirectoryRow) -> bool {
     directory == InodeId::ROOT || xattrs::find(&row.xattrs, SPREAD).is_ok()
 }
 
-/// The hint for whoever is about to make a directory in this one. A group that cannot make it alone gives
-/// none.
+/// Returns the placement hint for a client that is about to create a subdirectory here. A group that cannot
+/// create it without the coordinator gives no hint.
 pub(crate) fn placing(
     view: &dyn Table,
     directory: InodeId,
@@ -40,9 +41,9 @@ pub(crate) fn placing(
     })
 }
 
-/// Of directories that do not spread.
+/// Returns the placement hint for directories that are not spread.
 pub(crate) fn stays(shard: ShardId, weight: u64, cluster: &Cluster) -> pb::Placing {
-    // A shard whose disk is almost full adds what the coordinator asks for, but nothing for clients.
+    // A shard whose disk is almost full accepts additions from the coordinator, but not from clients.
     if has_enough(weight, cluster.mean_weight) || cluster.full.of(shard).is_some() {
         pb::Placing::Leaves
     } else {

@@ -1,7 +1,7 @@
 //! Files whose lenders may be outside an area (AR-5, ADR 0077).
 //!
-//! A reader of a file can fetch all of its lenders. So an area does not open the contents of such a file
-//! until the janitor has checked it. The file's attributes are open all along.
+//! A reader of a file can fetch all of its lenders. An area therefore gives no access to the contents of such
+//! a file until the janitor has checked it. The file's attributes are always accessible.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -13,16 +13,16 @@ use crate::context::{Context, Stop};
 use crate::rights::Rights;
 use crate::schema;
 
-/// A step of the check looks up this many lenders of one file. It leaves a file with more to the janitor.
+/// Maximum number of lenders per file that a check step looks up. A file with more is left to the janitor.
 const LOOKED_UP_MAX: usize = 32;
 
 impl Context<'_, '_> {
-    /// Whether rows record what reaches out of an area.
+    /// Returns whether rows record references that reach outside an area.
     pub fn checks_areas(&self) -> bool {
         self.meta().level >= LEVEL_NEEDS
     }
 
-    /// Notes the areas of a lender in a file that is being written. `is_first`: none of its pieces has a
+    /// Records the areas of a lender in a pending file. `is_first` means that none of the file's pieces has a
     /// lender yet.
     pub fn note_lender(&self, row: &mut pb::EdenRow, areas: &[u64], is_first: bool) {
         if is_first && self.checks_areas() {
@@ -31,11 +31,11 @@ impl Context<'_, '_> {
         row.lenders_areas.retain(|area| areas.contains(area));
     }
 
-    /// The areas of a new file that some lender is not in. Its writer may have chosen the lenders before
-    /// there was such an area.
+    /// Returns the areas of a new file that some lender is not in. The writer may have chosen the lenders
+    /// before such an area existed.
     ///
-    /// The writer's own areas are left out. It has its lenders from files that were checked, or by other
-    /// grants that it could copy from.
+    /// The writer's own areas are excluded, because it got its lenders from files that were checked, or
+    /// through other grants from which it could have copied the data anyway.
     pub fn areas_to_check(&self, areas: &[u64], written: &pb::EdenRow) -> Vec<u64> {
         if written.lenders.is_empty() || !self.checks_areas() {
             return Vec::new();
@@ -47,8 +47,8 @@ impl Context<'_, '_> {
         areas.iter().copied().filter(|area| !is_safe(area)).collect()
     }
 
-    /// Whether this shard sees by itself that all lenders of a file are in an area. A check meets a purged
-    /// lender only by its borrowers, so the janitor must look at those.
+    /// Returns whether this shard can tell by itself that all lenders of a file are in an area. A check finds
+    /// a purged lender only through its borrowers, so the janitor must examine those.
     pub fn has_lenders_in(&self, row: &pb::FileRow, area: u64) -> Result<bool, TableError> {
         if row.lenders.len() > LOOKED_UP_MAX {
             return Ok(false);
@@ -65,7 +65,7 @@ impl Context<'_, '_> {
     }
 }
 
-/// Whether the caller has its role in a file only by areas that have not checked it.
+/// Returns whether the caller has its role for a file only through areas that have not checked the file yet.
 pub(crate) fn is_closed(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> Result<bool, TableError> {
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let Some(row) = row.filter(|row| !row.unchecked_areas.is_empty()) else { return Ok(false) };
@@ -74,7 +74,8 @@ pub(crate) fn is_closed(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> 
     Ok(rights.covers(&row.areas) && !rights.covers(&checked))
 }
 
-/// Refuses an answer that has pieces of a closed file, since each piece comes with a ticket for its lender.
+/// Refuses a reply that contains pieces of an unchecked file, because each piece comes with a ticket for its
+/// lender.
 pub(crate) fn check_answer<'a, T: Table + ?Sized + 'a>(
     views: &dyn Fn(ShardId) -> Option<&'a T>,
     rights: Rights<'_>,
@@ -112,7 +113,8 @@ fn files_with_pieces(op: &Op, reply: &Reply) -> Vec<InodeId> {
     }
 }
 
-/// The janitor comes to a marked file by itself, so the reader should wait for that.
+/// Builds the error for an unchecked file. The janitor will get to a marked file by itself, so in that case
+/// the reader is told to wait.
 fn refusal(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> Result<pb::Error, TableError> {
     const WHY: &str = "shares contents with files that may be outside the granted directory";
     Ok(if view.get(&schema::mark_key(file))?.is_some() {

@@ -1,7 +1,7 @@
-//! The files with spans that no bucket has: what a backup in a bucket still lacks (BK-6).
+//! Finds the files with spans that have no copy in a bucket, which a backup in a bucket still lacks (BK-6).
 //!
-//! There is no index of them, because every cluster would pay for it. The listing reads the rows of all
-//! files, and the spans only of those that have changed.
+//! There is no index of these files, because every cluster would pay for it. The listing reads the rows of
+//! all files, but the spans only of files that have changed.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -11,19 +11,19 @@ use crate::context::{Context, Stop, read_meta};
 use crate::read::file_row;
 use crate::schema::{self, ShardTable};
 
-/// Rows of files and spans that one page reads, so that it takes a few milliseconds.
+/// Maximum number of file and span rows that one page reads, so that it takes a few milliseconds.
 pub(crate) const ROWS_MAX: usize = 4096;
 
-/// `since`, or 0 if the rows may not show all changes from then on. They do only from level 4, which a shard
-/// gets later than its cluster.
+/// Returns `since`, or 0 if the rows may not show all changes from then on. Changes are recorded only from
+/// level 4, which a shard reaches later than its cluster.
 pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, Stop> {
     let meta = read_meta(view)?;
     let is_recorded = meta.level >= LEVEL_NEEDS && since > meta.expiries_since;
     Ok(if is_recorded { since } else { 0 })
 }
 
-/// Whether a file was published or has got other spans at `since` or later, and has a span that is only on
-/// disks. It counts the spans that it reads in `rows`.
+/// Returns whether a file was published or got different spans at or after `since`, and has a span that is
+/// only on disks. Adds the number of spans read to `rows`.
 pub(crate) fn is_listed(
     view: &dyn Table,
     (file, row): (InodeId, &pb::FileRow),
@@ -43,7 +43,7 @@ pub(crate) fn is_listed(
 }
 
 impl Context<'_, '_> {
-    /// Records when a file is published whose holder has shown an earlier time.
+    /// Records the actual publication time of a file for which the delegation holder showed an earlier time.
     pub fn note_queued(&self, row: &mut pb::FileRow) {
         if self.meta().level >= LEVEL_NEEDS && row.changed_at < self.time.0 {
             row.spans_changed_at = self.time.0;

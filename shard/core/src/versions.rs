@@ -1,7 +1,7 @@
-//! Entries as versions of S3 keys (ADR 0080): finding one, and what its state becomes under a new name.
+//! Entries as versions of S3 keys (ADR 0080): looking up a version, and deriving its state under a new name.
 //!
-//! A shard does not know whether a directory has versioning, because that is inherited. It only stores what
-//! the entries say.
+//! A shard does not know whether a directory has versioning, because the policy is inherited. It only stores
+//! the state of the entries.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -35,14 +35,14 @@ impl Version<'_> {
     }
 }
 
-/// Both names of a key, or the only one if the other would be too long.
+/// Returns both names of a key, or just one if the other would be too long.
 pub(crate) fn names_of_key(name: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<> {
     std::iter::once(name.to_vec()).chain(other_of_key(name))
 }
 
-/// Whether these are the same name, or the two names of one key.
+/// Returns whether these are the same name, or the two names of one key.
 pub(crate) fn is_same_key(name: &[u8], other: &[u8]) -> bool {
-    // Both ways, because a name may end with the suffix twice.
+    // Check both directions, because a name may end with the suffix twice.
     let leads_to = |from: &[u8], to: &[u8]| other_of_key(from).is_some_and(|found| found == to);
     name == other || (leads_to(name, other) && leads_to(other, name))
 }
@@ -55,7 +55,7 @@ pub(crate) fn is_marker(row: &pb::DeadEdgeRow) -> bool {
     row.version.is_some_and(|state| state.is_marker)
 }
 
-/// A delete marker is not a deleted file, so it cannot be undeleted.
+/// Refuses a delete marker, which is not a deleted file and therefore cannot be undeleted.
 pub(crate) fn check_no_marker(row: &pb::DeadEdgeRow, name: &[u8]) -> Result<(), pb::Error> {
     if is_marker(row) {
         return Err(ShardError::NotFound.with(format_args!("{} is a delete marker", quoted(name))));
@@ -63,23 +63,25 @@ pub(crate) fn check_no_marker(row: &pb::DeadEdgeRow, name: &[u8]) -> Result<(), 
     Ok(())
 }
 
-/// The state of a new entry that is the same version as the one that was made at `created_at`.
+/// Returns the state for a new entry that continues the version created at `created_at`.
 pub(crate) fn as_same_version(state: Option<pb::VersionState>, created_at: u64) -> Option<pb::VersionState> {
     let state = state.unwrap_or_default();
     let since = if state.since == 0 { created_at } else { state.since };
     Some(pb::VersionState { since, ..state })
 }
 
-/// The state of a new entry that makes its file the newest version of its key. Only the lock stays.
+/// Returns the state for a new entry that makes its file the newest version of its key. Only the lock is
+/// kept.
 pub(crate) fn as_newest_version(state: Option<pb::VersionState>) -> Option<pb::VersionState> {
     let pb::VersionState { locked_until, has_legal_hold, .. } = state?;
     pb::VersionState { locked_until, has_legal_hold, ..Default::default() }.if_set()
 }
 
-/// The edge of a file that is published with `new`.
+/// Builds the edge of a file that is published with `new`. `is_object` means that it is a regular file and
+/// not a placeholder.
 ///
 /// # Errors
-/// It should be locked, and cannot be. `is_object`: it is a regular file, and not a placeholder.
+/// Fails if `new` requests a lock on a file that cannot be locked.
 pub(crate) fn new_edge(
     new: Option<pb::NewVersion>,
     directory: InodeId,
@@ -98,13 +100,14 @@ pub(crate) fn new_edge(
     })
 }
 
-/// Whether S3 takes the living entry for an object.
+/// Returns whether S3 treats the living entry as an object.
 pub(crate) fn is_object(row: &pb::EdgeRow) -> bool {
     InodeId(row.target).is_file() && !row.placeholder
 }
 
 impl Context<'_, '_> {
-    /// As [`Context::directory`], but it may be removed: versions outlive their directory.
+    /// Like [`Context::directory`], but also accepts a removed directory, because versions outlive their
+    /// directory.
     pub fn directory_of_versions(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
         let directory = local_directory(self.shard, id)?;
         let row: Option<pb::DirectoryRow> = schema::get(&*self.tx, &schema::directory_key(directory))?;
@@ -116,7 +119,7 @@ impl Context<'_, '_> {
         }
     }
 
-    /// The version that a writer has listed. It must be free of transactions.
+    /// Loads a version that a writer has listed. It must not be locked by a transaction.
     pub fn version<'a>(&self, directory: InodeId, entry: &'a pb::VersionEntry) -> Result<Version<'a>, Stop> {
         let name = &entry.name[..];
         let changed = || Stop::from(ShardError::Changed.with(quoted(name)));
@@ -154,16 +157,16 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Whether an object has the name. One that a transaction has locked may have been moved away already, so
-    /// that is refused.
+    /// Returns whether an object has the name. Fails if a transaction has locked the entry, because it may
+    /// have been moved away already.
     pub fn has_object(&self, directory: InodeId, name: &[u8]) -> Result<bool, Stop> {
         let Some(row) = self.edge(directory, name)?.filter(is_object) else { return Ok(false) };
         not_locked(&row, name, TransactionId(0))?;
         Ok(true)
     }
 
-    /// The state of `moved` after a rename that replaces `replaced`. Between the names of one key it stays
-    /// the same version, unless that would put it below the version that it replaces.
+    /// Returns the state of `moved` after a rename that replaces `replaced`. A rename between the two names
+    /// of one key keeps the same version, unless that would order it before the version that it replaces.
     pub fn state_after_rename(
         &self,
         op: &pb::Rename,

@@ -1,4 +1,4 @@
-//! Walking a path as far as this host leads its shards: one look-up per component.
+//! Walks a path as far as this host leads its shards, with one lookup per component.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::WALK_COMPONENTS_MAX;
@@ -9,21 +9,23 @@ use crate::context::{Stop, check_name};
 use crate::edges::{Lookup, Seen, quoted, resolve};
 use crate::{holds, past, read, removal, schema, trees};
 
-/// Resolves the components, and those of the second walk; `views` gives the state of the shards led here.
+/// Resolves the components of a walk and of its optional second walk. `views` provides the state of the
+/// shards that this host leads, and `cluster` is this host's view of the cluster.
 ///
-/// A walk ends at the first inode whose shard is not led here; the caller goes on there. Policies are the
-/// ones of now, also when the walk looks at the past. `cluster`: as this host knows it.
+/// A walk ends at the first inode whose shard is not led here, and the caller continues from there. The
+/// policies are always the current ones, even for a historical walk.
 ///
 /// # Errors
-/// The inner error refuses the request; the outer says that the state cannot be read. A second walk that is
-/// refused has no answer.
+/// The inner error refuses the request. The outer error means that the state cannot be read. If the second
+/// walk is refused, its reply is omitted.
 pub fn walk<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     walk: &pb::Walk,
     cluster: &Cluster,
 ) -> Result<Result<pb::WalkReply, pb::Error>, TableError> {
     let mut answer = walk_one(&views, walk, cluster)?;
-    // `views` gives the shards that may be read at the instant of the first.
+    // The instants must match, because `views` provides the shards that may be read at the first walk's
+    // instant.
     let second = walk.second.as_deref().filter(|second| second.at == walk.at);
     if let (Ok(reply), Some(second)) = (&mut answer, second) {
         reply.second = walk_one(&views, second, cluster)?.ok().map(Box::new);
@@ -47,7 +49,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
     let mut reply = pb::WalkReply { inode: start.0, ..Default::default() };
     let at = Time(walk.at);
     if !at.is_unset() && read::is_gone(&view, start)? {
-        // It comes from a name of another shard, which does not know.
+        // The walk came from a name on another shard, which does not know that the inode was purged.
         reply.stopped = Some(read::not_kept(format_args!("inode {start}"), at.next()));
         return Ok(Ok(reply));
     }
@@ -58,7 +60,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         let here = InodeId(reply.inode);
         let seen = match next(&view, here, directory.as_ref(), name, walk) {
             Ok(seen) => seen,
-            // Programs of 0.2.0 try again only if the whole request is refused.
+            // 0.2.0 clients retry only if the whole request is refused.
             Err(Stop::Refused(error)) if error.held != 0 => return Ok(Err(error)),
             Err(Stop::Refused(error)) => {
                 reply.stopped = Some(error);
@@ -72,7 +74,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
             break;
         }
         let there = views(target.shard()).map(ByRef);
-        // It was moved away from here, and purged elsewhere.
+        // The target was moved away from here, and then purged elsewhere.
         if let Some(there) = &there
             && !at.is_unset()
             && read::is_gone(there, target)?
@@ -102,7 +104,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
     Ok(Ok(reply))
 }
 
-/// Reads a directory that the walk comes to and takes in its policies.
+/// Reads a directory that the walk has reached, and merges its policies into `policies`.
 fn enter(
     view: &dyn Table,
     inode: InodeId,
@@ -118,7 +120,8 @@ fn enter(
     Ok(row)
 }
 
-/// The edge under `name`, locked only by moves the asker knows nothing of; or why there is no way.
+/// Returns the edge under `name`, or the reason why the walk cannot continue. The edge is reported as locked
+/// only by moves whose outcome the caller does not know.
 fn next(
     view: &dyn Table,
     here: InodeId,
@@ -169,7 +172,7 @@ fn next(
         return Ok(edge);
     }
     let Some(row) = row else { return Err(ShardError::NotFound.with(quoted(name)).into()) };
-    // It may have been there, and be removed since.
+    // The name may have existed then and been removed from history since.
     if !removal::is_whole(view, here, row, at)? {
         return Err(read::not_kept(format_args!("directory {here}"), Time(row.whole_since)).into());
     }
@@ -179,7 +182,7 @@ fn next(
     Err(ShardError::NotFound.with(quoted(name)).into())
 }
 
-/// Attributes and spans of the inode where the walk ended.
+/// Adds the attributes and spans of the inode where the walk ended to the reply.
 fn describe(
     view: &dyn Table,
     walk: &pb::Walk,
@@ -198,7 +201,7 @@ fn describe(
         }
         return Ok(());
     }
-    // Only its attributes say where a link leads.
+    // Only a link's attributes say where it leads.
     let want_attributes = walk.want_attributes || inode.is_link();
     if inode.is_directory() || !(want_attributes || walk.want_spans) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Extended attributes of this shard's inodes: changed on conditions, and as they were before.
+//! Extended attributes of this shard's inodes: conditional changes, and their history.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub(crate) fn of_new(more: pb::MoreAttributes) -> Result<pb::MoreAttributes, pb:
     Ok(pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs).map_err(refused)?, ..more })
 }
 
-/// Removes, then sets.
+/// Removes the attributes in `remove`, then sets the ones in `set`.
 pub(crate) fn change(
     xattrs: &mut Vec<pb::ExtendedAttribute>,
     remove: &[Bytes],
@@ -24,8 +24,8 @@ pub(crate) fn change(
     xattrs::set(xattrs, set).map_err(refused)
 }
 
-/// In the words of 0.1.0: replicas keep refusals in their rows, so one that is upgraded has to say the same
-/// as the others.
+/// Converts an error using the exact wording of 0.1.0. Replicas store refusals in their rows, so an upgraded
+/// replica must produce the same text as the others.
 fn refused(error: XattrError) -> pb::Error {
     match error {
         XattrError::Name => ShardError::InvalidName.with("extended attribute"),
@@ -33,7 +33,7 @@ fn refused(error: XattrError) -> pb::Error {
     }
 }
 
-/// Refuses unless all of `with` are there, and none of `without`.
+/// Fails unless all attributes in `with` are present and all in `without` are absent.
 pub(crate) fn check(
     xattrs: &[pb::ExtendedAttribute],
     with: &[Bytes],
@@ -50,7 +50,7 @@ pub(crate) fn check(
     }
 }
 
-/// What a change has replaced: the old values, and the names that are new.
+/// Returns what a change has replaced: the old values, and the names that are new.
 pub(crate) fn replaced(
     before: &[pb::ExtendedAttribute],
     after: &[pb::ExtendedAttribute],
@@ -62,7 +62,7 @@ pub(crate) fn replaced(
     old.chain(new).collect()
 }
 
-/// Takes a change back.
+/// Undoes a change.
 pub(crate) fn take_back(xattrs: &mut Vec<pb::ExtendedAttribute>, replaced: Vec<pb::PastExtendedAttribute>) {
     if replaced.is_empty() {
         return;

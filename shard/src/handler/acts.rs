@@ -1,4 +1,4 @@
-//! What admins do on a shard, as notes for the registry's audit log (ADR 0078).
+//! Turns admin operations on a shard into notes for the registry's audit log (ADR 0078).
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::{Granting, Handler};
 
-/// An operation of a `Write`, by its place in that.
+/// The index of an operation in its `Write`, and the audit note for it.
 type Act = (usize, pb::NoteChange);
 
 impl Handler {
-    /// Answers a request, and records what an admin has changed by it.
+    /// Handles a request, and records any changes that an admin made with it in the audit log.
     pub(super) async fn answer_recorded(
         &self,
         request: pb::ShardRequest,
@@ -48,7 +48,7 @@ fn acts(write: &pb::Write) -> Vec<Act> {
     write.ops.iter().enumerate().filter_map(|(at, op)| Some((at, note(op.op.as_ref()?)?))).collect()
 }
 
-/// The notes of the acts that have succeeded. Purges in one directory share a note.
+/// Returns the notes of the operations that succeeded. Purges in the same directory share one note.
 fn done(acts: Vec<Act>, reply: &pb::WriteReply) -> Vec<pb::NoteChange> {
     let mut notes = Vec::<pb::NoteChange>::new();
     for (at, note) in acts {
@@ -70,7 +70,8 @@ fn done(acts: Vec<Act>, reply: &pb::WriteReply) -> Vec<pb::NoteChange> {
     notes
 }
 
-/// `None`: not an act of an admin. The registry puts the path before `object`.
+/// Returns the audit note for `op`, or `None` if it is not an admin operation. The registry prepends the path
+/// to `object`.
 fn note(op: &Op) -> Option<pb::NoteChange> {
     let (operation, directory, object) = match op {
         Op::Purge(op) => {

@@ -1,4 +1,4 @@
-//! Asks the registry whether the files of a request may be locked, and its directories renamed (ADR 0081).
+//! Asks the registry whether a request may lock its files and rename its directories (ADR 0081).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use eggs_shard_core::object_lock::{self, RefusedRenames};
 use super::{Handler, Reach};
 
 impl Handler {
-    /// The directories in which the request may not lock, each with its refusal.
+    /// Returns the directories in which the request must not lock files, each with its error.
     pub(super) async fn refused_locks(
         &self,
         shard: ShardId,

@@ -1,5 +1,5 @@
-//! Answers reads. A long read of one shard runs on a worker, on the state that the shard had when the read
-//! was confirmed.
+//! Handles reads. A long read of a single shard runs on a worker thread, against the state that the shard had
+//! when the read was confirmed.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use eggs_shard_core::{Cluster, leases, read_access, totals};
 
 use super::{Granting, Handler, Reach, internal};
 
-/// The most looks at the past for one request. One may have to wait for the instant, one for the shard to
-/// start, one has shards settled, and the next one is answered, unless the replica here goes away.
+/// Maximum number of attempts for one historical read. One attempt may wait for the instant, one may wait for
+/// the shard to start, and one may settle shards. The next one succeeds, unless the local replica is removed.
 const LOOKS_MAX: usize = 8;
 
-/// A read, with all that it needs on any thread.
+/// A read request with all the context needed to run it on any thread.
 struct Read {
     shard: ShardId,
     op: Op,
@@ -27,7 +27,7 @@ struct Read {
 }
 
 impl Handler {
-    /// A read of the present.
+    /// Reads the current state.
     pub(super) async fn read(
         &self,
         shard: ShardId,
@@ -37,7 +37,7 @@ impl Handler {
         share: Option<pb::Share>,
     ) -> Result<Granting, pb::Error> {
         let read = Arc::new(Read { shard, op, reach, cluster: Arc::clone(&self.cluster.borrow()) });
-        // Only a confirmed leader grants.
+        // Only a confirmed leader grants read delegations.
         let share = share.filter(|_| present != Present::Old);
         let is_of_all_shards = matches!(read.op, Op::ListDue(_) | Op::ListUntold(_));
         let mut found = None;
@@ -53,7 +53,7 @@ impl Handler {
         }
     }
 
-    /// `None`: the shard is not led here.
+    /// Runs the read on the consensus thread. Returns `None` if this store does not lead the shard.
     async fn read_in_turn(
         &self,
         read: &Arc<Read>,
@@ -79,7 +79,8 @@ impl Handler {
         answer.map_err(|error| internal(shard, &error))
     }
 
-    /// `None`: the read needs other shards too, or the shard is not led here.
+    /// Runs the read on a worker thread. Returns `None` if the read also needs other shards, or if this store
+    /// does not lead the shard.
     async fn read_on_worker(
         &self,
         read: &Arc<Read>,
@@ -91,7 +92,7 @@ impl Handler {
         let group = GroupId::from(read.shard);
         let reach = read.reach.clone();
         let readers = Arc::clone(&self.readers);
-        // Holds are granted, and homes decided, at the instant of the state that is read.
+        // Grant read delegations and determine homes at the same instant as the state being read.
         let keep = move |views: &Views<'_>, now: Time| {
             let shared = readers.grant(views, shard, share.as_ref(), reach.as_deref());
             Some((views.keep(group)?, now, shared, readers.homes(shard)))
@@ -113,7 +114,8 @@ impl Handler {
         answer.unwrap_or(Ok(None)).map_err(|error| internal(shard, &error))
     }
 
-    /// While it waits, it takes no place in the queues of consensus, and the group may sleep.
+    /// Waits for a change. While waiting, the request occupies no slot in the consensus queues, and the group
+    /// may sleep.
     pub(super) async fn await_change(
         &self,
         shard: ShardId,
@@ -129,7 +131,8 @@ impl Handler {
         Ok(answer)
     }
 
-    /// A read of the past. Each look says what must happen before the next one.
+    /// Reads historical state. Each attempt either returns the answer or says what must happen before the
+    /// next attempt.
     pub(super) async fn look_back(&self, shard: ShardId, op: Op, reach: Reach) -> Result<Answer, pb::Error> {
         let at = eggs_shard_core::instant(&op);
         let group = GroupId::from(shard);
@@ -137,7 +140,8 @@ impl Handler {
         for _ in 0..LOOKS_MAX {
             match self.look_back_once(&read).await?.map_err(|error| internal(shard, &error))? {
                 Next::Answer(answer) => return Ok(*answer),
-                // This names the leader, unless the shard is still starting here.
+                // This read fails with an error that names the leader, unless the shard is still starting
+                // here.
                 Next::AskLeader => {
                     self.shell
                         .agreed(group, self.shell.consensus.read_briefly(vec![group], |_, _| ()))
@@ -145,7 +149,8 @@ impl Handler {
                 }
                 Next::Wait(ahead) => {
                     tokio::time::sleep(ahead).await;
-                    // The cluster's time may have stood still until the clocks of the hosts reached it.
+                    // The cluster's time may have been stalled, waiting for the hosts' clocks to catch up
+                    // with it.
                     self.shell.consensus.observe(at);
                 }
                 Next::Settle(open) => {
@@ -176,7 +181,7 @@ impl Handler {
         shell.agreed(group, shell.consensus.local(move |views, now| read.look_at_past(views, now))).await
     }
 
-    /// Moves the shard's own clock to now with an empty command.
+    /// Advances the shard's own clock to the current time by writing an empty command.
     async fn settle(&self, shard: ShardId) -> Result<(), pb::Error> {
         let empty = Bytes::from(pb::ShardCommand::default().encode_to_vec());
         let written = self.shell.consensus.write(shard.into(), SessionId(0), 0, move |_, _| Ok(empty));
@@ -185,7 +190,7 @@ impl Handler {
 }
 
 impl Read {
-    /// `None`: the shard is not led here.
+    /// Reads the current state. Returns `None` if this store does not lead the shard.
     fn look_at_present(&self, views: &Views<'_>, now: Time) -> Option<Result<Answer, TableError>> {
         let shard = self.shard;
         let op = &self.op;
@@ -207,8 +212,8 @@ impl Read {
     }
 }
 
-/// `cluster` is the one that the read has seen, so an object gets leave only if it was known to be one
-/// (BK-2).
+/// Signs the blocks in `answer`. `cluster` must be the one that the read saw, so that an object is authorized
+/// only if the read knew that it was an object (BK-2).
 fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
     match &mut answer {
         Answer::ListGarbage(garbage) => eggs_shard_core::sign_garbage(garbage, cluster),

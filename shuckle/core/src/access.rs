@@ -1,7 +1,8 @@
-//! Who is let in: what a caller may ask for, whether the cluster is closed, and which passes are good.
+//! Access control: what a caller may request, whether the cluster is closed, and which passes are valid.
 //!
-//! The registry counts epochs, and every port accepts the passes of the last four ([`eggs_proto::pass`]). So
-//! the number of a removed user must be on a list only until its last pass has ended (RG-25).
+//! The registry counts epochs, and every port accepts passes from the last four ([`eggs_proto::pass`]). A
+//! removed user's number therefore only has to stay on the list of removed users until its last pass has
+//! expired (RG-25).
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{EPOCH, LEVEL_AREAS, LEVEL_NEEDS};
@@ -16,7 +17,7 @@ use crate::level::{reached, upgraded};
 use crate::machine::{Stop, founding};
 use crate::{accounts, schema, validate};
 
-/// For metrics and the audit log.
+/// Returns the name of `op` for metrics and the audit log.
 pub fn operation_name(op: &Op) -> &'static str {
     match op {
         Op::Hello(_) => "hello",
@@ -89,14 +90,15 @@ pub fn operation_name(op: &Op) -> &'static str {
     }
 }
 
-/// What every port must know.
+/// Returns the access state that every port needs to check passes.
 pub(crate) fn access_of(meta: &pb::RegistryMetaRow) -> pb::Access {
     let removed = meta.removed.iter().map(|user| user.number).collect();
     pb::Access { closed: meta.closed, epoch: meta.epoch, removed }
 }
 
-/// How many could get in, about: `now` is not the time by which invitations end. Only the service knows who
-/// speaks plain text.
+/// Counts users and usable invitations. The count is approximate, because invitations expire by a different
+/// clock than `now`. `plain_connections` is left at 0, because only the service knows which connections are
+/// plaintext.
 pub(crate) fn access_counts(view: &dyn Table, now: Time) -> Result<pb::AccessCounts, TableError> {
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let users = schema::count_users(view)?;
@@ -105,7 +107,7 @@ pub(crate) fn access_counts(view: &dyn Table, now: Time) -> Result<pb::AccessCou
     Ok(pb::AccessCounts { users: number(users), invitations: number(invitations), plain_connections: 0 })
 }
 
-/// Checks a request about users or invitations, or to close the cluster.
+/// Validates a request that concerns users or invitations, or that closes the cluster.
 pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
     upgraded(view, "users, invitations and a closed cluster are")?;
     match &command {
@@ -125,16 +127,16 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
     Ok(log(command))
 }
 
-/// RG-24.
+/// Closes the cluster (RG-24).
 pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     put(tx, &pb::RegistryMetaRow { closed: true, ..meta })
 }
 
-/// Ends the passes of the oldest epoch, and forgets the removed users that have no pass left.
+/// Expires the passes of the oldest epoch, and forgets removed users that have no valid pass left.
 ///
-/// After an old backup was restored, this goes up by more than one. Passes of any epoch up to the new one may
-/// be in use then, so the numbers of all removed users stay on the list until those have ended.
+/// After a restore from an old backup, the epoch jumps by more than one. Passes from any epoch up to the new
+/// one may then be in use, so all removed users stay on the list until those passes have expired.
 pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, Stop> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.epoch > meta.epoch {
@@ -150,20 +152,21 @@ pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, 
     put(tx, &meta)
 }
 
-/// Stores the row, and answers with what the ports must know from now on.
+/// Stores the row, and replies with the new access state for the ports.
 pub(crate) fn put(tx: &mut Tx<'_>, meta: &pb::RegistryMetaRow) -> Result<Reply, Stop> {
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false, clock: None }))
 }
 
 impl Health {
-    /// Takes in the epoch of the newest pass that this process has seen. The next epoch is not a lower one.
+    /// Records the epoch of the newest pass that this process has seen. The next epoch will be at least that
+    /// high.
     pub fn saw_epoch(&mut self, epoch: u64) {
         self.epoch_seen = self.epoch_seen.max(epoch);
     }
 
-    /// The next epoch, if the present one is over, or if a pass is of a later one. Open clusters stay in
-    /// theirs.
+    /// Returns the next epoch if the current one is over, or if a pass from a later epoch was seen. The epoch
+    /// of an open cluster never changes.
     pub(crate) fn next_epoch(
         &mut self,
         view: &dyn Table,
@@ -261,7 +264,7 @@ pub(crate) mod tests {
         apply(&mut table, 3, Command::Close(pb::Close {}));
         assert_eq!(next(&table, EPOCH / 2), None);
         assert_eq!(next(&table, EPOCH / 2), Some(1));
-        // One that was proposed by two leaders counts once.
+        // An epoch proposed by two leaders counts only once.
         for epoch in [1, 1, 2, 0] {
             apply(&mut table, 4, Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));
         }
@@ -287,7 +290,7 @@ pub(crate) mod tests {
         let raise = health.next_epoch(&table, Time(2)).unwrap().unwrap();
         assert_eq!(raise.epoch, 90);
         apply(&mut table, 6, Command::RaiseEpoch(raise));
-        // Her last pass may be of epoch 90.
+        // Ann's last pass may be from epoch 90.
         for epoch in 91..90 + EPOCHS_GOOD {
             assert_eq!(access(&table), pb::Access { closed: true, epoch: epoch - 1, removed: vec![1] });
             apply(&mut table, 7, Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));

@@ -1,7 +1,7 @@
-//! Access keys, with which programs act as a user through S3 (RG-36).
+//! Access keys, which let programs act as a user through S3 (RG-36).
 //!
-//! A signature of S3 can be checked only with the secret itself, so a hash would not do. The secret follows
-//! from the key's id and the cluster secret, and no row, log or snapshot has it.
+//! Verifying an S3 signature requires the secret itself, so storing a hash would not work. Instead, the
+//! secret is derived from the key's id and the cluster secret, and never appears in a row, log or snapshot.
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
@@ -17,11 +17,11 @@ use crate::health::{Step, log};
 use crate::machine::{Stop, conflict, founding};
 use crate::{grants, level, schema, users, validate};
 
-/// One reply has all of them.
+/// Maximum number of access keys. All of them must fit in one reply.
 pub(crate) const KEYS_MAX: usize = 4096;
-/// As hexadecimal digits, a secret is as long as one of AWS.
+/// Length of a secret. In hexadecimal, it is as long as an AWS secret.
 const SECRET_BYTES: usize = 20;
-/// The owner of files that unsigned requests make.
+/// The owner of files created by unsigned requests.
 const NOBODY: u32 = 65534;
 
 /// Checks a request to add or remove a key.
@@ -37,7 +37,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
     Ok(log(command))
 }
 
-/// The answer lacks the secret, because the log remembers it.
+/// Adds a key. The reply omits the secret, because the log stores the reply.
 pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddAccessKey) -> Result<Reply, Stop> {
     let key = pb::AccessKey { added_at: time.0, ..validate::access_key(op)?.clone() };
     let user = users::with_rights(tx, &key.user)?;
@@ -52,7 +52,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddAccessKey) -> Result<
     Ok(Reply::AccessKey(pb::OpenAccessKey { key: Some(with_owner(key, user.owner)), ..Default::default() }))
 }
 
-/// A key without a uid and gid of its own has those that its user has now.
+/// Fills in the user's current uid and gid if the key has none of its own.
 fn with_owner(key: pb::AccessKey, of_user: Option<pb::Owner>) -> pb::AccessKey {
     match of_user {
         Some(pb::Owner { uid, gid }) if key.uid == 0 && key.gid == 0 => pb::AccessKey { uid, gid, ..key },
@@ -97,14 +97,14 @@ pub(crate) fn missing() -> pb::Error {
     pb::Error { message: "there is no such access key".to_owned(), ..RegistryError::NotFound.bare() }
 }
 
-/// The secret of the key with this id.
+/// Derives the secret of the key with this id.
 pub fn access_key_secret(cluster_secret: &[u8; 32], id: &str) -> String {
     let key = blake3::derive_key("EggsFS 2026-12-29 secrets of access keys", cluster_secret);
     blake3::keyed_hash(&key, id.as_bytes()).to_hex()[..2 * SECRET_BYTES].to_owned()
 }
 
-/// The answer to a gateway. As with [`get_pass`](users::get_pass), only a leader that the others have
-/// confirmed may be asked. The pass is of `epoch` at least.
+/// Answers a gateway's request for a key. As with [`get_pass`](users::get_pass), this must only be called on
+/// a leader that the other replicas have confirmed. The epoch of the pass is at least `epoch`.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -148,11 +148,13 @@ fn open(
     }
     let mut pass = users::pass_of(view, &schema::meta(view)?.ok_or_else(founding)?, &key.user, &user)?;
     pass.epoch = pass.epoch.max(epoch);
-    // Only a grant makes files public. A user with this name may be older than S3, and have a role.
+    // Only a grant makes files public, so unsigned requests ignore the role. A user with the anonymous name
+    // may predate S3 support and have one.
     if is_signed {
         grant_role(&mut pass, user.role());
     } else {
-        // People rely on public names that are hard to guess, so nothing lists the way to them.
+        // Users rely on public names that are hard to guess, so the directories leading to them must not be
+        // listable.
         pass.ways.clear();
     }
     let pass = Pass { role: Role::Stranger, is_lowered: true, ..pass };
@@ -251,7 +253,7 @@ mod tests {
         );
     }
 
-    /// People keep secrets for years.
+    /// Users keep secrets for years, so the derivation must never change.
     #[test]
     fn golden_secret() {
         assert_eq!(access_key_secret(&SECRET, IDS[0]), "a143bf8c0fba271011e99b698890ed06afcaa311");

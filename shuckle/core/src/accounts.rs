@@ -1,8 +1,7 @@
-//! What the registry keeps of a user beside its rights: a uid and gid, when it expires (RG-41), and its last
-//! use.
+//! User data other than permissions: uid and gid, expiry time (RG-41), and time of last use.
 //!
-//! Ports compare no pass with a clock (WI-10). So the leader logs that a time is over, and that ends the
-//! passes as a revoke does.
+//! Ports never check a pass against a clock (WI-10). Instead, the leader logs that a user has expired, which
+//! invalidates the user's passes in the same way as a revocation.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_NEEDS, USERS_MAX};
@@ -14,7 +13,7 @@ use crate::health::{Health, Step, log};
 use crate::machine::Stop;
 use crate::{access, level, schema, users, validate};
 
-/// Refuses an owner or an expiry while replicas may run that would not store it.
+/// Refuses to set an owner or an expiry while older replicas that would not store it may still be running.
 pub(crate) fn check_level(view: &dyn Table) -> Result<(), Stop> {
     level::reached(view, LEVEL_NEEDS, "users with a uid or an expiry are")
 }
@@ -61,7 +60,7 @@ fn is_over(expires_at: u64, date: Date) -> bool {
     expires_at != 0 && expires_at <= date.0
 }
 
-/// The command that shuts out the users whose time is over, if there may be any. `time` is that of the log.
+/// Returns the command that locks out expired users, if any may have expired. `time` is the log's time.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -85,8 +84,8 @@ pub(crate) fn expire(tx: &mut Tx<'_>, date: Date) -> Result<Reply, Stop> {
     access::put(tx, &meta)
 }
 
-/// Stores the uses that ride on the command for a new epoch, so that they need no entry of their own in the
-/// log.
+/// Stores last-use times. They are piggybacked on the command for a new epoch, so that they need no log entry
+/// of their own.
 pub(crate) fn store_uses(tx: &mut Tx<'_>, used: Vec<pb::User>) -> Result<(), TableError> {
     for pb::User { name, used_at, .. } in used {
         if let Some(user) =
@@ -98,26 +97,27 @@ pub(crate) fn store_uses(tx: &mut Tx<'_>, used: Vec<pb::User>) -> Result<(), Tab
     Ok(())
 }
 
-/// A use from before a user was added is that of another user with the same name.
+/// Returns whether `used_at` is newer than the known last use. A use from before the user was added belongs
+/// to an earlier user with the same name.
 fn is_later_use(used_at: u64, added_at: u64, known: u64) -> bool {
     used_at >= added_at && used_at > known
 }
 
 impl Health {
-    /// Notes that a user has got a pass. `time` is that of the log.
+    /// Records that a user was issued a pass. `time` is the log's time.
     pub fn note_use(&mut self, user: &str, time: Time) {
         if self.uses.len() < USERS_MAX || self.uses.contains_key(user) {
             self.uses.insert(user.to_owned(), time);
         }
     }
 
-    /// The uses since the last call.
+    /// Returns and clears the uses recorded since the last call.
     pub(crate) fn take_uses(&mut self) -> Vec<pb::User> {
         let uses = std::mem::take(&mut self.uses).into_iter();
         uses.map(|(name, time)| pb::User { name, used_at: time.0, ..Default::default() }).collect()
     }
 
-    /// All users by name, also with the uses that are not stored yet.
+    /// Lists all users by name, including last-use times that are not stored yet.
     pub(crate) fn list_users(&self, view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
         let mut list = users::list(view)?;
         for user in &mut list.users {

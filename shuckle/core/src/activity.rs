@@ -1,6 +1,6 @@
-//! What busy clients have reported of their last period, for `eggsctl top`.
+//! Activity that busy clients have reported for their latest period, for `eggsctl top`.
 //!
-//! Every client may report, so the list is bounded and never stored, as that of mounts is (RG-23).
+//! Any client may report, so the list is bounded and never stored, like the list of mounts (RG-23).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +13,16 @@ use crate::history::busiest::Busiest;
 use crate::machine::Stop;
 use crate::validate;
 
-/// The most clients that are listed. Reports of further ones are dropped.
+/// Maximum number of listed clients. Reports from further clients are dropped.
 const CLIENTS_MAX: usize = 4096;
-/// A report is listed for this long. A busy client has sent the next one by then.
+/// How long a report stays listed. A busy client sends its next report within this time.
 const LISTED_FOR: Duration = ACTIVITY_PERIOD.saturating_add(Duration::from_secs(1));
-// One answer has all reports: three texts of each, and numbers that take less than a fourth.
+// All reports must fit in one reply. Each has three strings, and numbers that take less space than a fourth
+// string.
 const _: () = assert!(CLIENTS_MAX * 4 * MOUNT_TEXT_BYTES_MAX <= MESSAGE_BYTES_MAX);
 
-/// The last report of each client with its time, by user and client: a user cannot replace the report of
-/// another.
+/// The latest report of each client, with its time. The key includes the user, so that one user cannot
+/// replace another's report.
 #[derive(Debug, Default)]
 pub(crate) struct Activities {
     reports: BTreeMap<(String, u64), (pb::Activity, Time)>,

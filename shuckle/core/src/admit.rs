@@ -1,4 +1,4 @@
-//! Which requests a host of the registry takes in, whatever the state of the registry is.
+//! Admission checks for registry requests, which do not depend on the registry's state.
 
 use bytes::Bytes;
 use eggs_proto::access::{Caller, Needs};
@@ -10,23 +10,24 @@ use eggs_proto::{ClusterId, RegistryError, ServiceError, Time, pb};
 
 use crate::sessions::WriteId;
 
-/// A request that was taken in.
+/// A request that passed admission.
 #[derive(Debug)]
 pub struct Admitted {
     pub op: Op,
-    /// Its header has the cluster secret.
+    /// Whether the request's header contains the cluster secret.
     pub has_secret: bool,
-    /// Only [`Op::is_open_to`] has let it in, so [`limited`](crate::limited) must narrow its answer.
+    /// Whether the request was admitted only through [`Op::is_open_to`], in which case
+    /// [`limited`](crate::limited) must filter the reply.
     pub is_limited: bool,
     pub write: WriteId,
 }
 
-/// Checks a request of `caller` (RG-8, RG-17). `cluster` is that of the host, once it is known. `observe`
-/// takes in the caller's time. If that is too far ahead to be believed, the request goes on without it,
-/// because the registry protects no instants.
+/// Checks a request from `caller` (RG-8, RG-17). `cluster` is this host's cluster, once it is known.
+/// `observe` is called with the caller's time. If that time is implausibly far ahead, the request proceeds
+/// without it, because the registry protects no instants.
 ///
 /// # Errors
-/// The answer to a request that is refused.
+/// The error to reply with if the request is refused.
 pub fn admit(
     request: pb::RegistryRequest,
     cluster: Option<ClusterId>,
@@ -42,7 +43,7 @@ pub fn admit(
     }
     let cluster = cluster.ok_or_else(pb::Error::no_cluster)?;
     let needs = op.needs();
-    // A stranger may not know the cluster yet.
+    // An unauthenticated caller may not know the cluster id yet.
     let is_greeting = needs == Needs::STRANGER && header.cluster_id.is_empty();
     if !is_greeting && header.cluster_id != cluster.0[..] {
         let clusters = match ClusterId::from_bytes(&header.cluster_id) {
@@ -88,7 +89,7 @@ pub fn admit(
     Ok(Admitted { write: WriteId::of(&header, &op), op, has_secret, is_limited })
 }
 
-/// The answer to `Whoami`.
+/// Builds the reply to `Whoami`.
 pub fn identity(caller: &Caller) -> pb::Identity {
     match caller {
         Caller::Anybody => pb::Identity::default(),
@@ -175,7 +176,7 @@ mod tests {
             known_version: 0,
             ..Default::default()
         })));
-        // People who mount do not have the secret.
+        // Users who mount the filesystem do not have the secret.
         assert!(is_let_in(Op::RegisterMount(pb::RegisterMount::default())));
     }
 

@@ -1,6 +1,6 @@
-//! Disks that are away: where they were, and when their repair begins.
+//! Offline disks: where they were, and when their repair begins.
 //!
-//! The chosen janitor decides that (ADR 0024), and reports it with its heartbeats.
+//! The chosen janitor decides when a repair begins (ADR 0024), and reports this in its heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use eggs_rules::doubt::DestructiveWork;
 
 use crate::health::Health;
 
-/// The last outlooks of a janitor, by disk.
+/// The latest repair outlooks reported by a janitor, by disk.
 #[derive(Debug, Default)]
 pub(crate) struct Outlooks {
     boot: u64,
@@ -18,7 +18,7 @@ pub(crate) struct Outlooks {
 }
 
 impl Health {
-    /// Takes in a valid heartbeat of a janitor. Only the chosen one has outlooks.
+    /// Records the outlooks in a valid janitor heartbeat. Only the chosen janitor sends any.
     pub(crate) fn note_outlooks(&mut self, op: &pb::RegisterJanitor) {
         if !op.outlooks.is_empty() || op.boot == self.outlooks.boot {
             let disks = op.outlooks.iter().map(|outlook| (outlook.block_service, *outlook)).collect();
@@ -26,8 +26,8 @@ impl Health {
         }
     }
 
-    /// Gives the disks that are away their outlooks, while the janitor that has reported them is alive and
-    /// chosen.
+    /// Adds repair outlooks to the offline disks in `map`, as long as the janitor that reported them is alive
+    /// and still chosen.
     pub(crate) fn add_outlooks(&self, map: &mut pb::ClusterMapReply) {
         if map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == self.outlooks.boot) {
             for info in map.block_services.iter_mut().filter(|info| is_away(info)) {
@@ -37,17 +37,17 @@ impl Health {
     }
 }
 
-/// Whether the disk is silent or lost, and was not given up: it may come back.
+/// Returns whether the disk is stale or lost but not written off, so that it may still come back.
 pub fn is_away(info: &pb::BlockServiceInfo) -> bool {
     info.flags & (flags::STALE | flags::LOST) != 0 && info.flags & flags::DECOMMISSIONED == 0
 }
 
-/// The machine of a disk. Daemons of earlier versions report only their address.
+/// Returns the host of a disk. Older daemons report only their address.
 pub fn host(info: &pb::BlockServiceInfo) -> &str {
     if info.host.is_empty() { address::host(&info.address) } else { &info.host }
 }
 
-/// `eggs3:/disks/0`.
+/// Formats the location of a disk, as in `eggs3:/disks/0`.
 pub fn place(info: &pb::BlockServiceInfo) -> String {
     if flags::is_bucket(info.flags) {
         return info.path.clone();
@@ -56,13 +56,13 @@ pub fn place(info: &pb::BlockServiceInfo) -> String {
     format!("{}:{path}", host(info))
 }
 
-/// Whether the janitor has said that it will not give up this disk by itself.
+/// Returns whether the janitor has reported that it will not write off this disk automatically.
 pub fn awaits_decision(info: &pb::BlockServiceInfo) -> bool {
     info.repair.is_some_and(|outlook| outlook.hold() != pb::RepairHold::None)
 }
 
-/// When the repair of these disks begins, or why it does not. `None` if none of them is away, and until the
-/// janitor has reported.
+/// Describes when the repair of these disks begins, or why it does not. Returns `None` if none of them is
+/// offline, or if the janitor has not reported yet.
 pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Option<String> {
     if !disks.iter().any(|info| is_away(info) && !flags::is_bucket(info.flags)) || map.listening {
         return None;

@@ -1,10 +1,10 @@
-//! The registry's part in backups.
+//! The registry's role in backups.
 //!
-//! - `rows` reads what a backup has of the registry. [`restored`](crate::restored) makes a new registry of
-//!   that.
-//! - `settings` stores what people ask for.
-//! - `reports` passes on what the chosen janitor reports.
-//! - `summary` says from the map how old each backup is, for all who show that.
+//! - `rows` reads the registry rows that go into a backup. [`restored`](crate::restored) builds a new
+//!   registry from them.
+//! - `settings` stores what admins request.
+//! - `reports` relays the chosen janitor's reports.
+//! - `summary` computes the age of each backup from the map, for every component that displays it.
 
 pub(crate) mod reports;
 mod rows;

@@ -1,9 +1,9 @@
-//! Logins and invitations end with the cluster secret under which they were made (RG-27).
+//! Ties logins and invitations to the cluster secret under which they were created (RG-27).
 //!
-//! People replace the secret when others may have read it. With the old one, those others may have made a
-//! login or an invitation for themselves, and either would get them the new secret. So the registry knows the
-//! secret of a login, and the number of an invitation, by a hash that also depends on the cluster's
-//! certificate authority. The authority follows from the cluster secret.
+//! Operators replace the secret when it may have leaked. With the old secret, an attacker could have created
+//! a login or an invitation, and either would reveal the new secret. The registry therefore identifies a
+//! login's secret, and an invitation's number, by a hash that also depends on the cluster's certificate
+//! authority. The authority is derived from the cluster secret.
 
 use bytes::Bytes;
 use eggs_proto::pb::GetAccessKey;
@@ -11,8 +11,8 @@ use eggs_proto::pb::registry_request::Op;
 
 use crate::validate::{HASH_BYTES, SHOWN_SECRET_BYTES_MAX};
 
-/// Binds a request that makes or shows a login or an invitation to the cluster's `authority`. Call this once
-/// for each request, before the registry decides about it.
+/// Binds a request that creates or presents a login or an invitation to the cluster's `authority`. Call this
+/// once per request, before the registry processes it.
 pub fn bind_to_secret(op: &mut Op, authority: &[u8; 32]) {
     match op {
         Op::AddUser(op) => bind_hash(&mut op.secret_hash, authority),
@@ -26,12 +26,13 @@ pub fn bind_to_secret(op: &mut Op, authority: &[u8; 32]) {
     }
 }
 
-/// What the registry uses instead of the secret or number with this hash.
+/// Returns the value that the registry uses in place of the secret or number with this hash.
 fn bound(hash: &[u8], authority: &[u8; 32]) -> blake3::Hash {
     blake3::keyed_hash(authority, hash)
 }
 
-/// If it is too long, it stays as it is, and the registry refuses it.
+/// Binds a presented secret or number. A value that is too long is left unchanged, so that the registry
+/// refuses it.
 fn bind_shown(shown: &mut Bytes, authority: &[u8; 32]) {
     if shown.len() <= SHOWN_SECRET_BYTES_MAX {
         let bound = bound(blake3::hash(shown).as_bytes(), authority);
@@ -39,8 +40,8 @@ fn bind_shown(shown: &mut Bytes, authority: &[u8; 32]) {
     }
 }
 
-/// The request has the hash of what will be shown later. It gets the hash of what [`bind_shown`] will make of
-/// that. If it is malformed, it stays as it is, and the registry refuses it.
+/// Replaces the hash of a value that will be presented later with the hash of what [`bind_shown`] will turn
+/// that value into. A malformed hash is left unchanged, so that the registry refuses it.
 fn bind_hash(hash: &mut Bytes, authority: &[u8; 32]) {
     if hash.len() == HASH_BYTES {
         let bound = bound(hash, authority);
@@ -67,7 +68,7 @@ mod tests {
     const NEW: [u8; 32] = [2; 32];
     const SHOWN: &[u8] = b"the secret of a login, or the number of an invitation";
 
-    /// Asks a registry whose cluster has this authority. Returns the code of its error, or 0.
+    /// Sends a request to a registry whose cluster has this authority. Returns the error code, or 0.
     fn ask(table: &mut MemoryTable, authority: &[u8; 32], mut op: Op) -> u32 {
         bind_to_secret(&mut op, authority);
         let step = match &op {
@@ -94,7 +95,7 @@ mod tests {
         }
     }
 
-    /// A login and an invitation are shown.
+    /// Builds requests that present `shown` as a login and as an invitation.
     fn show(shown: &[u8]) -> [Op; 2] {
         let shown = Bytes::copy_from_slice(shown);
         let login = pb::GetPass { name: "eve".to_owned(), secret: shown.clone() };

@@ -1,7 +1,8 @@
-//! Buckets as block services. A bucket has no state on a host, so several hosts may serve it: the exception
-//! to RG-3.
+//! Buckets as block services. A bucket keeps no state on a host, so several hosts may serve it. This is the
+//! exception to RG-3.
 //!
-//! The map has the address of one host that reaches it, as for a disk, and lists the others beside it.
+//! As for a disk, the map shows the address of one host that can reach the bucket. The other hosts are listed
+//! separately.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,11 @@ use crate::health::Health;
 use crate::machine::{Stop, conflict};
 use crate::{level, schema};
 
-/// Hosts that are listed for one bucket.
+/// Maximum number of hosts listed for one bucket.
 const HOSTS_MAX: usize = 256;
 
-/// For each bucket, the addresses that report it, when each has last done so, and whether it reaches it.
+/// For each bucket, the addresses that report it, with the time of the last report and whether that host can
+/// reach the bucket.
 #[derive(Debug, Default)]
 pub(crate) struct BucketHosts(BTreeMap<BlockServiceId, BTreeMap<String, (Time, bool)>>);
 
@@ -29,7 +31,7 @@ impl BucketHosts {
         others.map(|(address, &(_, works))| (address, works))
     }
 
-    /// Those that reach it, beside `listed`.
+    /// Returns the hosts other than `listed` that can reach the bucket.
     pub fn others(&self, id: BlockServiceId, listed: &str, now: Time) -> Vec<String> {
         self.beside(id, listed, now).filter(|(_, works)| *works).map(|(address, _)| address.clone()).collect()
     }
@@ -40,8 +42,8 @@ impl BucketHosts {
 }
 
 impl Health {
-    /// RG-3: a bucket may move to another address, but not while a host serves it at the old one. Each would
-    /// lack what the other gets.
+    /// RG-3: a bucket may move to another address, but not while a host still serves it at the old one. Each
+    /// copy would miss the writes to the other.
     pub(crate) fn one_bucket(
         &self,
         view: &dyn Table,
@@ -69,7 +71,7 @@ impl Health {
         }
     }
 
-    /// Notes a host's report about a bucket. Returns whether it is the one that the map shows.
+    /// Records a host's report about a bucket. Returns whether the map should show this report.
     pub(crate) fn speaks_for_bucket(
         &mut self,
         address: &str,
@@ -83,7 +85,7 @@ impl Health {
         if hosts.len() < HOSTS_MAX {
             hosts.insert(address.to_owned(), (now, works));
         }
-        // Another host takes over before the bucket is stale.
+        // Let another host take over before the bucket becomes stale.
         let is_followed = |last_seen| now.since(last_seen) > STALE_AFTER / 2;
         self.services.get(&id).is_none_or(|shown| {
             shown.address == address
@@ -93,8 +95,8 @@ impl Health {
     }
 }
 
-/// Refuses a new block service that does not fit the others. Spans in a bucket have no parity, so no disk may
-/// have its class.
+/// Refuses a new block service that conflicts with existing ones. Spans in a bucket have no parity, so a disk
+/// must not share a bucket's storage class.
 pub(crate) fn admit(view: &dyn Table, new: &pb::BlockServiceReport) -> Result<(), Stop> {
     if new.storage_class != u32::from(CLASS_CLOUD) {
         return Ok(());

@@ -1,5 +1,5 @@
-//! The caches that hosts serve to their peers. They are known only from their heartbeats, and a caller sees
-//! those of its own login (CA-4).
+//! The caches that hosts serve to their peers. The registry knows them only from heartbeats, and a caller
+//! sees only the caches of its own login (CA-4).
 
 use std::collections::BTreeMap;
 
@@ -12,23 +12,23 @@ use crate::health::{Health, Step};
 use crate::machine::{Stop, founding};
 use crate::{schema, validate};
 
-/// The most caches of all logins, and of one.
+/// Maximum number of caches across all logins. `OF_GROUP_MAX` is the limit for one login.
 const CACHES_MAX: usize = 16_384;
 const OF_GROUP_MAX: usize = 4096;
-/// The group of everybody in an open cluster. It must not be that of the operators after the cluster is
-/// closed.
+/// The group of all callers in an open cluster. It must differ from the group that operators have once the
+/// cluster is closed.
 const OPEN: u64 = u64::MAX;
-/// The group of those who have the cluster secret, or run its daemons. The numbers of users begin with 1.
+/// The group of callers that have the cluster secret or run its daemons. User numbers start at 1.
 const OPERATORS: u64 = 0;
 
-/// By group and address, with the time of the last heartbeat.
+/// The caches by group and address, each with the time of its last heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct Caches(BTreeMap<(u64, String), (pb::PeerCache, Time)>);
 
-/// Replaces what the caller says of itself by what its port knows.
+/// Overwrites the user named in the request with the identity that the port authenticated.
 pub(crate) fn bind(op: &mut pb::ListCaches, caller: &Caller) {
     op.user = match caller {
-        // Whoever is neither a user nor an operator is not found, and so refused.
+        // A caller that is neither a user nor an operator fails the later user lookup, and is refused.
         Caller::Known { name, role, .. }
             if *role < Role::Admin || *role == Role::Admin && names::user_name(name) =>
         {
@@ -38,7 +38,8 @@ pub(crate) fn bind(op: &mut pb::ListCaches, caller: &Caller) {
     };
 }
 
-/// What the caches of a group know of each other. It says nothing of the cluster secret.
+/// Derives the secret with which the caches of a group authenticate each other. The result reveals nothing
+/// about the cluster secret.
 pub fn group_secret(cluster_secret: &[u8], group: u64) -> [u8; 32] {
     blake3::derive_key("EggsFS 2026-12-28 secret of peers", &[cluster_secret, &group.to_le_bytes()].concat())
 }

@@ -1,10 +1,10 @@
-//! Handles stores and disks that claim a place which another process may still have.
+//! Handles stores and disks that register under an identity that another process may still be using.
 //!
-//! A store or disk that registers from another address than before has either moved, or is a copy of one that
-//! still runs. The two look the same until the process at the old address speaks again (then there is a
-//! copy), or has been silent for [`STALE_AFTER`] (then it has moved). A copy is refused for good
-//! (`Conflict`). Before that is known, the caller must wait (`MayStillRun`). So a cluster whose hosts all
-//! have new addresses starts by itself.
+//! A store or disk that registers from a new address has either moved, or is a copy of one that is still
+//! running. The two cases look the same until the process at the old address reports again (a copy), or has
+//! been silent for [`STALE_AFTER`] (a move). A copy is refused permanently (`Conflict`). Until the case is
+//! clear, the caller must wait (`MayStillRun`). This lets a cluster start without intervention after all its
+//! hosts got new addresses.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,19 @@ use eggs_proto::{RegistryError, ServiceError, Time, pb};
 use crate::machine::conflict;
 use crate::validate::STORES_MAX;
 
-/// All stores and disks of the largest cluster may have moved at once.
+/// Large enough for all stores and disks of the largest cluster to move at the same time.
 const CLAIMS_MAX: usize = BLOCK_SERVICES_MAX + STORES_MAX;
 
-/// The process that has the claimed place.
+/// The process that currently has the claimed identity.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Taken {
-    /// When it was last heard of; unset if not since the registry started.
+    /// When the process last reported. Unset if it has not reported since the registry started.
     pub last_seen: Time,
     /// Whether there are certainly two processes.
     pub copy: bool,
-    /// The places of both, in words.
+    /// Human-readable description of where the two processes are.
     pub text: String,
-    /// The mistake if both exist.
+    /// Description of the operator's mistake, used if both processes exist.
     pub fault: &'static str,
 }
 
@@ -36,15 +36,15 @@ struct Claim {
     last: Time,
 }
 
-/// The id of a store or disk, and the start of its process.
+/// The id of a store or disk, and the boot id of its process.
 pub(crate) type Claimant = (u64, u64);
 
-/// When each claimant first asked.
+/// When each claimant first tried to register.
 #[derive(Debug, Default)]
 pub(crate) struct Claims(BTreeMap<Claimant, Claim>);
 
 impl Claims {
-    /// The error for a claimant whose place is taken.
+    /// Returns the error for a claimant whose identity is in use.
     pub fn refuse(&mut self, claimant: Claimant, taken: &Taken, now: Time) -> pb::Error {
         let since = self.since(claimant, now);
         if taken.copy || taken.last_seen > since {
@@ -53,7 +53,7 @@ impl Claims {
         RegistryError::MayStillRun.with(&taken.text)
     }
 
-    /// The claimant has its place.
+    /// Forgets the claim once the claimant has registered successfully.
     pub fn settle(&mut self, claimant: Claimant) {
         self.0.remove(&claimant);
     }

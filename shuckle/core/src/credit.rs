@@ -1,9 +1,9 @@
-//! The keeper of quotas: it gives shards and the coordinator credit for what they add to a tree (ADR 0076).
+//! The quota keeper, which grants shards and the coordinator credit for what they add to a tree (ADR 0076).
 //!
-//! For each quota it has an *estimate*: the last exact count, plus all credit that had not ended when that
-//! count began. It grants while the estimate stays under the quota's ceiling (QU-1). Only a count lowers the
-//! estimate, and only one that began after the write was asked for refuses it (QU-2). All of this is in the
-//! leader's memory.
+//! The keeper maintains an *estimate* for each quota: the last exact count, plus all credit that had not
+//! expired when that count began. It grants credit while the estimate stays under the quota's ceiling (QU-1).
+//! Only a count lowers the estimate, and a write is refused only on the basis of a count that began after the
+//! write was requested (QU-2). All of this state lives in the leader's memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,31 +18,31 @@ use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use crate::machine::Stop;
 use crate::{Health, schema};
 
-/// Credit that ends within one such step is booked together, a whole step late: a command's instant is a
-/// little after its leader's check.
+/// Granularity of bookings. Credit that expires within the same step is booked together, and one whole step
+/// late, because a command's instant is slightly later than its leader's check.
 const STEP_NS: u64 = 100_000_000;
-/// Of one quota. Beyond this, the oldest are joined.
+/// Maximum number of bookings per quota. Beyond this, the oldest are merged.
 const BOOKINGS_MAX: usize = 64;
-/// Reserves under one quota. Further holds are refused.
+/// Maximum number of reserves per quota. Further write delegations are refused.
 const HOLDERS_MAX: usize = 4096;
 /// Beyond this, quotas without recent credit are forgotten.
 const ACCOUNTS_MAX: usize = 16_384;
-/// Counts that run at once.
+/// Maximum number of concurrent counts.
 const COUNTS_MAX: usize = 16;
-/// Spare credit is this part of the room, and at most [`SPARE_MAX`].
+/// Spare credit is the remaining quota divided by this number, and at most [`SPARE_MAX`].
 const SPARE_PARTS: u64 = 16;
 const SPARE_MAX: Amount = Amount { bytes: 256 << 20, entries: 4096 };
-/// A tree in use is counted this often, to find what has grown without credit.
+/// Interval at which a tree in use is recounted, to detect growth that happened without credit.
 const COUNT_EVERY: Duration = Duration::from_secs(30);
-/// Writers wait for the successor of a count of this age, but for no longer than [`PATIENCE`]: a shard may be
-/// away.
+/// Once a count is this old, writers wait for a new one. They wait no longer than [`PATIENCE`], because a
+/// shard may be offline.
 const OUTDATED_AFTER: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// An exact count of a tree.
 #[derive(Debug, Clone, Copy)]
 struct Count {
-    /// It includes every change up to this instant.
+    /// The count includes every change up to this instant.
     began: Time,
     quota: pb::Quota,
     used: Amount,
@@ -57,23 +57,23 @@ enum Verdict {
 #[derive(Debug, Default)]
 struct Account {
     count: Option<Count>,
-    /// The credit that the count may lack, by when it ends.
+    /// Granted credit that the count may not include, by expiry time.
     bookings: BTreeMap<Time, Amount>,
-    /// The leases with a reserve, and when each reserve ends.
+    /// The leases that have a reserve, with the expiry time of each reserve.
     holders: BTreeMap<u64, Time>,
     is_due: bool,
     /// When the running count began.
     counting: Option<Time>,
     outdated_since: Option<Time>,
-    /// When a writer last had to wait for the credit of others.
+    /// When a writer last had to wait for credit held by others.
     awaited_at: Time,
     asked_at: Time,
 }
 
-/// The credit of all quotas. Times are those of the hybrid clock.
+/// The credit of all quotas. Times are on the hybrid clock.
 #[derive(Debug)]
 pub struct Keeper {
-    /// No count begins before the credit of former keepers has ended (QU-3).
+    /// No count begins before this time, when the credit granted by earlier keepers has expired (QU-3).
     opens_at: Time,
     accounts: BTreeMap<InodeId, Account>,
     counts: usize,
@@ -104,7 +104,7 @@ impl Account {
         let Some(count) = self.count else { return self.count_first() };
         let is_fresh = count.began >= since;
         let quota = if is_fresh { count.quota } else { wanted.quota.unwrap_or_default() };
-        // A tree may have grown without credit while it had other limits.
+        // The tree may have grown without credit while it had different limits.
         let is_outdated = now.since(count.began) > OUTDATED_AFTER || quota.limit() != count.quota.limit();
         if is_outdated && !is_fresh && now.since(*self.outdated_since.get_or_insert(now)) < PATIENCE {
             return self.count_first();
@@ -121,13 +121,14 @@ impl Account {
         if wanted.lease != 0 || !quota.limited(amount).fits(room) {
             return Verdict::Full(pb::FullQuota { quota: Some(quota), room: Some(room) });
         }
-        // Only credit is in the way. What became of it shows in a count after its end.
+        // Only outstanding credit blocks the request. A count after that credit expires will show how much
+        // was used.
         self.awaited_at = now;
         self.is_due |= self.bookings.keys().chain(self.holders.values()).any(|&until| until <= now);
         Verdict::Wait
     }
 
-    /// The most that the tree may hold for this request, and the room that the request needs.
+    /// Returns the maximum usage allowed for this request, and the amount that the request needs.
     fn demand(&self, wanted: &pb::WantedCredit, quota: &pb::Quota) -> (Amount, Amount) {
         let amount = wanted.amount.unwrap_or_default();
         match wanted.lease {
@@ -135,12 +136,12 @@ impl Account {
             0 => (quota.ceiling(), amount),
             lease if self.holders.contains_key(&lease) => (quota.limit(), Amount { bytes: 1, entries: 1 }),
             _ if self.holders.len() >= HOLDERS_MAX => (Amount::ZERO, RESERVE),
-            // Without a margin, the first write would end the hold.
+            // Add a margin, because otherwise the first write would end the write delegation.
             _ => (quota.limit(), RESERVE.plus(RESERVE.part(4))),
         }
     }
 
-    /// Books what was wanted, and returns the spare credit that comes with it.
+    /// Books the requested credit, and returns the spare credit granted along with it.
     fn grant(&mut self, wanted: &pb::WantedCredit, until: Time, now: Time) -> Amount {
         let ends_at = Time((until.0 / STEP_NS).saturating_add(2).saturating_mul(STEP_NS));
         if wanted.lease != 0 {
@@ -157,7 +158,7 @@ impl Account {
             Amount::ZERO
         };
         self.book(ends_at, amount.plus(spare));
-        // A count ahead of time spares writers the wait for one.
+        // Count ahead of time, so that writers do not have to wait for a count.
         let has_ended = self.bookings.keys().next().is_some_and(|&until| until <= now);
         let is_half_used = !self.open().fits(limit.minus(count.used).part(2));
         self.is_due |=
@@ -178,15 +179,16 @@ impl Account {
 }
 
 impl Keeper {
-    /// Of a leader that has led since this instant.
+    /// Creates the keeper for a store that has been the leader since `leads_since`.
     pub fn new(leads_since: Time) -> Keeper {
         let opens_at = leads_since.saturating_add(CREDIT_LIFETIME + CLOCK_OFFSET_MAX);
         Keeper { opens_at, accounts: BTreeMap::new(), counts: 0 }
     }
 
-    /// Answers the wishes of a request. `None`: run the counts of [`Keeper::begin_count`], and ask again.
+    /// Answers a request for credit. If this returns `None`, run the counts from [`Keeper::begin_count`] and
+    /// call it again.
     ///
-    /// `confirmed`: this store was still the leader at some moment after that instant.
+    /// This store must have been confirmed as the leader at some moment after `confirmed`.
     pub fn ask(&mut self, op: &pb::TakeCredit, confirmed: Time, now: Time) -> Option<pb::Credits> {
         if self.accounts.len() >= ACCOUNTS_MAX {
             self.accounts
@@ -214,15 +216,15 @@ impl Keeper {
         self.accounts.entry(InodeId(wanted.quota.unwrap_or_default().directory)).or_default()
     }
 
-    /// The reserves of a lease end now.
+    /// Expires the reserves of a lease immediately.
     pub fn end_lease(&mut self, lease: u64, now: Time) {
         for until in self.accounts.values_mut().filter_map(|account| account.holders.get_mut(&lease)) {
             *until = now.min(*until);
         }
     }
 
-    /// A directory that the caller must count, including every change up to `now`. Then it calls
-    /// [`Keeper::end_count`].
+    /// Returns a directory that the caller must count, including every change up to `now`. The caller then
+    /// calls [`Keeper::end_count`].
     pub fn begin_count(&mut self, op: &pb::TakeCredit, now: Time) -> Option<InodeId> {
         if now < self.opens_at || self.counts >= COUNTS_MAX {
             return None;
@@ -241,7 +243,8 @@ impl Keeper {
         None
     }
 
-    /// `found` is `None` if the count has failed. A count that a former keeper began is ignored.
+    /// Records the result of a count. `found` is `None` if the count failed. A count that an earlier keeper
+    /// began is ignored.
     pub fn end_count(&mut self, directory: InodeId, began: Time, found: Option<(pb::Quota, Amount)>) {
         let Some(account) = self.accounts.get_mut(&directory).filter(|it| it.counting == Some(began)) else {
             return;
@@ -258,15 +261,16 @@ impl Keeper {
 }
 
 impl Health {
-    /// `steady` is the time of the heartbeats, and `now` that of the hybrid clock.
+    /// Returns the keeper, creating it on first use. `steady` is on the heartbeat clock, and `now` is on the
+    /// hybrid clock.
     pub fn keeper(&mut self, steady: Time, now: Time) -> &mut Keeper {
         let led_for = steady.0.saturating_sub(self.started_at.0);
         self.keeper.get_or_insert_with(|| Keeper::new(Time(now.0.saturating_sub(led_for))))
     }
 }
 
-/// The command that makes the map say that there are quotas. `None`: it does so already, or the cluster's
-/// level is too low.
+/// Returns the command that marks the cluster as having quotas in the map. Returns `None` if it is already
+/// marked, or if the cluster's level is too low.
 ///
 /// # Errors
 /// If the table cannot be read.

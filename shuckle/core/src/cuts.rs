@@ -1,12 +1,12 @@
-//! Finds hosts that run and do not reach each other (RG-30).
+//! Detects network cuts: hosts that are running but cannot reach each other (RG-30).
 //!
-//! There are two signs. A store reports the stores of its groups from which nothing arrives. And a daemon
-//! that does not reach the leader of the registry has its heartbeats passed on, which is the only sign for a
-//! host that has nothing but disks.
+//! There are two signs of a cut. First, a store reports the stores in its groups from which it receives
+//! nothing. Second, a daemon that cannot reach the registry's leader has its heartbeats forwarded, which is
+//! the only sign for a host that has only disks.
 //!
-//! A host that dies, hangs or starts gives the same signs for some seconds. So a sign counts only when it has
-//! lasted for [`CUT_AFTER`], while the heartbeats of both hosts kept coming. A new leader has seen no sign
-//! for that long, so it only suspects a cut.
+//! A host that dies, hangs or starts shows the same signs for a few seconds. A sign therefore only counts
+//! once it has lasted for [`CUT_AFTER`] while both hosts kept sending heartbeats. A new leader has not
+//! observed any sign for that long, so it can only suspect a cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,17 +18,18 @@ use pb::registry_request::Op;
 use crate::health::Health;
 use crate::validate;
 
-/// A store that is silent for this long is away, so no shorter silence looks like a cut.
+/// How long a sign must last to count as a cut. A store that is silent for this long is offline, so a shorter
+/// silence is never mistaken for a cut.
 const CUT_AFTER: Duration = STALE_AFTER;
-/// The longest time that a new leader suspects a cut: it waits for the first heartbeats, then watches a sign
-/// for `CUT_AFTER`.
+/// Maximum time for which a new leader suspects a cut. It first waits for heartbeats, then watches a sign for
+/// `CUT_AFTER`.
 pub const SUSPECTING_MAX: Duration = STALE_AFTER.saturating_mul(3);
-/// Cuts in the map.
+/// Maximum number of cuts in the map.
 const CUTS_MAX: usize = 64;
-/// Cuts that are named one by one.
+/// Maximum number of cuts listed individually in a message.
 const NAMED_MAX: usize = 4;
 
-/// Heartbeats in a row, each of which came before its daemon counted as away.
+/// Consecutive heartbeats, each of which arrived before its daemon was considered offline.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     first: Time,
@@ -36,7 +37,7 @@ struct Run {
 }
 
 impl Run {
-    /// The run that a heartbeat continues or begins.
+    /// Extends `before` with a heartbeat at `now`, or starts a new streak.
     fn until(before: Option<Run>, now: Time) -> Run {
         let before = before.filter(|before| Health::fresh(before.last, now));
         Run { first: before.map_or(now, |before| before.first), last: now }
@@ -47,7 +48,7 @@ impl Run {
     }
 }
 
-/// What the heartbeats of one start of a store say of the network.
+/// Network connectivity, as reported by the heartbeats of a store since it started.
 #[derive(Debug, Clone)]
 pub(crate) struct Hearing {
     alive: Run,
@@ -64,12 +65,12 @@ impl Hearing {
     }
 }
 
-/// The daemons whose heartbeats are passed on: host and run, by address.
+/// The daemons whose heartbeats are being forwarded: host and streak, by address.
 #[derive(Debug, Default)]
 pub(crate) struct Detours(BTreeMap<String, (String, Run)>);
 
 impl Health {
-    /// Takes in that another replica has passed on a request that was [admitted](crate::admit()).
+    /// Records that another replica forwarded a request that was [admitted](crate::admit()).
     pub fn passed_on(&mut self, op: &Op, now: Time) {
         let Some((address, host)) = sender(op) else { return };
         let detours = &mut self.detours.0;
@@ -81,27 +82,27 @@ impl Health {
         }
     }
 
-    /// Takes in that such a request has come from its daemon itself. A busy leader misses some heartbeats,
-    /// which are then passed on.
+    /// Records that a heartbeat came directly from its daemon. This resets the streak, because a busy leader
+    /// misses some heartbeats, which are then forwarded.
     pub fn came_directly(&mut self, op: &Op) {
         if let Some((address, _)) = sender(op) {
             self.detours.0.remove(address);
         }
     }
 
-    /// The cuts for the map, in order.
+    /// Returns the sorted cuts for the map.
     pub(crate) fn cuts(&self, now: Time) -> Vec<pb::Cut> {
         self.signs(CUT_AFTER, now)
     }
 
-    /// Whether this leader is too new to tell if the signs that it sees are of a cut.
+    /// Returns whether this leader sees signs of a cut but is too new to confirm it.
     pub(crate) fn suspects_cut(&self, now: Time) -> bool {
         now.since(self.started_at) < SUSPECTING_MAX
             && !self.signs(Duration::ZERO, now).is_empty()
             && self.cuts(now).is_empty()
     }
 
-    /// The signs that have lasted for `time`.
+    /// Returns the signs of cuts that have lasted for `time`.
     fn signs(&self, time: Duration, now: Time) -> Vec<pb::Cut> {
         let mut cuts: BTreeSet<(&str, &str)> = BTreeSet::new();
         for deaf in self.stores.keys().filter_map(|&id| self.heard(id, now)) {
@@ -122,7 +123,7 @@ impl Health {
     }
 }
 
-/// The address and the host of a heartbeat.
+/// Returns the address and host of a heartbeat's sender.
 fn sender(op: &Op) -> Option<(&String, &String)> {
     match op {
         Op::RegisterStore(op) => Some((&op.address, &op.host)),
@@ -131,7 +132,8 @@ fn sender(op: &Op) -> Option<(&String, &String)> {
     }
 }
 
-/// `h1 does not reach h2, h2 does not reach h1`. `None`: the map has no cuts.
+/// Describes the cuts, as in `h1 does not reach h2, h2 does not reach h1`. Returns `None` if the map has no
+/// cuts.
 pub fn words(map: &pb::ClusterMapReply) -> Option<String> {
     let named = map.cuts.iter().take(NAMED_MAX).map(|cut| format!("{} does not reach {}", cut.from, cut.to));
     let named = named.collect::<Vec<_>>().join(", ");

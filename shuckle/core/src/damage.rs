@@ -32,13 +32,13 @@ pub(crate) fn is_recorded(view: &dyn Table, block: &pb::BadBlock) -> Result<bool
     Ok(row(view, block)?.is_some())
 }
 
-/// The number of recorded blocks of each disk that has some.
+/// Returns the number of recorded bad blocks for each disk that has any.
 pub(crate) fn counts(view: &dyn Table) -> Result<BTreeMap<BlockServiceId, usize>, TableError> {
     let rows = schema::block_services(view)?.into_iter().filter(|(_, row)| row.bad_blocks > 0);
     Ok(rows.map(|(id, row)| (id, row.bad_blocks as usize)).collect())
 }
 
-/// The part of a report that would change the record.
+/// Returns the part of a report that would change the record.
 pub(crate) fn news(view: &dyn Table, op: &pb::ReportBlocks) -> Result<pb::ReportBlocks, TableError> {
     let mut disks = Disks::default();
     let mut blocks = Vec::new();
@@ -82,7 +82,7 @@ pub(crate) fn record(tx: &mut Tx<'_>, time: Time, op: &pb::ReportBlocks) -> Resu
         if is_recorded(tx, block)? {
             continue;
         }
-        // Each disk can have one row, whose repair then starts the scrub.
+        // Every disk may record at least one block, because repairing that block starts the scrub.
         if is_full(disk) || recorded >= REPORTED_MAX && disk.bad_blocks > 0 {
             disk.unlisted_blocks = disk.unlisted_blocks.saturating_add(1);
             continue;
@@ -148,12 +148,12 @@ pub(crate) fn forget_disk(tx: &mut Tx<'_>, disk: BlockServiceId) -> Result<(), T
     of_disk(tx, disk)?.iter().try_for_each(|block| tx.delete(key(block)))
 }
 
-/// The rows of the disks that one request is about.
+/// The rows of the disks that one request touches.
 #[derive(Default)]
 struct Disks(BTreeMap<u64, Option<pb::BlockServiceRow>>);
 
 impl Disks {
-    /// `None`: the disk of the block was forgotten.
+    /// Returns the row of the block's disk, or `None` if the disk was forgotten.
     fn get(
         &mut self,
         view: &dyn Table,
@@ -168,7 +168,8 @@ impl Disks {
         Ok(row.as_mut())
     }
 
-    /// Once the recorded blocks of a disk are repaired, a scrub finds those that were only counted.
+    /// Writes the rows back. Once a disk's recorded blocks are repaired, starts a scrub to find the blocks
+    /// that were only counted.
     fn store(self, tx: &mut Tx<'_>, time: Time) -> Result<(), TableError> {
         for (id, row) in self.0 {
             let Some(mut row) = row else { continue };

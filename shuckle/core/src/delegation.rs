@@ -1,7 +1,7 @@
-//! What users manage without an admin of the cluster: their own access keys, and the grants in the
-//! directories whose admins they are (RG-42).
+//! Self-service operations that need no cluster admin: users manage their own access keys, and the grants in
+//! directories that they administer (RG-42).
 //!
-//! They leave half of each table to the cluster's admins.
+//! Self-service can fill only half of each table. The other half is reserved for cluster admins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,11 @@ use crate::grants::{self, ALL_GRANTS_MAX, AREAS_MAX};
 use crate::machine::{Stop, founding};
 use crate::{schema, user_groups, users};
 
-/// A user makes no more keys when it has this many.
+/// A user that has this many keys cannot create more.
 const OWN_KEYS_MAX: usize = 16;
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
-/// Fills in what a limited caller may not choose.
+/// Fills in the fields that a limited caller is not allowed to choose.
 pub(crate) fn bind(op: &mut Op, caller: &Caller) {
     match op {
         Op::ListAccessKeys(op) if op.user.is_empty() => op.user = caller.name().to_string(),
@@ -30,8 +30,8 @@ pub(crate) fn bind(op: &mut Op, caller: &Caller) {
     }
 }
 
-/// The secret of a key follows from its id. A user who could choose the id would learn the secret of a
-/// removed key of somebody else.
+/// Derives a key id from the user and the requested id. A key's secret is derived from its id, so a user who
+/// could choose the id would learn the secret of another user's removed key.
 fn own_id(user: &str, asked: &str) -> String {
     let hash =
         blake3::derive_key("EggsFS 2026-12-31 ids of own access keys", format!("{user}:{asked}").as_bytes());
@@ -39,7 +39,7 @@ fn own_id(user: &str, asked: &str) -> String {
     ACCESS_KEY_PREFIX.chars().chain(digits).take(ACCESS_KEY_BYTES).collect()
 }
 
-/// Refuses what a limited caller may not do with keys and grants.
+/// Refuses key and grant operations that a limited caller is not allowed to perform.
 pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), Stop> {
     match op {
         Op::AddAccessKey(op) => check_new_key(view, &op.key.clone().unwrap_or_default(), caller),
@@ -53,8 +53,8 @@ pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), St
     }
 }
 
-/// Returns the row of the caller, if `name` is its name. Its pass may be a few seconds older than a new user
-/// with that name.
+/// Returns the caller's row, if the caller is named `name`. The id is compared too, because the caller's pass
+/// may be a few seconds older than a new user with the same name.
 fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, Stop> {
     let row = if caller.user() == Some(name) { schema::user(view, name)? } else { None };
     let why =
@@ -107,7 +107,8 @@ fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(
     Ok(())
 }
 
-/// Keeps the grants that the caller may change. `areas` has what the tops of their areas list.
+/// Keeps only the grants that the caller may change. `areas` maps the top directory of each area to the areas
+/// that it lists.
 pub fn managed_grants(mut all: pb::Grants, caller: &Caller, areas: &BTreeMap<u64, Vec<u64>>) -> pb::Grants {
     all.areas.retain(|area| {
         let listed = areas.get(&area.directory).map_or(&[][..], Vec::as_slice);

@@ -11,14 +11,14 @@ use crate::machine::Stop;
 use crate::{backups, disk_scrubs, schema, targets, validate};
 
 impl Health {
-    /// Checks what is known only from heartbeats.
+    /// Checks the conditions for a flag change that are known only from heartbeats.
     pub(crate) fn set_flags(&self, view: &dyn Table, op: &pb::SetFlags, now: Time) -> Result<Step, Stop> {
         validate::set_flags(op)?;
         rows(view, op)?;
         let map = self.map(view, now, false)?;
         let mut op = op.clone();
         if op.is_write_off {
-            // The janitor's map may be older than the return of a disk.
+            // A disk may have come back since the janitor fetched its map.
             let is_silent = |info: &pb::BlockServiceInfo| info.flags & (STALE | LOST) != 0;
             op.block_services
                 .retain(|&id| map.block_services.iter().any(|info| info.id == id && is_silent(info)));
@@ -31,7 +31,7 @@ impl Health {
     }
 }
 
-/// RG-2.
+/// Applies a flag change (RG-2).
 pub(crate) fn apply(tx: &mut Tx<'_>, time: Time, op: &pb::SetFlags) -> Result<Reply, Stop> {
     validate::set_flags(op)?;
     backups::settings::check_flags(tx, op)?;
@@ -48,7 +48,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, time: Time, op: &pb::SetFlags) -> Result<Re
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// An admin's drain or removal stays one.
+/// Writes off a disk. A disk that an admin has drained or removed is left unchanged.
 fn write_off(row: &mut pb::BlockServiceRow) {
     if row.flags & DECOMMISSIONED == 0 {
         row.flags |= DECOMMISSIONED | WRITTEN_OFF;
@@ -56,8 +56,8 @@ fn write_off(row: &mut pb::BlockServiceRow) {
 }
 
 fn change_for_admin(row: &mut pb::BlockServiceRow, op: &pb::SetFlags, time: Time) {
-    // The janitor forgets the garbage of such a disk while it is silent, so the disk may have blocks that no
-    // file needs.
+    // The janitor forgets the garbage of a decommissioned disk while the disk is offline, so the disk may
+    // have blocks that no file needs.
     if row.flags & op.clear & DECOMMISSIONED != 0 {
         disk_scrubs::start(row, pb::ScrubReason::Returned, time);
     }

@@ -20,20 +20,21 @@ use crate::machine::{Stop, conflict, founding};
 use crate::stores::StoreHealth;
 use crate::{SharedMap, level, list_pins, locked, schema};
 
-/// Clocks that were set back by no more than this are believed once they have settled. That covers a hardware
-/// clock in local time.
+/// Clocks that were set back by at most this much are trusted once they have settled. This covers a hardware
+/// clock that runs in local time.
 const SET_BACK_MAX: Duration = Duration::from_secs(24 * 3600);
-/// A bucket tells a running cluster from an image of it that is older than this.
+/// Interval at which the current leader epoch is logged. It lets a bucket distinguish a running cluster from
+/// an image of the cluster that is older than this.
 const REIGN_INTERVAL: Duration = Duration::from_secs(300);
-/// Those of the earliest hosts drop out.
+/// Maximum number of stored fingerprints. The oldest are dropped first.
 const BIRTHMARKS_MAX: usize = 64;
 
-/// What this leader remembers, by the registry's stopwatch.
+/// This leader's in-memory state for doubts. Times are on the registry's monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// The present leap in seconds, and when it was first seen.
+    /// The current clock jump in seconds, and when it was first seen.
     leap: Option<(i64, Time)>,
-    /// When the reign before this one began.
+    /// When the previous leader epoch began.
     reign_before: Option<u64>,
     reign_noted_at: Time,
 }
@@ -44,13 +45,13 @@ pub(crate) fn rounded_seconds(nanoseconds: i64) -> i64 {
     (seconds + 30 * seconds.signum()) / 60 * 60
 }
 
-/// Whether the cluster follows a leap of so many seconds by itself, once it has settled.
+/// Returns whether the cluster automatically accepts a clock jump of `leap` seconds once it has settled.
 pub(crate) fn is_plausible(leap: i64) -> bool {
     let most = if leap > 0 { GAP_MAX } else { SET_BACK_MAX };
     leap.unsigned_abs() <= most.as_secs()
 }
 
-/// Of two in the middle, the greater one.
+/// Returns the median. For an even number of values, returns the greater of the two middle ones.
 fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut values = values.collect::<Vec<_>>();
     values.sort_unstable();
@@ -58,7 +59,7 @@ fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
 }
 
 impl Health {
-    /// Adds the doubts to a map that has all else.
+    /// Adds the doubts to an otherwise complete map.
     pub(crate) fn add_doubts(&self, meta: &pb::RegistryMetaRow, map: &mut pb::ClusterMapReply) {
         let now = Time(map.now);
         let on_time = self.heard_stores(now).filter(|store| !clock_off(store.clock_offset));
@@ -78,14 +79,15 @@ impl Health {
         map.collection_paused |= !doubt::all(map).is_empty();
     }
 
-    /// The step for an admin who says that the clocks are right.
+    /// Handles an admin's confirmation that the clocks are correct.
     pub(crate) fn trust_clock(&self, view: &dyn Table, now: Time) -> Result<Step, Stop> {
         level::reached(view, LEVEL_DRIVES, "confirming the clocks is")?;
         let wall = self.common_wall(now)?;
         Ok(log(Command::ConfirmClock(wall.0)))
     }
 
-    /// What the leader logs by itself: a leap that has settled, a new data directory, or its reign.
+    /// Returns the next command that the leader logs on its own: a settled clock jump, a new data directory,
+    /// or its leader epoch.
     pub(crate) fn next_note(&mut self, view: &dyn Table, now: Time) -> Result<Option<Command>, TableError> {
         let Some(meta) = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_DRIVES) else {
             return Ok(None);
@@ -100,8 +102,8 @@ impl Health {
         self.next_reign(view, &meta, now)
     }
 
-    /// A rest cannot be told from a clock that is ahead. So locks wait for the longest one, until a time
-    /// service vouches for the clocks.
+    /// Returns the next clock update to log. Downtime cannot be distinguished from a clock that is ahead, so
+    /// locks are extended by the longest such gap until a time service vouches for the clocks.
     fn next_clock_note(
         &mut self,
         view: &dyn Table,
@@ -119,7 +121,8 @@ impl Health {
         let leap = median(clocks.iter().map(|clock| clock.leap_ns)).filter(|_| settled.is_some());
         let mut unconfirmed_ns = noted.max(gap).max(leap.unwrap_or(0).max(0).cast_unsigned());
         let vouched = clocks.iter().filter(|clock| clock.is_synchronized && clock.leap_ns == 0);
-        // A new leader has heard only the first stores.
+        // Compare with all registered stores, because a new leader has only received heartbeats from the
+        // first few.
         if unconfirmed_ns != 0
             && (2 * vouched.count() > schema::stores(view)?.len()
                 || locked::lock_text(&list_pins(view, Time(sure_date))?).is_none())
@@ -130,7 +133,8 @@ impl Health {
         Ok((date != 0 || unconfirmed_ns != noted).then_some(pb::FollowClock { date, unconfirmed_ns }))
     }
 
-    /// Only buckets need to know how long a reign has lasted.
+    /// Returns the command that logs the leader epoch, if one is due. It is only refreshed if there are
+    /// buckets, since only they need to know how long an epoch has lasted.
     fn next_reign(
         &mut self,
         view: &dyn Table,
@@ -150,8 +154,8 @@ impl Health {
         Ok(is_due.then_some(Command::NoteReign(is_new)))
     }
 
-    /// What the clocks show, if their leap may be right and has lasted. A virtual machine that was paused
-    /// makes such a leap.
+    /// Returns the wall time if a clock jump is plausible and has persisted. Pausing a virtual machine causes
+    /// such a jump.
     fn settled_leap(&mut self, now: Time) -> Option<Time> {
         let leap = self.leap_seconds(now);
         let is_same = |(known, _): &(i64, Time)| known.abs_diff(leap) <= STEP_MAX.as_secs();
@@ -160,7 +164,7 @@ impl Health {
         self.common_wall(now).ok()
     }
 
-    /// 0 unless most stores have seen a leap.
+    /// Returns the size of the clock jump, or 0 unless a majority of stores have seen one.
     fn leap_seconds(&self, now: Time) -> i64 {
         let all = self.heard_stores(now).filter_map(|store| store.clock).collect::<Vec<_>>();
         let leaps = all.iter().map(|clock| clock.leap_ns).filter(|&leap| leap != 0).collect::<Vec<_>>();
@@ -168,7 +172,7 @@ impl Health {
         median(leaps.into_iter()).filter(|_| are_most).map_or(0, rounded_seconds)
     }
 
-    /// What the clocks of most stores show.
+    /// Returns the wall time on which a majority of stores agree.
     fn common_wall(&self, now: Time) -> Result<Time, pb::Error> {
         let wall =
             |store: &StoreHealth| Some(Time(store.clock?.wall).saturating_add(now.since(store.last_seen)));
@@ -187,14 +191,15 @@ impl Health {
         self.stores.keys().filter_map(move |&id| self.heard(id, now))
     }
 
-    /// Of the registry's stores.
+    /// Returns the fingerprints of the data directories of the registry's stores.
     fn birthmarks(&self) -> Vec<u64> {
         let stores = self.stores.values().filter(|store| store.kind == pb::StoreKind::StoreShuckle);
         stores.map(|store| store.birthmark).filter(|&mark| mark != 0).take(BIRTHMARKS_MAX).collect()
     }
 }
 
-/// Hosts that are moved or replaced one by one always leave a known directory.
+/// Returns whether none of the fingerprints is known, which means that the cluster is a copy. When hosts are
+/// moved or replaced one at a time, a known directory always remains.
 fn is_copy(meta: &pb::RegistryMetaRow, marks: &[u64]) -> bool {
     !meta.birthmarks.is_empty()
         && !marks.is_empty()
@@ -205,7 +210,7 @@ impl SharedMap {
     /// Refuses a purge while the cluster is in doubt.
     ///
     /// # Errors
-    /// `Conflict`, with what was seen.
+    /// `Conflict`, with a description of the doubt.
     pub fn check_purge(&self) -> Result<(), pb::Error> {
         let Some(doubt) = DestructiveWork::Purge.stopped_by(&self.whole) else { return Ok(()) };
         Err(conflict(format!(
@@ -214,7 +219,7 @@ impl SharedMap {
     }
 }
 
-/// The calendar for the answer to a heartbeat.
+/// Returns the calendar for the reply to a heartbeat.
 ///
 /// # Errors
 /// If the table fails.
@@ -222,7 +227,7 @@ pub fn calendar(view: &dyn Table) -> Result<Option<pb::Calendar>, TableError> {
     Ok(schema::meta(view)?.and_then(|meta| meta.calendar))
 }
 
-/// Gives a command the date by which deadlines end, once all replicas obey that.
+/// Stamps a command with the date against which deadlines are checked, once all replicas honor that date.
 ///
 /// # Errors
 /// If the table fails.
@@ -273,7 +278,7 @@ pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Re
     })
 }
 
-/// Tells followers that they may have what the cluster has lost.
+/// Notifies followers that they may have data that the cluster has lost.
 pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
     change(tx, |meta| {
         if meta.level >= LEVEL_DRIVES {

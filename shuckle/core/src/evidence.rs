@@ -1,4 +1,4 @@
-//! Follows what heartbeats prove about a disk: that it works again after a write-off, or that it is an older
+//! Tracks what heartbeats prove about a disk: that it works again after a write-off, or that it is an older
 //! copy of itself (RG-46).
 
 use std::time::Duration;
@@ -8,8 +8,8 @@ use eggs_proto::{Time, flags, pb};
 
 use crate::disk_scrubs;
 
-/// A changed counter is logged with every heartbeat in a cluster of fewer disks than this, and a second later
-/// for each multiple of it.
+/// In a cluster with fewer disks than this, a changed counter is logged with every heartbeat. Each multiple
+/// of this number adds one second of delay.
 const DISKS_PER_SECOND: usize = 50;
 const COUNTER_LOGGED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -17,15 +17,15 @@ fn has_returned(row: &pb::BlockServiceRow, report: &pb::BlockServiceReport) -> b
     flags::is_written_off(row.flags) && report.problem.is_empty() && !report.opening
 }
 
-/// Whether the disk was opened again, with a lower counter than it has reported before.
+/// Returns whether the disk was reopened with a lower counter than it reported before.
 pub(crate) fn went_back(before: Option<pb::DiskCounter>, now: Option<pb::DiskCounter>) -> bool {
     before
         .zip(now)
         .is_some_and(|(before, now)| now.opening != before.opening && now.at_opening < before.value)
 }
 
-/// Whether the row must learn of this report. It was last logged `ago`, and the cluster has this many
-/// `disks`.
+/// Returns whether this report must be written to the disk's row. `ago` is the time since the disk was last
+/// logged, and `disks` is the number of disks in the cluster.
 pub(crate) fn is_worth_logging(
     row: &pb::BlockServiceRow,
     report: &pb::BlockServiceReport,
@@ -35,12 +35,12 @@ pub(crate) fn is_worth_logging(
     let pause = Duration::from_secs((disks / DISKS_PER_SECOND) as u64).min(COUNTER_LOGGED_WITHIN);
     let value = |counter: Option<pb::DiskCounter>| counter.map_or(0, |counter| counter.value);
     let has_counted = value(report.counter) > value(row.counter);
-    // The first blocks end the time in which the cluster counts as new.
+    // The cluster stops counting as new once it has its first blocks.
     let has_first_blocks = row.blocks == 0 && report.blocks > 0;
     has_returned(row, report) || has_first_blocks || has_counted && ago >= pause
 }
 
-/// Completes the new `row` of a disk from its `known` one and from its report.
+/// Completes the new `row` of a disk from its previous row, `known`, and from its report.
 pub(crate) fn follow(
     tx: &mut Tx<'_>,
     time: Time,
@@ -72,7 +72,7 @@ pub(crate) fn follow(
     Ok(())
 }
 
-/// A heartbeat may arrive after a later one of the same opening.
+/// Returns the newer counter. Heartbeats from the same opening of a disk may arrive out of order.
 pub(crate) fn latest(
     known: Option<pb::DiskCounter>,
     reported: Option<pb::DiskCounter>,

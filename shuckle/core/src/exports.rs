@@ -14,7 +14,7 @@ use crate::machine::{Stop, conflict};
 use crate::validate::{PROBLEM_BYTES_MAX, STORES_MAX, counted_paths, text};
 use crate::{level, schema};
 
-/// Each has up to two snapshots with instants of their own.
+/// Maximum number of exports. Each export has up to two snapshots with their own instants.
 const EXPORTS_MAX: usize = 64;
 
 pub(crate) fn request(view: &dyn Table, op: &pb::ChangeExport) -> Result<Step, Stop> {
@@ -46,8 +46,8 @@ pub(crate) fn list(view: &dyn Table) -> Result<Reply, Stop> {
     Ok(Reply::Exports(pb::Exports { exports: schema::exports(view)? }))
 }
 
-/// The exports for the map. Those that work are left out, since each of their rounds would change its
-/// version.
+/// Returns the exports to show in the map. Healthy exports are left out, since each of their rounds would
+/// change the map's version.
 pub(crate) fn behind(view: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
     let mut exports = schema::exports(view)?;
     exports.retain(|export| !export.problem.is_empty() || export.complete_at == 0);
@@ -58,7 +58,7 @@ pub(crate) fn behind(view: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
     Ok(exports)
 }
 
-/// The row after a report of the janitor. A janitor that was replaced may report late.
+/// Returns the row after applying a janitor's report. A janitor that was replaced may report late.
 fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
     if level < LEVEL_NEEDS {
         let complete_at = known.complete_at.max(report.complete_at);
@@ -70,8 +70,8 @@ fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
     pb::Export { bucket: known.bucket, ..report }
 }
 
-/// The row of a new export. A copy of a cluster takes an export over by adding it again. That keeps the id,
-/// which its objects have.
+/// Returns the row for a new export. A copy of a cluster takes over an export by adding it again, which keeps
+/// the id that the exported objects carry.
 fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Result<pb::Export, Stop> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
@@ -91,7 +91,7 @@ fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Re
     Ok(pb::Export { id, directory, path, bucket, ..Default::default() })
 }
 
-/// Answers the export that it is about.
+/// Applies a change, and replies with the affected export.
 pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeExport) -> Result<Reply, Stop> {
     let all = schema::exports(tx)?;
     let level = schema::meta(tx)?.map_or(0, |meta| meta.level);

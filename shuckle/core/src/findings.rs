@@ -1,8 +1,8 @@
-//! The rules that find problems in the cluster map, each with what to do about it.
+//! Rules that find problems in the cluster map, each with advice on what to do.
 //!
 //! `eggsctl status`, `eggsctl doctor`, the events, the metrics and the dashboard all render the list that
-//! [`of`] returns, and have no rules about the map of their own. `doctor` adds what only a client can find
-//! out.
+//! [`of`] returns, and have no rules of their own about the map. `doctor` adds the checks that only a client
+//! can perform.
 
 mod backups;
 mod disks;
@@ -28,10 +28,10 @@ use serde::Serialize;
 
 use crate::{Kind, Reason, State, View, away};
 
-/// Things named one by one in a text; more are counted.
+/// Maximum number of items listed by name in a message. Further items are only counted.
 const NAMED_MAX: usize = 4;
 
-/// The kinds that [`of`] returns. Each has a series in the metrics, also while nothing is found.
+/// The kinds that [`of`] returns. Each has a series in the metrics, even while nothing is found.
 pub const KINDS: &[Kind] = &[
     Kind::HostDown,
     Kind::HostWithoutVote,
@@ -110,7 +110,7 @@ pub enum Severity {
     Note,
 }
 
-/// One problem or note. Programs go by its kind, hosts and disks; the texts are for people.
+/// One problem or note. Programs should use its kind, hosts and disks. The texts are human-readable only.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
@@ -119,27 +119,28 @@ pub struct Finding {
     /// scripts rely on both.
     pub reason_kind: Kind,
     pub severity: Severity,
-    /// The best state that the cluster can have with it. Notes and early warnings leave it healthy.
+    /// The best state that the cluster can be in while it has this finding. Notes and early warnings leave it
+    /// healthy.
     pub state: State,
-    /// The hosts that it is about, or that have its disks. Sorted.
+    /// The affected hosts, or the hosts of the affected disks. Sorted.
     pub hosts: Vec<String>,
     pub disks: Vec<BlockServiceId>,
-    /// The id of the export that it is about.
+    /// The id of the affected export.
     pub export: Option<u64>,
     /// One line that says what is wrong.
     pub text: String,
     /// A short form of `text`, for headings.
     pub title: String,
-    /// What the cluster does about it by itself.
+    /// A description of what the cluster will do about the problem automatically.
     pub next: Option<String>,
-    /// What to do. Lines that begin with blanks are commands.
+    /// Advice for the operator. Indented lines are commands.
     pub advice: String,
-    /// The command of the advice to begin with.
+    /// The first command to run from the advice.
     pub command: Option<String>,
 }
 
 impl Finding {
-    /// A finding that leaves the cluster healthy.
+    /// Creates a finding that leaves the cluster healthy.
     pub fn new(
         kind: Kind,
         severity: Severity,
@@ -171,7 +172,7 @@ impl Finding {
         Finding { state, ..Finding::new(kind, Severity::Critical, text, advice) }
     }
 
-    /// Makes it an early warning, unless the condition holds.
+    /// Downgrades the finding to an early warning, unless `condition` holds.
     fn degrading_only_if(self, condition: bool) -> Finding {
         if condition { self } else { Finding { state: State::Healthy, ..self } }
     }
@@ -207,13 +208,13 @@ impl Finding {
         self.state != State::Healthy
     }
 
-    /// Its line in `status`, if it is a reason why the cluster is not healthy.
+    /// Converts the finding to its line in `status`, if it makes the cluster unhealthy.
     pub(crate) fn into_reason(self) -> Option<Reason> {
         self.affects_health().then(|| Reason::of(self.reason_kind, self.state, self.text))
     }
 }
 
-/// Everything that the map shows. Findings with the worst state come first.
+/// Returns all findings for the map, with the worst state first.
 pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let view = View::new(map);
     let hosts = view.host_summaries();
@@ -228,14 +229,16 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(network::cut(map));
     found.extend(spread::exposed(map));
     found.extend(drives::find(map));
-    // What is only not known yet is left out beside other problems, which are mostly its cause.
+    // Findings that only say that something is not known yet are omitted when there are other problems, which
+    // are usually the cause.
     if !found.iter().any(Finding::affects_health) {
         found.extend(spread::unknown(map));
     }
     if found.iter().all(|finding| !finding.affects_health() || finding.kind.is_planned()) {
         found.extend(network::new_leader(map, &hosts));
     }
-    // An export is the cause of neither, so it must not hide them.
+    // Exports are added only now, because they cause neither of the two findings above and must not hide
+    // them.
     found.extend(map.exports_behind.iter().map(exports::behind));
     found.extend(lost_directories::find(map));
     found.extend(limits::find(map));
@@ -251,7 +254,7 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found
 }
 
-/// The name that JSON, events and metrics have for a kind, as in `host_down`.
+/// Returns the name of a kind in JSON, events and metrics, as in `host_down`.
 pub fn name(kind: Kind) -> String {
     let mut name = String::new();
     for letter in format!("{kind:?}").chars() {
@@ -263,7 +266,7 @@ pub fn name(kind: Kind) -> String {
     name
 }
 
-/// The first few, as in `a, b, c, d, …`.
+/// Joins the first few names, as in `a, b, c, d, …`.
 fn names(all: &BTreeSet<&str>) -> String {
     let mut text = all.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
     if all.len() > NAMED_MAX {

@@ -1,4 +1,4 @@
-//! Forgets disks that are gone for good, if people ask for it and nothing is on them (RG-20).
+//! Forgets disks that are permanently gone, if an admin requests it and they hold no data (RG-20).
 
 use eggs_machine::Table;
 use eggs_proto::flags::{DECOMMISSIONED, LOST, STALE};
@@ -12,8 +12,8 @@ use crate::repairs::{Emptying, emptying};
 use crate::validate;
 
 impl Health {
-    /// Checks what is known only from heartbeats. Whether the disks are decommissioned is checked when the
-    /// command is applied, too.
+    /// Checks the conditions that are known only from heartbeats. Whether the disks are decommissioned is
+    /// checked again when the command is applied.
     pub(crate) fn forget_block_services(
         &mut self,
         view: &dyn Table,
@@ -31,9 +31,9 @@ impl Health {
         Ok(log(Command::ForgetBlockServices(op.clone())))
     }
 
-    /// Refuses an unknown disk that was in use, if another machine serves disks under its host's name. A
-    /// machine that was replaced would otherwise get new blocks, which are lost when somebody empties it. A
-    /// disk that is being opened may have blocks.
+    /// Refuses an unknown, previously used disk if another machine serves disks under the same host name.
+    /// Otherwise a replaced machine would receive new blocks, which would be lost when it is wiped. A disk
+    /// that is still opening counts as used, because it may have blocks.
     pub(crate) fn check_not_replaced(
         &self,
         op: &pb::RegisterBlockServices,
@@ -58,7 +58,8 @@ impl Health {
     }
 }
 
-/// Replicas store this reply, so its words must be the same in all versions of one level.
+/// Returns the refusal for a disk that is still in use. Replicas store this reply, so its text must be
+/// identical in all versions of one level.
 pub(crate) fn still_in_use(id: BlockServiceId) -> String {
     format!("disk {id} is still in use: drain or remove it first (`eggsctl disk remove`)")
 }
@@ -83,7 +84,8 @@ fn may_be_forgotten(map: &pb::ClusterMapReply, id: BlockServiceId) -> Result<(),
     }
 }
 
-/// Whether a lost disk that is unknown here was forgotten: a new disk is never lost in its first report.
+/// Returns whether the report is from a forgotten disk. A disk that is both unknown and lost must have been
+/// forgotten, because a new disk is never lost in its first report.
 pub(crate) fn is_forgotten(known: Option<&pb::BlockServiceRow>, report: &pb::BlockServiceReport) -> bool {
     known.is_none() && !report.problem.is_empty()
 }

@@ -1,7 +1,7 @@
-//! Grants, and the areas that they are about (RG-35).
+//! Grants, and the areas that they apply to (RG-35).
 //!
-//! The row of a user or group has its grants. The first grant on a directory makes an area, and the end of
-//! the last one has the janitor clear it. Shards know only the numbers of areas.
+//! Grants are stored in the row of their user or group. The first grant on a directory creates an area. When
+//! the last grant is revoked, the janitor clears the area. Shards know only the numbers of areas.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,12 @@ use crate::health::{Step, log};
 use crate::machine::{Stop, conflict, founding};
 use crate::{access, level, schema, user_groups, users, validate};
 
-/// The most areas, and the most grants of all users together. One reply has all of them.
+/// Maximum number of areas. `ALL_GRANTS_MAX` limits the grants of all users together. All of them must fit in
+/// one reply.
 pub(crate) const AREAS_MAX: usize = 4096;
 pub(crate) const ALL_GRANTS_MAX: u64 = 40_000;
 
-/// The area of grants on `/`. It has no row, and nothing is marked for it.
+/// Returns the area for grants on `/`. It has no row, and no inodes are marked for it.
 fn whole() -> pb::Area {
     let path = b"/"[..].into();
     let state = AreaState::Marked.into();
@@ -32,7 +33,8 @@ fn area(view: &dyn Table, number: u64) -> Result<Option<pb::Area>, TableError> {
     if number == 0 { Ok(Some(whole())) } else { schema::area(view, number) }
 }
 
-/// The area of a directory. One that is being cleared does not count, because its marks are partly gone.
+/// Returns the area of a directory. An area that is being cleared is ignored, because some of its marks are
+/// already gone.
 pub(crate) fn area_of(view: &dyn Table, directory: u64) -> Result<Option<pb::Area>, TableError> {
     let mut all = [whole()].into_iter().chain(schema::areas(view)?);
     Ok(all.find(|area| area.directory == directory && area.state() != AreaState::Clearing))
@@ -75,7 +77,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Repl
     }
     let is_public = op.user == ANONYMOUS || (op.user == ANONYMOUS_HISTORY && meta.level >= LEVEL_NEEDS);
     let mut user = match users::with_rights(tx, &op.user) {
-        // The first grant for unsigned requests adds their user, without a login.
+        // The first grant for unsigned requests creates their user, which has no login.
         Err(Stop::Refused(_)) if is_public && schema::user(tx, &op.user)?.is_none() => {
             meta.users_added += 1;
             let role = UserRole::None.into();
@@ -92,7 +94,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Repl
     access::put(tx, &meta)
 }
 
-/// Changes the grants of a user or group, and the area. Returns the grant that was there.
+/// Changes the grants of a user or group, and updates the area. Returns the previous grant.
 pub(crate) fn change(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -139,8 +141,8 @@ fn check_room(
     Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
 }
 
-/// Stores the area of a grant, which may be a new one, and returns its number. The same grant again has the
-/// tree marked again.
+/// Stores the area of a grant, creating it if needed, and returns its number. Repeating an existing grant
+/// causes the tree to be marked again.
 fn keep(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -165,7 +167,7 @@ fn keep(
     Ok(area.number)
 }
 
-/// Subtracts ended grants from the counts. The janitor then clears each area that has lost its last grant.
+/// Subtracts revoked grants from the counts. The janitor then clears each area that has lost its last grant.
 pub(crate) fn release(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -192,8 +194,8 @@ pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Stop>
             if has_checks && area.state() == AreaState::Marking {
                 area.markings = area.markings.max(area.checked).saturating_add(1);
             } else if has_checks && op.checked == area.markings.max(1) {
-                // An area of 0.3.0 has counted no marking. The check of an earlier marking may have missed
-                // files.
+                // `markings` is 0 for an area created by 0.3.0. Only a check of the latest marking counts,
+                // because a check of an earlier one may have missed files.
                 area.checked = op.checked;
                 area.unchecked = op.unchecked;
             }
@@ -225,7 +227,7 @@ pub(crate) fn list(view: &dyn Table, op: &pb::ListGrants) -> Result<Reply, Stop>
     Ok(Reply::Grants(pb::Grants { role: role.into(), ..all }))
 }
 
-/// The grants of some users, with their areas.
+/// Returns the grants of the given users, with their areas.
 pub(crate) fn described<'a>(
     view: &dyn Table,
     users: impl IntoIterator<Item = (&'a str, &'a [pb::Grant])>,
@@ -252,8 +254,8 @@ pub(crate) mod tests {
     use crate::access::tests::{access, upgraded_cluster};
     use crate::machine::tests::{apply, code};
 
-    /// A closed cluster with ann and bob, who have no role, and the gateway gate. Their names are their
-    /// secrets.
+    /// Creates a closed cluster with the users ann and bob, who have no role, and the gateway gate. Each
+    /// user's secret is its name.
     pub(crate) fn teams() -> MemoryTable {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_AREAS }));

@@ -1,7 +1,7 @@
-//! Handovers that users have asked the janitor for (ADR 0058).
+//! Handovers that users have requested from the janitor (ADR 0058).
 //!
-//! The registry knows nothing of directories. It stores the request with the rights of its sender, and the
-//! janitor checks it.
+//! The registry knows nothing about directories. It stores each request with the sender's permissions, and
+//! the janitor checks it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use crate::health::{Health, Step, log};
 use crate::machine::{Stop, conflict};
 use crate::{level, schema, settings};
 
-/// One reply has all rows. One user gets half of them.
+/// Maximum number of handovers. All rows must fit in one reply, and one user may have at most half of them.
 const HANDOVERS_MAX: usize = 128;
 const HANDOVER_BYTES_MAX: usize = 4 * PATH_BYTES_MAX;
-/// A sender removes its row when it has seen the result. One that is this old and not running has no sender
-/// any more.
+/// A row that is this old and not running counts as abandoned. Normally the sender removes its row once it
+/// has seen the result.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-/// Puts the sender into a request, in place of what it claims.
+/// Overwrites the user and grants in a request with the authenticated caller's.
 pub(crate) fn bind(op: &mut pb::ChangeHandover, caller: &Caller, has_secret: bool) {
     let Some(Change::Add(handover) | Change::Remove(handover)) = &mut op.change else { return };
     let role = match caller.role_in(&[]) {
@@ -68,7 +68,7 @@ pub(crate) fn unfinished(view: &dyn Table) -> Result<Vec<pb::Handover>, TableErr
     Ok(all)
 }
 
-/// Tells a janitor of handovers in the answer to its heartbeat, which comes sooner than its next map.
+/// Notifies a janitor of handovers in the heartbeat reply, which arrives sooner than its next map.
 pub(crate) fn announce(view: &dyn Table, mut step: Step) -> Result<Step, Stop> {
     if let Step::Answer(Reply::Registered(answer)) = &mut step {
         answer.refresh_map = !unfinished(view)?.is_empty();
@@ -93,7 +93,7 @@ impl Health {
     }
 }
 
-/// With a `user`, those of others are not found.
+/// Finds a handover by id. If `user` is given, other users' handovers are not found.
 fn find(view: &dyn Table, id: u64, user: Option<&str>) -> Result<pb::Handover, Stop> {
     let is_meant =
         |handover: &pb::Handover| handover.id == id && user.is_none_or(|user| user == handover.user);
@@ -101,7 +101,7 @@ fn find(view: &dyn Table, id: u64, user: Option<&str>) -> Result<pb::Handover, S
     found.ok_or_else(|| RegistryError::NotFound.with("handover").into())
 }
 
-/// Answers the handover that it is about.
+/// Applies a change, and replies with the affected handover.
 pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeHandover) -> Result<Reply, Stop> {
     let handovers = match op.change {
         Some(Change::Add(handover)) => vec![add(tx, now, handover)?],
@@ -132,7 +132,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeHandover) -> Resu
     Ok(Reply::Handovers(pb::Handovers { handovers, has_janitor: false }))
 }
 
-/// A later try takes the copies of an earlier one for the tree's own policies, so its report lacks them.
+/// Merges the policies copied by two attempts. A later attempt mistakes an earlier attempt's copies for the
+/// tree's own policies, so its report omits them.
 fn merged(earlier: &[pb::CopiedPolicies], later: &[pb::CopiedPolicies]) -> Vec<pb::CopiedPolicies> {
     let mut all = BTreeMap::new();
     for copied in earlier.iter().chain(later) {

@@ -1,13 +1,13 @@
-//! What is known of the cluster only from heartbeats: who is alive, space, problems.
+//! Cluster state that is known only from heartbeats: liveness, space and problems.
 //!
-//! This is volatile: a registry that starts, or begins to lead, has heard of nobody. During its `patience` it
-//! believes its rows about the places of all stores and disks, so that a restart of the registry alone
-//! disturbs nothing. A process that knows that it holds the whole cluster, because it has locked its
-//! directories, has no patience.
+//! This state is volatile, so a registry that starts or becomes the leader begins without any heartbeats.
+//! During its `patience` period, it trusts its rows about where all stores and disks are, so that restarting
+//! only the registry causes no disruption. A process that has locked the directories of the whole cluster
+//! knows that no other process runs it, and uses no such period.
 //!
-//! [`crate::stores`] has the half about stores and leaders, [`crate::level`] finds stores that are too old,
-//! [`crate::map`] makes the cluster map, [`crate::members`] checks what people ask about the members of
-//! groups.
+//! Related modules: [`crate::stores`] handles stores and leaders, [`crate::level`] finds stores that are too
+//! old, [`crate::map`] builds the cluster map, and [`crate::members`] checks admin requests about group
+//! membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,21 +43,21 @@ use crate::{
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
-/// The most bad blocks that are remembered for one block service. More are only counted.
+/// Maximum number of bad blocks remembered for one block service. Further ones are only counted.
 pub const REPORTED_PER_SERVICE_MAX: usize = 1024;
-/// The most bad blocks that are remembered in all.
+/// Maximum number of bad blocks remembered in total.
 pub const REPORTED_MAX: usize = 65_536;
-/// Capacity is logged again only when it has changed by more than one part in this many, since shared file
-/// systems report a little less every second.
+/// Capacity is logged again only after it has changed by more than `1 / CAPACITY_PARTS`, since shared
+/// filesystems report a little less every second.
 const CAPACITY_PARTS: u64 = 16;
 
-/// What to do about a request.
+/// The decision on how to handle a request.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "it is returned once and never stored, and programs match it")]
 pub enum Step {
-    /// Answer with this.
+    /// Send this reply.
     Answer(Reply),
-    /// Log this command; the machine's reply is the answer.
+    /// Log this command, and send the state machine's reply.
     Log(pb::RegistryCommand),
 }
 
@@ -75,13 +75,13 @@ pub struct Health {
     pub(crate) started_at: Time,
     patience: Duration,
     pub(crate) replace_after: Duration,
-    /// The number of shards that are founded; all except in simulations.
+    /// The number of shards to create. This is all of them, except in simulations.
     pub(crate) shards: u16,
     pub(crate) stores: BTreeMap<StoreId, StoreHealth>,
-    /// Stores whose address has been taken by another store, and that store.
+    /// Maps each store whose address was taken over to the store that took it.
     pub(crate) replaced: BTreeMap<StoreId, StoreId>,
     pub(crate) leads: BTreeMap<GroupId, Lead>,
-    /// Transactions in flight, as the coordinator's leader reports.
+    /// Number of transactions in flight, as reported by the coordinator's leader.
     pub(crate) transactions: u32,
     pub(crate) slow_transactions: Vec<pb::TransactionInfo>,
     pub(crate) services: BTreeMap<BlockServiceId, ServiceHealth>,
@@ -90,7 +90,7 @@ pub struct Health {
     pub(crate) detours: Detours,
     /// The bad blocks that were reported below level 6. [`damage`] stores later ones.
     pub(crate) reports: BTreeMap<BlockServiceId, Reports>,
-    /// The next list of reports begins with this disk.
+    /// The disk at which the next list of reports begins.
     pub(crate) reports_from: BlockServiceId,
     /// The number of blocks in all `reports`.
     remembered: usize,
@@ -108,11 +108,11 @@ pub struct Health {
     pub(crate) doubts: doubts::Watch,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
-    /// When the last epoch began, or this registry to lead.
+    /// When the current epoch began, or when this registry became the leader.
     pub(crate) epoch_at: Time,
-    /// That of the newest pass that was seen.
+    /// The epoch of the newest pass seen so far.
     pub(crate) epoch_seen: u64,
-    /// When users last got a pass in this epoch, by the time of the log.
+    /// When each user was last issued a pass in this epoch, in the log's time.
     pub(crate) uses: BTreeMap<String, Time>,
 }
 
@@ -123,11 +123,11 @@ pub(crate) struct ServiceHealth {
     logged_at: Time,
     pub(crate) address: String,
     pub(crate) host: String,
-    /// 0 if the process does not say.
+    /// Boot id of the process, or 0 if it reports none.
     boot: u64,
-    /// The previous start, whose process must have ended.
+    /// Boot id of the previous process, which must have ended.
     former_boot: Option<u64>,
-    /// Its last report, without the key.
+    /// The disk's last report, without the key.
     pub(crate) report: pb::BlockServiceReport,
     pub(crate) level: u32,
     /// The last counter that the disk has reported. It may be newer than the stored counter.
@@ -137,7 +137,7 @@ pub(crate) struct ServiceHealth {
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     blocks: BTreeMap<u64, Reported>,
-    /// Blocks that are only counted.
+    /// Number of further bad blocks, which are only counted.
     more: u64,
 }
 
@@ -152,7 +152,8 @@ impl Reports {
 }
 
 impl Health {
-    /// `patience` is [`STALE_AFTER`], or zero (see the module).
+    /// Creates an empty state. `patience` is [`STALE_AFTER`] or zero, as explained in the module
+    /// documentation.
     pub fn new(now: Time, patience: Duration) -> Health {
         Health {
             started_at: now,
@@ -189,19 +190,19 @@ impl Health {
         }
     }
 
-    /// Sets another time after which a silent store is replaced.
+    /// Overrides the time after which a silent store is replaced.
     #[must_use]
     pub fn with_replace_after(self, replace_after: Duration) -> Health {
         Health { replace_after, ..self }
     }
 
-    /// For a cluster with only the first `shards` shards, as in small simulations.
+    /// Restricts the cluster to the first `shards` shards, for small simulations.
     #[must_use]
     pub fn with_shards(self, shards: u16) -> Health {
         Health { shards, ..self }
     }
 
-    /// Decides about a request that was [admitted](crate::admit()).
+    /// Decides how to handle a request that was [admitted](crate::admit()).
     ///
     /// # Errors
     /// If the table fails.
@@ -231,17 +232,19 @@ impl Health {
             Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now),
             Op::PutPin(op) => pins::request(view, Command::PutPin(op.clone())),
             Op::DeletePin(op) => pins::request(view, Command::DeletePin(op.clone())),
-            // These are read with `list_pins`, after the others have confirmed that this one still leads.
+            // The shell checks purges with `list_pins`, after the other replicas have confirmed that this one
+            // is still the leader.
             Op::CheckPurge(_) => Err(RegistryError::Internal.with("the shell checks purges").into()),
             Op::AllowLock(op) => crate::locked::allow(view, op),
-            // The shell has read the directories.
+            // The shell has already read the directories.
             Op::AllowMove(_) => Ok(Step::Answer(Reply::Registered(pb::Registered::default()))),
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
             Op::PauseCollection(op) if op.trusts_clock => self.trust_clock(view, now),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
             Op::RegisterMount(op) => self.register_mount(op, None, now),
             Op::ListMounts(_) => Ok(Step::Answer(Reply::ListMounts(self.list_mounts(now)))),
-            // Passes are made with `get_pass`, after the others have confirmed that this one still leads.
+            // The shell issues passes with `get_pass`, after the other replicas have confirmed that this one
+            // is still the leader.
             Op::GetPass(_) | Op::PassOf(_) => {
                 Err(RegistryError::Internal.with("passes are made by `get_pass`").into())
             }
@@ -273,8 +276,8 @@ impl Health {
             Op::NoteChange(op) => audit::note(view, op),
             Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(self.list_users(view)?))),
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
-            // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks
-            // it again.
+            // The log's time is not known here. A shell that knows it calls `let_in` instead, and the check
+            // is repeated when the command is applied.
             Op::Join(op) => invitations::request(view, op, Time::ZERO),
             Op::ListCaches(op) => self.list_caches(view, op, now),
             Op::ChangeExport(op) => exports::request(view, op),
@@ -302,8 +305,8 @@ impl Health {
         step.or_else(|stop| stop.reply().map(Step::Answer))
     }
 
-    /// The next command that the leader logs by itself: an epoch that is due, or planned changes of groups.
-    /// Call this again only after it was applied.
+    /// Returns the next command that the leader logs on its own, such as a new epoch or planned group
+    /// changes. Call this again only after that command has been applied.
     ///
     /// # Errors
     /// If the table fails.
@@ -328,13 +331,13 @@ impl Health {
         !last_seen.is_unset() && now.since(last_seen) < STALE_AFTER
     }
 
-    /// Whether it is too early to draw conclusions from silence since the start.
+    /// Returns whether the registry started too recently to draw conclusions from missing heartbeats.
     pub(crate) fn patient(&self, now: Time) -> bool {
         now.since(self.started_at) < self.patience
     }
 
-    /// Whether the registry still expects a silent disk at the address in its row. A row without a key has an
-    /// address from before a restore.
+    /// Returns whether the registry still expects a silent disk at the address in its row. A row without a
+    /// key has an address from before a restore.
     pub(crate) fn awaits_disk(&self, row: &pb::BlockServiceRow, now: Time) -> bool {
         self.patient(now) && !row.key.is_empty()
     }
@@ -439,8 +442,8 @@ impl Health {
         Ok(log(Command::PutBlockServices(put)))
     }
 
-    /// RG-3: a disk that works is served by one process, and its copies by none. A disk that its host reports
-    /// as lost may have moved to another host.
+    /// RG-3: a working disk is served by exactly one process, and its copies by none. A disk that its host
+    /// reports as lost may have moved to another host.
     fn one_disk(
         &mut self,
         id: BlockServiceId,
@@ -453,14 +456,15 @@ impl Health {
             return Ok(());
         }
         let taken = match self.services.get(&id) {
-            // It was not heard of since the start, and it is too early to draw conclusions.
+            // The disk has not reported since the registry started, and it may be too early to draw
+            // conclusions.
             None => {
                 let may_run = row.address != op.address && self.awaits_disk(row, now);
                 may_run.then_some((&row.address, Time::ZERO, false))
             }
             Some(heard) => {
                 let alive = Self::fresh(heard.last_seen, now);
-                // Another process has taken its address, and yet it speaks.
+                // This process was succeeded by another one, but is still reporting.
                 let followed = heard.former_boot == Some(op.boot) && heard.boot != op.boot;
                 let elsewhere = heard.address != op.address && heard.boot != op.boot;
                 let well = heard.report.problem.is_empty() || !report.problem.is_empty();
@@ -508,7 +512,8 @@ impl Health {
         Ok(registered())
     }
 
-    /// The blocks of a report that replace no other one, and fit into a quarter of the places (RG-37).
+    /// Returns the blocks of a report that replace no existing report and fit within a quarter of the limits
+    /// (RG-37).
     pub(crate) fn spare_reports(
         &self,
         view: &dyn Table,
@@ -531,7 +536,7 @@ impl Health {
         Ok(pb::ReportBlocks { blocks })
     }
 
-    /// Forgets everything that was heard about it.
+    /// Forgets all heartbeat state about a block service.
     pub(crate) fn forget_service(&mut self, service: BlockServiceId) {
         self.services.remove(&service);
         self.bucket_hosts.forget(service);
@@ -539,7 +544,7 @@ impl Health {
         self.remembered -= reports.map_or(0, |reports| reports.blocks.len());
     }
 
-    /// The reported bad blocks of a block service, by block id.
+    /// Returns the reported bad blocks of a block service, by block id.
     pub fn reported(&self, service: BlockServiceId) -> impl Iterator<Item = (u64, Reported)> {
         self.reports.get(&service).into_iter().flat_map(Reports::blocks)
     }
@@ -550,7 +555,7 @@ impl Health {
         if reports.blocks.remove(&block).is_some() {
             self.remembered -= 1;
         }
-        // Readers will report the blocks again that were only counted.
+        // Blocks that were only counted will be reported again by readers.
         if reports.blocks.is_empty() {
             self.reports.remove(&service);
         }
@@ -580,7 +585,7 @@ impl ServiceHealth {
     }
 }
 
-/// RG-7: a heartbeat that says nothing new is not logged.
+/// RG-7: a heartbeat that contains nothing new is not logged.
 fn worth_logging(known: &pb::BlockServiceRow, row: &pb::BlockServiceRow) -> bool {
     let moved = known.address != row.address
         || known.storage_class != row.storage_class

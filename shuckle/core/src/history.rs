@@ -1,12 +1,12 @@
-//! What the registry remembers of the past: traffic and space, events, and the audit log (RG-33, RG-34).
+//! The registry's history: traffic and space, events, and the audit log (RG-33, RG-34).
 //!
-//! The leader watches heartbeats and maps, and logs what it has seen with `RecordHistory`. Nothing is stored
+//! The leader watches heartbeats and maps, and logs its observations with `RecordHistory`. Nothing is stored
 //! below [`LEVEL_HISTORY`], because replicas of earlier versions would not store it.
 //!
-//! - [`samples`] adds up traffic by steps of time, and [`forecast`] says when the disks will be full.
-//! - [`busiest`] adds up the reports of each client.
-//! - [`problems`] turns findings into problems, and [`events`] decides when they have begun and ended.
-//! - [`audit`] stores who has changed what. Events and audit entries are in a [`ring`] each.
+//! - [`samples`] sums traffic per time step, and [`forecast`] predicts when the disks will be full.
+//! - [`busiest`] sums the reports of each client.
+//! - [`problems`] turns findings into problems, and [`events`] decides when they begin and end.
+//! - [`audit`] records who changed what. Events and audit entries are each kept in a [`ring`].
 
 pub(crate) mod audit;
 pub(crate) mod busiest;
@@ -31,7 +31,7 @@ use crate::{schema, summarize};
 /// How often the leader looks for problems in the map.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// What the leader has seen and not stored.
+/// The leader's observations that have not been stored yet.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) samples: samples::Recorder,
@@ -41,8 +41,8 @@ pub(crate) struct History {
 
 impl Health {
     /// Advances the history, and returns the command that stores it, if one is due. The leader calls this
-    /// about once a second. `time` is the cluster's time, by which all stored instants go. The command's
-    /// reply is `Events`.
+    /// about once a second. `time` is the cluster's time, which all stored instants use. The command's reply
+    /// is `Events`.
     ///
     /// # Errors
     /// If the table fails.
@@ -62,12 +62,12 @@ impl Health {
             if !map.listening {
                 self.history.samples.saw(map, &summarize(map));
             }
-            // A new leader lacks some heartbeats, so it would end problems that still exist.
+            // A new leader has not received all heartbeats yet, so it would end problems that still exist.
             if is_stored && Time(map.now).since(self.started_at) >= STALE_AFTER {
                 events = self.history.events.look(view, map, now, time)?;
             }
         }
-        // The log is written for the events anyway.
+        // Include a sample whenever there are events, since the log is written anyway.
         let sample = self.history.samples.advance(now, time, !events.is_empty());
         let is_due = is_stored && (sample.is_some() || !events.is_empty());
         let command = Some(Command::RecordHistory(pb::RecordHistory { sample, events }));
@@ -79,7 +79,7 @@ fn is_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_HISTORY))
 }
 
-/// Applies the command.
+/// Applies a `RecordHistory` command.
 pub(crate) fn record(tx: &mut Tx<'_>, op: pb::RecordHistory) -> Result<Reply, Stop> {
     if let Some(sample) = &op.sample {
         samples::store(tx, sample)?;

@@ -1,4 +1,4 @@
-//! Sums up the stores of each host.
+//! Summarizes the stores of each host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use pb::StoreKind;
 use crate::View;
 use crate::schema::{groups_of, kind_of};
 
-/// A machine of the cluster, with what its stores have together.
+/// A machine in the cluster, with totals over its stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostSummary {
     pub name: String,
-    /// At least one of its stores is alive.
+    /// Whether at least one of the host's stores is alive.
     pub alive: bool,
     pub stores: u32,
     pub stores_alive: u32,
@@ -22,16 +22,17 @@ pub struct HostSummary {
     pub replicas: u32,
     pub leaders: u32,
     pub draining: bool,
-    /// Groups that still have wanted voters on it, which a drain must move.
+    /// Number of groups that still have wanted voters on this host, which a drain must move.
     pub to_move: u32,
-    /// Groups among them that no other host can take.
+    /// Number of groups in `to_move` that no other host can take.
     pub stuck: u32,
-    /// The largest, in ns.
+    /// The largest clock offset among the host's stores, in nanoseconds.
     pub clock_offset: i64,
 }
 
 impl HostSummary {
-    /// The progress of its drain. `None` if it is not drained, or nothing is left on it.
+    /// Describes the progress of the host's drain. Returns `None` if the host is not being drained, or if
+    /// nothing is left on it.
     pub fn drain(&self) -> Option<String> {
         let left = self.replicas.max(self.to_move);
         if !self.draining || left == 0 {
@@ -48,7 +49,7 @@ impl HostSummary {
     }
 }
 
-/// By name.
+/// Returns the summaries of all hosts, sorted by name.
 pub fn hosts(map: &pb::ClusterMapReply) -> Vec<HostSummary> {
     View::new(map).host_summaries()
 }
@@ -58,7 +59,7 @@ impl View<'_> {
         self.group(group).is_some_and(|place| place.alive)
     }
 
-    /// Shards with a live leader.
+    /// Counts the shards with a live leader.
     pub(crate) fn shards_alive(&self) -> usize {
         groups_of(StoreKind::StoreShard).filter(|&shard| self.has_leader(shard)).count()
     }
@@ -91,8 +92,8 @@ impl View<'_> {
         hosts.into_values().collect()
     }
 
-    /// Whether the store is empty and not needed any more: a later store of its host has replaced it, or it
-    /// was drained and removed.
+    /// Returns whether the store is empty and no longer needed, because a newer store on its host replaced
+    /// it, or because it was drained and removed.
     pub(crate) fn is_gone(&self, info: &pb::StoreInfo) -> bool {
         let newer = |other: &pb::StoreInfo| {
             other.kind == info.kind && other.host == info.host && other.registered_at > info.registered_at

@@ -1,7 +1,7 @@
-//! Invitations: numbers with which new hosts get the cluster secret (RG-26).
+//! Invitations: secret numbers with which new hosts obtain the cluster secret (RG-26).
 //!
-//! A row has only the hash of its number. It stays until the number's time is over, even when the number was
-//! used: a repetition of either request that comes late finds it.
+//! A row stores only the hash of its number. The row is kept until the invitation expires, even after use, so
+//! that a late retry of either the invite or the join request still finds it.
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{INVITATION_TTL, INVITATIONS_MAX};
@@ -24,7 +24,7 @@ pub(crate) fn invite(tx: &mut Tx<'_>, time: Time, op: &pb::Invite) -> Result<Rep
     }
     let mut gone: Vec<[u8; 32]> = over.into_iter().map(|(number_hash, _)| number_hash).collect();
     if known.len() >= INVITATIONS_MAX {
-        // Used numbers make room, the oldest first.
+        // Evict the oldest used invitation.
         let oldest = known.iter().filter(|(_, row)| row.used).min_by_key(|(_, row)| row.until);
         let (oldest, _) = oldest.ok_or_else(|| {
             let message = format!("{INVITATIONS_MAX} invitations were not used yet: use those, or wait");
@@ -40,8 +40,8 @@ pub(crate) fn invite(tx: &mut Tx<'_>, time: Time, op: &pb::Invite) -> Result<Rep
     Ok(authority())
 }
 
-/// Decides about a host that shows the number of an invitation. Invitations end by `time`, which is that of
-/// the log and not of the heartbeats.
+/// Decides whether to admit a host that presents an invitation number. Expiry is checked against `time`,
+/// which is the log's time, not the heartbeat clock.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -50,7 +50,7 @@ pub fn let_in<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) -> Result<
     request(view, op, time).or_else(|stop| stop.reply().map(Step::Answer))
 }
 
-/// A number that is not good is refused at once, so strangers cannot fill the log.
+/// Refuses an invalid number before anything is logged, so that unauthenticated callers cannot fill the log.
 pub(crate) fn request(view: &dyn Table, op: &pb::Join, time: Time) -> Result<Step, Stop> {
     if op.number.len() > validate::SHOWN_SECRET_BYTES_MAX {
         return Err(refusal().into());
@@ -60,7 +60,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::Join, time: Time) -> Result<Ste
     if is_good { Ok(log(Command::Join(op.clone()))) } else { Err(refusal().into()) }
 }
 
-/// Uses the number up. The service adds the secret to the answer.
+/// Marks the invitation as used. The service adds the secret to the reply.
 pub(crate) fn join(tx: &mut Tx<'_>, time: Time, op: &pb::Join) -> Result<Reply, Stop> {
     let number_hash = blake3::hash(&op.number);
     let row = schema::invitation(tx, number_hash.as_bytes())?;
@@ -70,7 +70,7 @@ pub(crate) fn join(tx: &mut Tx<'_>, time: Time, op: &pb::Join) -> Result<Reply, 
     Ok(Reply::Join(pb::JoinReply::default()))
 }
 
-/// It does not say whether there ever was such a number.
+/// Returns an error that does not reveal whether the number ever existed.
 fn refusal() -> pb::Error {
     let message = "permission denied: this invitation was used, or is too old: ask for a new one \
                    (`eggsctl host invite`)"

@@ -1,6 +1,7 @@
-//! The janitor from the registry's view: its heartbeats, its jobs, and the blocks that it should check.
+//! The registry's view of the janitor: its heartbeats, its jobs, and the blocks that it should check.
 //!
-//! What it does is known only from its heartbeats (RG-18). The jobs that people gave it are stored (RG-19).
+//! The janitor's activity is known only from its heartbeats (RG-18). Jobs that users give it are stored
+//! (RG-19).
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,8 @@ use crate::level::upgraded;
 use crate::machine::Stop;
 use crate::{damage, schema, validate};
 
-/// The most reported blocks in one answer, always of whole block services. The janitor gets all of them in
-/// several answers.
+/// Maximum number of reported blocks in one reply. A block service is never split across replies, and the
+/// janitor gets the full list over several replies.
 pub const BAD_BLOCKS_PER_REPLY: usize = 4096;
 const _: () = assert!(REPORTED_PER_SERVICE_MAX <= BAD_BLOCKS_PER_REPLY);
 
@@ -35,7 +36,7 @@ impl Health {
         self.note_backups(view, op, now)?;
         let mut jobs = Vec::new();
         for progress in &op.jobs {
-            // A job that was cancelled meanwhile is gone. RG-7.
+            // Skip jobs that were cancelled in the meantime, and progress that has not changed (RG-7).
             let known = schema::job(view, progress.id)?;
             if known.is_some_and(|job| job.progress.as_ref() != Some(progress)) {
                 jobs.push(progress.clone());
@@ -58,7 +59,7 @@ impl Health {
         if damage::is_changed_by(view, op)? {
             return Ok(log(Command::UpdateDamage(op.clone())));
         }
-        // The answers take turns, so that reports about disks that are away do not hide the others.
+        // Rotate the starting disk, so that reports about offline disks do not hide the others.
         let from = std::mem::take(&mut self.reports_from);
         let mut blocks = Vec::new();
         for (&service, reports) in self.reports.range(from..).chain(self.reports.range(..from)) {
@@ -88,13 +89,13 @@ pub(crate) fn put_job(view: &dyn Table, op: &pb::PutJob) -> Result<Step, Stop> {
     Ok(log(Command::PutJob(op.clone())))
 }
 
-/// Whether the job under way does what is asked for.
+/// Returns whether a running job already does what `op` requests.
 pub(crate) fn is_same(job: &pb::Job, op: &pb::PutJob) -> bool {
     is_alike(job, op) && job.kind() != JanitorTaskCollect
 }
 
-/// Whether the new job replaces this one. A collection that is asked for again begins again, since policies
-/// may have changed where it has been already.
+/// Returns whether the new job replaces `job`. A repeated collection request restarts the collection, since
+/// policies may have changed in the part that it has already covered.
 pub(crate) fn is_replaced(job: &pb::Job, op: &pb::PutJob) -> bool {
     is_alike(job, op) && job.kind() == JanitorTaskCollect
 }
@@ -107,7 +108,7 @@ pub(crate) fn is_done(job: &pb::Job) -> bool {
     job.progress.as_ref().is_some_and(|progress| progress.done)
 }
 
-/// Finished jobs that can be forgotten: all except the last few, which are kept to be seen.
+/// Returns the finished jobs that can be forgotten. The last few are kept for display.
 pub(crate) fn to_forget(jobs: &[pb::Job]) -> BTreeSet<u64> {
     let done: Vec<u64> = jobs.iter().filter(|job| is_done(job)).map(|job| job.id).collect();
     let kept = done.len().saturating_sub(validate::JOBS_DONE_KEPT);

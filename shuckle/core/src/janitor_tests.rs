@@ -32,7 +32,7 @@ impl Registry {
         self.ok(&Op::RegisterJanitor(janitor(boot, tasks, jobs)));
     }
 
-    /// The reasons for not being healthy that are about maintenance.
+    /// Returns the maintenance-related reasons why the cluster is not healthy.
     fn repairs(&self) -> Vec<String> {
         let found = findings::janitor::find(&self.map());
         found.into_iter().filter(Finding::affects_health).map(|finding| finding.text).collect()

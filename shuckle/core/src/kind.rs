@@ -1,9 +1,9 @@
-//! The kinds of findings. Programs go by them; the texts are for people, and change.
+//! The kinds of findings. Programs should rely on these, because the human-readable texts may change.
 
 use serde::Serialize;
 
-/// What a [`Reason`](crate::Reason) of the registry, or a finding of `eggsctl doctor`, is about. JSON has the
-/// name in snake case.
+/// The subject of a registry [`Reason`](crate::Reason) or an `eggsctl doctor` finding. JSON uses the name in
+/// snake case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -19,11 +19,11 @@ pub enum Kind {
     ClockOff,
     /// The cluster's time is ahead of the clocks of its hosts.
     ClockAhead,
-    /// Two hosts run, and do not reach each other.
+    /// Two hosts are running, but cannot reach each other.
     NetworkCut,
     /// A daemon has registered a loopback address.
     LocalAddress,
-    /// The machine that asks does not reach a service.
+    /// The machine running the check cannot reach a service.
     NotReached,
     /// Groups wait for enough hosts.
     NotCreated,
@@ -39,7 +39,7 @@ pub enum Kind {
     NoDisks,
     DisksLost,
     DisksDown,
-    /// A host answers, and all of its disks are lost.
+    /// A host responds, but all of its disks are lost.
     HostReplaced,
     DiskErrors,
     DisksReadOnly,
@@ -66,27 +66,29 @@ pub enum Kind {
     NoJanitor,
     MixedVersions,
     EarlierVersion,
-    /// The cluster answers everybody.
+    /// The cluster is open, so it serves any caller.
     Open,
     /// A mount cannot tell which process closes a file.
     ClosersUnknown,
     WriteFailed,
-    /// Of a reason that was made as in 0.2.0, which had no kinds.
+    /// The kind of a reason that was created as in 0.2.0, which had no kinds.
     #[doc(hidden)]
     Other,
-    /// An export fails. As a note: its first copy has not finished, or it has left names out.
+    /// An export is failing. If this is only a note, its first copy has not finished, or it has skipped some
+    /// names.
     ExportBehind,
     /// The directory of an export, a grant, an access key or a mount was removed.
     DirectoryLost,
-    /// A bucket keeps erased blocks as old versions. As a note: it is not known whether they expire.
+    /// A bucket keeps erased blocks as old versions. If this is only a note, it is unknown whether they
+    /// expire.
     ErasedBlocksKept,
     /// A disk or the bucket should have a newer backup.
     BackupLate,
-    /// No disk has got a backup for an hour.
+    /// No disk has received a backup for an hour.
     BackupOverdue,
-    /// Fewer disks have backups than could.
+    /// Backups are on fewer disks than they could be.
     BackupPlaces,
-    /// The bucket of the backups lacks contents. As a note: its first copy has not finished.
+    /// The backup bucket lacks some file contents. If this is only a note, its first copy has not finished.
     BackupIncomplete,
     /// The last `eggsctl backup verify` has failed.
     DrillFailed,
@@ -102,25 +104,25 @@ pub enum Kind {
     QuotaNearlyFull,
     /// Files were stored without parity.
     WithoutParity,
-    /// The policies of `/` have no room for a large file.
+    /// There is not enough free space for a large file under the policies of `/`.
     Full,
-    /// Files without a policy `span` survive fewer losses than they should, until the janitor has coded them
-    /// again.
+    /// Files without a `span` policy survive fewer losses than they should, until the janitor has re-encoded
+    /// them.
     LowParity,
-    /// Files with an exact layout survive less than the drives would allow.
+    /// Files with an exact layout survive fewer losses than the drives would allow.
     LayoutTooWide,
-    /// The cluster has too few drives for one loss, or for the losses that people have chosen.
+    /// The cluster has too few drives to survive one loss, or the number of losses that an admin has chosen.
     TooFewDrives,
     SlowDisk,
-    /// Clocks have jumped, and the cluster has not followed.
+    /// Clocks have jumped, and the cluster has not accepted the new time.
     ClockLeap,
-    /// The cluster has just started after a long time, and waits for its clocks to be corrected.
+    /// The cluster has just started after a long downtime, and is waiting for its clocks to be corrected.
     ClockSettling,
     /// The cluster runs from a copy of its data directories.
     Copy,
     /// A backup has changes that the cluster lacks.
     NewerBackup,
-    /// `sync --follow` does not run for a copy here, or completes no round.
+    /// `sync --follow` is not running for a copy in this cluster, or is not completing any rounds.
     FollowerStopped,
     /// A disk is an older copy of itself, or has more bad blocks than are recorded, and its scrub has not
     /// finished.
@@ -130,12 +132,12 @@ pub enum Kind {
     DiskNeeded,
     /// The drives allow more redundancy than the target asks for.
     ParityOffered,
-    /// The cluster rejects the login of a mount on the machine that asks.
+    /// The cluster rejects the login of a mount on the machine running the check.
     LoginRejected,
 }
 
 impl Kind {
-    /// Whether people have asked for it.
+    /// Returns whether an admin requested this condition.
     pub fn is_planned(self) -> bool {
         matches!(self, Kind::DrainingHost | Kind::DrainingDisk)
     }

@@ -13,13 +13,13 @@ use crate::machine::Stop;
 use crate::schema::kind_name;
 use crate::{access, machine, schema};
 
-/// A refusal before all hosts are upgraded: replicas of an earlier version do not know what
-/// is asked for, and would not store what the others do. `what` says what is not possible yet, with its verb.
+/// Refuses a request until all hosts are upgraded, because older replicas do not know it and would not store
+/// what the others store. `what` names the unavailable feature, including its verb.
 pub(crate) fn upgraded(view: &dyn Table, what: &str) -> Result<(), Stop> {
     reached(view, LEVEL_PAST, what)
 }
 
-/// The same for any level.
+/// Like `upgraded`, but for any level.
 pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), Stop> {
     let meta = schema::meta(view)?.ok_or_else(machine::founding)?;
     if meta.level < level {
@@ -29,8 +29,8 @@ pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), St
     Ok(())
 }
 
-/// The meta row, for a command of level 4. Below that level the answer is that of replicas which do not know
-/// the command.
+/// Returns the meta row for a level 4 command. Below that level, fails with the same error as replicas that
+/// do not know the command.
 pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
@@ -57,8 +57,8 @@ pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error>
 }
 
 impl Health {
-    /// Checks a request to close the cluster. It is refused while a block service runs that would go on
-    /// answering everybody.
+    /// Checks a request to close the cluster. The request is refused while an older block service is running
+    /// that would keep serving any caller.
     pub(crate) fn close(&self, view: &dyn Table, op: pb::Close, now: Time) -> Result<Step, Stop> {
         let step = access::request(view, Command::Close(op))?;
         if schema::meta(view)?.is_some_and(|meta| meta.closed) {
@@ -83,14 +83,15 @@ impl Health {
         Ok(step)
     }
 
-    /// Stores below this level are refused, even while the command that raises it is on its way.
+    /// Returns the minimum level for stores. A new level already applies while the command that raises it is
+    /// in flight.
     pub(crate) fn level(&self, view: &dyn Table) -> Result<u32, TableError> {
         Ok(schema::meta(view)?.map_or(0, |meta| meta.level).max(self.raising))
     }
 
-    /// The level to switch to, if all stores have reported that programs below it cannot open their
-    /// directories. For a store that is away its last report counts, since it holds for good. A store that
-    /// was never heard of counts if it has a replica.
+    /// Returns the level to switch to, once all stores have reported that older programs cannot open their
+    /// directories. An offline store counts with its last report, since that fact is permanent. A store that
+    /// has never reported blocks the switch if it has a replica.
     pub(crate) fn raise(
         &mut self,
         view: &dyn Table,

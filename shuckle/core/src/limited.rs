@@ -1,7 +1,7 @@
-//! What the registry answers a user whose role in the cluster does not allow a request, as far as rows decide
-//! that (RG-37).
+//! Handles requests from limited users, whose cluster role does not allow the request, as far as the
+//! registry's rows can decide them (RG-37).
 //!
-//! [`Op::is_open_to`] has let the request in.
+//! These requests were admitted by [`Op::is_open_to`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,12 @@ use crate::pins::is_over;
 use crate::shared_map::routes;
 use crate::{delegation, grants, schema};
 
-/// A limited user makes no more snapshots of a directory that has this many.
+/// A limited user cannot create more snapshots of a directory that has this many.
 const SNAPSHOTS_OF_DIRECTORY_MAX: usize = 64;
 
 impl Health {
-    /// As [`Health::request`], for a limited user. `now` is of the stopwatch, and `time` is that of the log,
-    /// by which snapshots end.
+    /// Like [`Health::request`], but for a limited user. `now` is on the monotonic clock. `time` is the log's
+    /// time, against which snapshots expire.
     ///
     /// # Errors
     /// If the table fails.
@@ -52,7 +52,8 @@ impl Health {
     }
 }
 
-/// Limited users leave half of the room for snapshots to the cluster's own users and policies.
+/// Returns an error if a limited user may not create another snapshot. Half of the snapshot capacity is
+/// reserved for users with a cluster role and for policies.
 fn lack_of_room(view: &dyn Table, directory: u64, time: Time) -> Result<Option<pb::Error>, TableError> {
     let mut pins = schema::pins(view)?;
     // The row of an expired snapshot stays until the next snapshot is made.
@@ -71,7 +72,7 @@ fn lack_of_room(view: &dyn Table, directory: u64, time: Time) -> Result<Option<p
     Ok(is_full.then(|| pb::Error { message, ..RegistryError::Malformed.bare() }))
 }
 
-/// The directory in which a request about a snapshot or a grant needs a role. 0 for other requests.
+/// Returns the directory in which a snapshot or grant request needs a role, or 0 for other requests.
 ///
 /// # Errors
 /// If the table fails.
@@ -86,8 +87,8 @@ pub fn subject(view: &dyn Table, op: &Op) -> Result<u64, TableError> {
     })
 }
 
-/// The caller for a request whose [`subject`] lists these areas: it has the role of that directory
-/// everywhere. Rows know only the tops of areas.
+/// Returns the effective caller for a request whose [`subject`] lists `areas`. That caller has its role in
+/// that directory everywhere, because the rows know only the top directories of areas.
 pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
     let mut inside = caller.clone();
     if let Caller::Known { role, .. } = &mut inside {
@@ -96,7 +97,8 @@ pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
     inside
 }
 
-/// Why a limited user may not make or remove this snapshot. A writer removes only those that it has made.
+/// Returns the reason why a limited user may not create or remove this snapshot, if any. A writer may remove
+/// only snapshots that it created.
 fn refusal(view: &dyn Table, op: &Op, caller: &Caller, time: Time) -> Result<Option<pb::Error>, TableError> {
     let removed = match op {
         Op::PutPin(_) => None,
@@ -123,8 +125,8 @@ fn is_maker(pin: &pb::Pin, caller: &Caller) -> bool {
     caller.user() == Some(pin.maker.as_str())
 }
 
-/// Keeps the snapshots of the directories that the caller has grants on, and those that it has made. No shard
-/// is needed for these.
+/// Keeps only the snapshots of directories that the caller has grants on, and the snapshots that it created.
+/// This needs no shard.
 ///
 /// # Errors
 /// If the table fails.
@@ -142,8 +144,8 @@ pub fn snapshots<T: Table + ?Sized>(
     Ok(all)
 }
 
-/// Keeps the snapshots in the caller's areas and on its ways. `listed` has the areas that the directories of
-/// snapshots list.
+/// Keeps only the snapshots in the caller's areas and on the paths leading to them. `listed` maps each
+/// snapshot's directory to the areas that it lists.
 pub fn covering(
     mut all: pb::ListPinsReply,
     caller: &Caller,
@@ -159,7 +161,7 @@ pub fn covering(
         {
             return true;
         }
-        // Who works above its areas is not the caller's business.
+        // The caller must not learn who works above its areas.
         pin.maker.clear();
         if !pin.is_automatic() {
             pin.made_by.clear();
@@ -174,8 +176,8 @@ fn granted_tops(areas: &[pb::Area], caller: &Caller) -> BTreeSet<u64> {
     granted.map(|area| area.directory).collect()
 }
 
-/// What clients need to read, write and answer `df`. Jobs, transactions and problems name the paths of
-/// others.
+/// Reduces the map to what clients need to read, write and answer `df`. Jobs, transactions and problems are
+/// left out because they name other users' paths.
 pub fn map(whole: &pb::ClusterMapReply) -> pb::ClusterMapReply {
     let mut map = routes(whole);
     for (disk, whole) in map.block_services.iter_mut().zip(&whole.block_services) {
@@ -221,7 +223,7 @@ mod tests {
         let mut health = Health::new(Time(0), Duration::ZERO);
         grant(&mut table, "ann", 1, UserRole::Writer);
         let ann = pass(&table, "ann").caller();
-        // The stopwatch stands still, while the log's time passes.
+        // The monotonic clock stays fixed while the log's time advances.
         let mut make = |n: usize, time: u64| {
             let pin = Some(pb::Pin {
                 name: n.to_string(),
@@ -244,7 +246,7 @@ mod tests {
                 Step::Answer(_) => false,
             }
         };
-        // At 9, those of 8 have expired.
+        // The snapshots created at time 8 have expired at time 9.
         for time in [8, 9] {
             let made = (0..2 * SNAPSHOTS_OF_DIRECTORY_MAX).take_while(|&n| make(n, time));
             assert_eq!(made.count(), SNAPSHOTS_OF_DIRECTORY_MAX);
@@ -257,7 +259,7 @@ mod tests {
                 pb::Mount { host, mountpoint, process, started_at: process.into(), ..Default::default() };
             Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended })
         };
-        // Each report, whether ann sends it, and the process that is listed then.
+        // Each case is a report, whether ann sends it, and the process that is listed afterwards.
         for (op, is_of_ann, listed) in [
             (mount(5, false), true, 5),
             (mount(1, false), false, 1),

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use eggs_proto::{Time, pb};
 
-/// The rate is the lower one of the last two periods of this length.
+/// Length of a measurement period. The reported rate is the lower of the last two periods.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Lower rates count as none, so that the map of a quiet cluster stays the same.
+/// Lower rates count as zero, so that the map of a quiet cluster does not change.
 const RATE_MIN: u64 = 10;
 
-/// The requests that one leader has had in one term.
+/// The request rate of one leader in one term.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
-    /// When the present period began, and the count then.
+    /// When the current period began. `requests` is the count at that time.
     began: Time,
     requests: u64,
-    /// Per second, in the last two periods.
+    /// Requests per second in the last two periods.
     rates: [u64; 2],
     /// The busiest directory when the last period ended, or 0.
     pub(crate) directory: u64,
@@ -26,7 +26,7 @@ impl Load {
         Load { began: now, requests: led.requests, rates: [0; 2], directory: 0 }
     }
 
-    /// Takes in a later report of the same leader.
+    /// Updates the rate with a later report from the same leader.
     pub(crate) fn next(self, led: &pb::LedGroup, now: Time) -> Load {
         let passed = now.since(self.began);
         if passed < PERIOD {

@@ -1,9 +1,10 @@
 //! Locked snapshots (BK-7, ADR 0061) and object locks (ADR 0081) in the registry.
 //!
-//! A lock is a date in the row of its snapshot, and is stored nowhere else: shards and the coordinator ask
-//! before each purge by a login. Object locks are in the shards, which say here until when they have any.
+//! A snapshot lock is a date in the snapshot's row and is stored nowhere else, so shards and the coordinator
+//! ask the registry before each purge by a login. Object locks are stored in the shards, which report here
+//! when their last lock ends.
 //!
-//! While any lock holds, the requests that could destroy contents in other ways need the cluster secret
+//! While any lock is in effect, requests that could destroy contents in other ways require the cluster secret
 //! ([`guarded`]).
 
 use std::collections::BTreeSet;
@@ -30,7 +31,8 @@ pub(crate) fn holds(pin: &pb::Pin, now: Date) -> bool {
     now.0 < pin.locked_until
 }
 
-/// Locks a snapshot at least `until` then, and keeps it that long. Returns whether that has changed it.
+/// Locks a snapshot at least until `until`, and extends its lifetime to match. Returns whether the snapshot
+/// changed.
 pub(crate) fn raise(pin: &mut pb::Pin, until: u64) -> bool {
     if until <= pin.locked_until {
         return false;
@@ -42,7 +44,7 @@ pub(crate) fn raise(pin: &mut pb::Pin, until: u64) -> bool {
     true
 }
 
-/// The snapshot whose lock ends last. `None`: no lock exists `now`, which is the time of the log.
+/// Returns the snapshot whose lock ends last, or `None` if no lock exists at `now`, which is the log's time.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -50,12 +52,12 @@ pub fn longest_lock(view: &dyn Table, now: Time) -> Result<Option<pb::Pin>, Tabl
     Ok(longest_of(&list_pins(view, now)?).cloned())
 }
 
-/// As [`longest_lock`], of snapshots that were read.
+/// Like [`longest_lock`], but for snapshots that were already read.
 pub fn longest_of(all: &pb::ListPinsReply) -> Option<&pb::Pin> {
     all.pins.iter().filter(|pin| pin.is_locked()).max_by_key(|pin| pin.locked_until)
 }
 
-/// What is locked in the cluster, for people. `None`: nothing is.
+/// Returns a human-readable description of what is locked in the cluster, or `None` if nothing is.
 pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
     let of_objects = || {
         let until = Time(all.objects_locked_until);
@@ -64,7 +66,7 @@ pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
     longest_of(all).map(pb::Pin::lock_text).or_else(of_objects)
 }
 
-/// The step for [`pb::AllowLock`], once the shell has found the directory's policy.
+/// Handles [`pb::AllowLock`] after the shell has found the directory's policy.
 pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> {
     // A legal hold has no date, but the map must show that there are locks.
     let until = op.until.max(1);
@@ -113,36 +115,36 @@ fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 
-/// The answer to [`pb::CheckPurge`] while only files are locked, which shards check themselves. It says so,
-/// because ending a loan could destroy what a locked file borrows. Such an answer must have the instants of
-/// all snapshots.
+/// Builds the reply to [`pb::CheckPurge`] when only files are locked, which shards check themselves. The
+/// reply still names the lock, because ending a shared reference could destroy bytes that a locked file
+/// borrows. Such a reply must include the instants of all snapshots.
 pub fn with_object_locks(entries: &[pb::DeadEntry], all: &pb::ListPinsReply, lock: String) -> pb::PurgeCheck {
     let instants = all.pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>();
     pb::PurgeCheck { lock, pinned: Vec::from_iter(instants), ..without_locks(entries, all.purge_fence) }
 }
 
-/// The answer to [`pb::CheckPurge`] while no lock exists. An entry that dies after the fence could be in a
-/// snapshot that is locked before the purge is applied (GC-14). It does not exist yet, and the answer says
-/// so.
+/// Builds the reply to [`pb::CheckPurge`] when no lock exists. An entry that dies after the fence could end
+/// up in a snapshot that is locked before the purge is applied (GC-14), so the reply reports it as not
+/// existing yet.
 pub fn without_locks(entries: &[pb::DeadEntry], purge_fence: u64) -> pb::PurgeCheck {
     let later = entries.iter().filter(|entry| entry.died_at > purge_fence);
     let missing = |entry: &pb::DeadEntry| pb::Spared { entry: Some(entry.clone()), ..Default::default() };
     pb::PurgeCheck { spared: later.map(missing).collect(), ..Default::default() }
 }
 
-/// What a request is for, if a lock can keep a login from it.
+/// Returns the purpose of a request, if a lock can prevent a login from making it.
 pub fn guarded(op: &Op) -> Option<&'static str> {
     match op {
         // A host that joins gets the cluster secret.
         Op::Invite(_) => Some("inviting a host"),
-        // NO_READ and DECOMMISSIONED take its blocks away, and NO_WRITE stops repairs.
+        // NO_READ and DECOMMISSIONED make the disk's blocks unavailable, and NO_WRITE stops repairs.
         Op::SetFlags(op) if op.set != 0 => Some("removing or flagging a disk that works"),
         // A clock that is ahead would end the locks.
         Op::PauseCollection(op) if op.trusts_clock => Some("confirming the clocks"),
-        // Without force, a group keeps its number of replicas.
+        // An unforced change keeps the group's number of replicas.
         Op::SetReplicas(op) if op.force => Some("changing replicas by force"),
-        // An export deletes objects, and another spelling of an address can lead it to the cluster's own
-        // bucket.
+        // An export deletes objects, and a different spelling of an address could point it at the cluster's
+        // own bucket.
         Op::ChangeExport(pb::ChangeExport { change: Some(ExportChange::Add(_)) }) => Some("adding an export"),
         // Adding the bucket again can shorten the time for which it keeps backups.
         Op::ChangeBackups(pb::ChangeBackups {
@@ -156,8 +158,8 @@ pub fn guarded(op: &Op) -> Option<&'static str> {
 }
 
 impl Health {
-    /// Why a caller without the cluster secret is refused a request. `now` is of the stopwatch, and `time` is
-    /// that of the log.
+    /// Returns the error if a lock forbids this request for a caller without the cluster secret. `now` is on
+    /// the monotonic clock, and `time` is the log's time.
     ///
     /// # Errors
     /// If the table cannot be read.
@@ -178,8 +180,9 @@ impl Health {
         if let Op::SetFlags(op) = op {
             let map = self.map(view, now, false)?;
             let mut working = map.block_services.iter().filter(|disk| disk.flags & (STALE | LOST) == 0);
-            // Removing a disk that is down begins its repair. But a login can make a new leader, which has
-            // heard of no disk yet.
+            // Removing a disk that is down is allowed, because it starts the repair. The exception is a new
+            // leader that has not received any disk's heartbeat yet, because a login can force a leader
+            // change.
             if !map.listening && !working.any(|disk| op.block_services.contains(&disk.id)) {
                 return Ok(None);
             }
@@ -223,7 +226,7 @@ mod tests {
     fn a_lock_only_rises_and_keeps_its_snapshot() {
         let mut table = cluster_at(LEVEL_NEEDS);
         let hours = |count: u64| NOW + count * HOUR;
-        // What is sent, and then the end of both the snapshot and its lock.
+        // Each case is a command, and the resulting end time of both the snapshot and its lock.
         for (command, ends) in [
             (put(NOW, NOW + 1, hours(2)), hours(2)),
             (put(NOW, NOW + 1, 0), hours(2)),

@@ -33,7 +33,7 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
-    /// A refusal is a reply. A failure of the table never is.
+    /// Converts a refusal into a reply. A table failure is returned as an error instead.
     pub(crate) fn reply(self) -> Result<Reply, TableError> {
         match self {
             Stop::Refused(error) => Ok(Reply::Error(error)),
@@ -136,7 +136,7 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
     Ok(Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() })
 }
 
-/// RG-1: the first id stays, and is the answer to all later commands.
+/// RG-1: the first cluster id is permanent, and later commands get it as their reply.
 fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, Stop> {
     if let Some(hello) = hello(tx)? {
         return Ok(Reply::Hello(hello));
@@ -180,7 +180,7 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, St
     Ok(Reply::Hello(hello_of(row)))
 }
 
-/// RG-21.
+/// Raises the cluster's level (RG-21).
 fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
@@ -208,7 +208,7 @@ fn pause_collection(tx: &mut Tx<'_>, op: pb::PauseCollection) -> Result<Reply, S
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
     if !op.paused {
-        // The leader notes the present ones next.
+        // The leader will log the current fingerprints next.
         row.birthmarks.clear();
         backups::settings::end_review(tx, row.level)?;
     }
@@ -220,7 +220,7 @@ pub(crate) fn founding() -> pb::Error {
     RegistryError::Busy.with("the cluster is being created")
 }
 
-/// RG-2: stores all of them or none.
+/// RG-2: stores either all of the block services or none.
 fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) -> Result<Reply, Stop> {
     validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
     let stores_usage = usage::is_stored(tx)?;
@@ -294,13 +294,14 @@ pub(crate) fn same_disk(
     )))
 }
 
-/// Whether this is the first report after a restore that has the disk's key. A host that has lost a disk may
-/// not know its key.
+/// Returns whether this is the first report after a restore that carries the disk's key. A host that has lost
+/// a disk may not know its key.
 pub(crate) fn brings_key(known: &pb::BlockServiceRow, report: &pb::BlockServiceReport) -> bool {
     known.key.is_empty() && report.problem.is_empty()
 }
 
-/// Makes a row from the report about a disk. Reports do not decide about flags and the time of registration.
+/// Builds a row from a disk's report. The flags and the registration time do not come from reports, and are
+/// left at zero.
 pub(crate) fn row_of(
     address: &str,
     host_domain: &str,
@@ -381,7 +382,7 @@ fn forget_replaced(tx: &mut Tx<'_>) -> Result<(), TableError> {
     Ok(())
 }
 
-/// The stores that are present or wanted members of groups.
+/// Returns the stores that are current or wanted members of any group.
 pub(crate) fn named_in_groups(view: &dyn Table) -> Result<BTreeSet<StoreId>, TableError> {
     let mut named = BTreeSet::new();
     for (_, row) in schema::groups(view)? {
@@ -392,7 +393,8 @@ pub(crate) fn named_in_groups(view: &dyn Table) -> Result<BTreeSet<StoreId>, Tab
     Ok(named)
 }
 
-/// RG-2: applies all of them or none. A membership that is older than the known one changes nothing.
+/// RG-2: applies either all group changes or none. A membership that is older than the known one changes
+/// nothing.
 fn put_groups(tx: &mut Tx<'_>, op: &pb::PutGroups) -> Result<Reply, Stop> {
     let mut rows = Vec::with_capacity(op.groups.len().min(validate::GROUPS_MAX));
     let mut seen = BTreeSet::new();
@@ -438,7 +440,7 @@ fn changed_group(
             row.membership = Some(membership.clone());
         }
     }
-    // RG-11: no store founds a group whose members have changed or should change.
+    // RG-11: no store may create a group whose members have changed or are meant to change.
     let wanted = row.wanted.as_ref().map_or(&[][..], |wanted| &wanted.voters);
     if row.membership.as_ref().is_some_and(|now| now.index > 0) || !same_set(wanted, &row.founding) {
         row.founding.clear();
@@ -446,7 +448,7 @@ fn changed_group(
     Ok(row)
 }
 
-/// RG-10: known stores of the right kind.
+/// RG-10: checks that `ids` are known stores of the right kind.
 fn stores_of_group(tx: &Tx<'_>, group: GroupId, ids: &[u64]) -> Result<(), Stop> {
     validate::members(ids, &[])?;
     for id in ids.iter().copied().map(StoreId) {
@@ -490,7 +492,7 @@ pub(crate) fn unknown_host(host: &str) -> pb::Error {
     RegistryError::UnknownMember.with(format_args!("host '{host}'"))
 }
 
-/// A conflict between two that claim to be the same. The text of the code itself is about disks.
+/// Builds a `Conflict` error with a custom message, because the code's default text is about disks.
 pub(crate) fn conflict(message: String) -> pb::Error {
     pb::Error { message, ..RegistryError::Conflict.bare() }
 }
@@ -570,7 +572,7 @@ fn put_job_progress(tx: &mut Tx<'_>, op: &pb::PutJobProgress) -> Result<Reply, S
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// The identity of the cluster; `None` before it is founded.
+/// Returns the identity of the cluster, or `None` before the cluster is created.
 ///
 /// # Errors
 /// If the table fails.

@@ -161,7 +161,7 @@ fn a_cluster_is_founded_once() {
     assert_eq!(hello(&table).unwrap().map(Reply::Hello), Some(first));
 }
 
-/// Stores 1 to 4 for shards on hosts a to d, 9 for the coordinator on a.
+/// Creates shard stores 1 to 4 on hosts a to d, and coordinator store 9 on host a.
 fn with_stores() -> MemoryTable {
     let mut table = MemoryTable::default();
     apply(&mut table, 1, founded(1, 3));

@@ -1,4 +1,4 @@
-//! Makes the cluster map from the rows and the heartbeats.
+//! Builds the cluster map from the rows and the heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use crate::machine::same_set;
 use crate::{doubts, drives, schema, usage};
 
 impl Health {
-    /// Which stores and disks serve what, and their state, in the order of the ids. Keys are included only on
-    /// request (RG-8). Addresses are those of the last heartbeat, which may not be logged yet.
+    /// Builds the map of which stores and disks serve what, and their state, sorted by id. Keys are included
+    /// only on request (RG-8). Addresses come from the last heartbeat, which may not be logged yet.
     ///
     /// # Errors
     /// If the table fails.
@@ -40,13 +40,13 @@ impl Health {
         }
         let rows = schema::stores(view)?;
         let mut unheard = rows.iter().any(|(id, _)| self.is_awaited(*id));
-        // A heartbeat may be older than an election, also than that of this leader.
+        // A heartbeat may predate an election, including this leader's own.
         unheard |= groups.iter().any(|place| !place.voters.is_empty() && place.last_seen == 0);
         let stores = rows.into_iter().map(|(id, row)| {
             let (replicas, leaders) = replicas.get(&id.0).copied().unwrap_or_default();
             pb::StoreInfo { replicas, leaders, ..self.store_info(id, row, now) }
         });
-        // A host that is heard of reports all of its disks.
+        // A host that sends heartbeats reports all of its disks.
         let mut hosts: BTreeMap<&str, Time> = BTreeMap::new();
         for service in self.services.values() {
             let seen = hosts.entry(&service.address).or_default();
@@ -151,7 +151,8 @@ impl Health {
         let busy = leader.filter(|lead| lead.load.per_second() > 0);
         let membership = membership.unwrap_or_default();
         let wanted = row.wanted.unwrap_or_default();
-        // RG-11. The row forgets them, too, once the heartbeat is logged.
+        // RG-11: hide the founders once the membership has changed. The row drops them too, once the
+        // heartbeat is logged.
         let unchanged = membership.index == 0 && same_set(&row.founding, &wanted.voters);
         pb::GroupPlace {
             group: u32::from(group.0),
@@ -188,16 +189,17 @@ impl Health {
             None => self.awaits_disk(&row, now),
         };
         let mut problem = health.map(|health| health.report.problem.clone()).unwrap_or_default();
-        // A restored disk that has not come back may be on any host. Shards would forget its garbage if it
-        // were lost.
+        // A restored disk that has not come back may be on any host. It is not marked as lost, because shards
+        // would then forget its garbage.
         if !fresh && problem.is_empty() && Self::fresh(host_seen, now) && !row.key.is_empty() {
             "its host no longer has it".clone_into(&mut problem);
         }
-        // The disk was not heard of yet, but is believed to work. It will refuse blocks for which it has no
-        // room.
+        // The disk has not reported yet, but is assumed to work. It will refuse blocks for which it has no
+        // space.
         let unheard = if fresh { row.capacity_bytes.saturating_sub(row.used_bytes) } else { 0 };
         let stale = if fresh { 0 } else { flags::STALE };
-        // Shards forget the garbage of what is lost, but a bucket comes back with it.
+        // A bucket is never marked as lost. Shards forget the garbage of lost disks, but a bucket comes back
+        // with its garbage.
         let lost = match (is_bucket(row.storage_class, &row.path), problem.is_empty()) {
             (true, true) => flags::BUCKET,
             (true, false) => flags::BUCKET | flags::STALE,

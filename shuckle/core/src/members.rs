@@ -1,4 +1,4 @@
-//! Handles requests of people about the members of groups: other replicas, another leader, a drained host.
+//! Handles admin requests about group membership: changing replicas, choosing a leader, and draining a host.
 //! Each refusal names the stores and hosts in one line.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +16,8 @@ use crate::{schema, validate};
 type Rows = BTreeMap<StoreId, pb::StoreRow>;
 
 impl Health {
-    /// Sets the wanted voters of a group and its preferred leader. RG-14. Answers `Busy` instead of refusing
-    /// while this leader may simply not have heard of a store yet.
+    /// Sets the wanted voters of a group and its preferred leader (RG-14). Replies `Busy` instead of refusing
+    /// while this leader may simply not have received a store's heartbeat yet.
     pub(crate) fn set_replicas(
         &self,
         view: &dyn Table,
@@ -60,7 +60,7 @@ impl Health {
             });
             let is_new = now.since(self.started_at) < STALE_AFTER;
             if is_new && unheard && error.code == RegistryError::TooFewReplicas.code() {
-                // This may be wrong, and right if it is asked again in a moment.
+                // The refusal may be wrong, and a retry in a moment may succeed.
                 let what = format_args!(
                     "it became the leader a moment ago, and not all hosts have reported to it yet: {}",
                     error.message
@@ -91,7 +91,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Checks what even force cannot change.
+    /// Checks the conditions that apply even with force.
     fn possible(&self, wanted: &pb::WantedReplicas) -> Result<(), pb::Error> {
         validate::members(&wanted.voters, &[])?;
         for id in wanted.voters.iter().copied().map(StoreId) {
@@ -107,7 +107,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks what is possible only with force.
+    /// Checks the conditions that force overrides.
     fn safe(
         &self,
         wanted: &pb::WantedReplicas,

@@ -1,7 +1,7 @@
-//! Mounts on all hosts: where they are, and how they do.
+//! The mounts on all hosts, with their location and status.
 //!
-//! They are known only from their heartbeats (RG-23). A registry that begins to lead knows of none, and has
-//! heard of all once [`MOUNT_HEARTBEAT`](eggs_proto::limits::MOUNT_HEARTBEAT) has passed.
+//! Mounts are known only from their heartbeats (RG-23). A new leader knows of none at first, and has learned
+//! of all of them once [`MOUNT_HEARTBEAT`](eggs_proto::limits::MOUNT_HEARTBEAT) has passed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use crate::health::{Health, Step, registered};
 use crate::machine::Stop;
 use crate::validate::{self, HOST_BYTES_MAX};
 
-/// The most mounts that are remembered.
+/// Maximum number of mounts that are remembered.
 pub const MOUNTS_MAX: usize = 4096;
 /// A mount that was silent for this long is not listed any more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// What the numbers of a mount take in a message, at most.
+/// Maximum encoded size of a mount's numeric fields.
 const NUMBERS_BYTES_MAX: usize = 128;
-/// The most paths of unfinished files in one answer. Mounts beyond them are listed with the number of their
-/// files only.
+/// Maximum number of paths of unfinished files in one reply. Further mounts are listed with only their file
+/// count.
 const PATHS_MAX: usize = 1024;
-// One answer has all mounts: a host's name and four texts of each, and the paths, each with three bytes
-// before it.
+// All mounts must fit in one reply. Each has a host name and four strings, and each path has three bytes of
+// overhead.
 const _: () = assert!(
     MOUNTS_MAX * (HOST_BYTES_MAX + 4 * MOUNT_TEXT_BYTES_MAX + NUMBERS_BYTES_MAX)
         + PATHS_MAX * (MOUNT_TEXT_BYTES_MAX + 3)
@@ -39,7 +39,8 @@ pub(crate) struct Mounts(BTreeMap<(String, String), Heard>);
 struct Heard {
     mount: pb::Mount,
     last_seen: Time,
-    /// It was unmounted. This is remembered for a while, since an earlier report may arrive late.
+    /// Whether the mount was unmounted. This is remembered for a while, since an earlier report may arrive
+    /// late.
     has_ended: bool,
     /// The sender, if it is a user without a role in the cluster.
     limited: Option<Arc<str>>,
@@ -50,8 +51,8 @@ impl Heard {
         now.since(self.last_seen) < MOUNT_AWAY_AFTER
     }
 
-    /// Whether `other` was sent before this: by an earlier process at the same place, or before the mount
-    /// ended.
+    /// Returns whether `other` was sent before this report, either by an earlier process at the same
+    /// mountpoint or before the mount ended.
     fn is_newer_than(&self, other: &Heard) -> bool {
         let ours = self.mount.started_at;
         let theirs = other.mount.started_at;
@@ -67,14 +68,14 @@ impl Heard {
 }
 
 impl Mounts {
-    /// The directories that running mounts show.
+    /// Returns the directories that running mounts expose.
     pub(crate) fn directories(&self, now: Time) -> impl Iterator<Item = u64> {
         let running = self.0.values().filter(move |heard| !heard.has_ended && heard.is_recent(now));
         running.map(|heard| heard.mount.directory)
     }
 
-    /// A `limited` user changes no entry of another one while that mount lives, and gets only half of the
-    /// places (RG-37).
+    /// Records a mount's report. A `limited` user cannot change another user's entry while that mount is
+    /// alive, and limited users get only half of the slots (RG-37).
     fn report(
         &mut self,
         mount: &pb::Mount,
@@ -118,7 +119,7 @@ impl Mounts {
         Ok(())
     }
 
-    /// The running mounts whose directories were removed.
+    /// Returns the running mounts whose directories were removed.
     pub(crate) fn lost(&self, now: Time) -> Option<pb::CountedPaths> {
         let lost =
             self.0.values().filter(|heard| heard.mount.is_lost && !heard.has_ended && heard.is_recent(now));
@@ -181,7 +182,7 @@ mod tests {
             self.unlogged(&Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended }))
         }
 
-        /// `HOST:MOUNTPOINT PROCESS` of each mount, and whether it is alive.
+        /// Returns `HOST:MOUNTPOINT PROCESS` for each mount, and whether it is alive.
         fn listed(&mut self) -> Vec<(String, bool)> {
             let Reply::ListMounts(reply) = self.unlogged(&Op::ListMounts(pb::ListMounts {})) else {
                 panic!("not a list");
@@ -194,7 +195,7 @@ mod tests {
         }
     }
 
-    /// The process has the number of the second in which it started.
+    /// Builds a mount whose process id equals `started_at`.
     fn mount(host: &str, mountpoint: &str, started_at: u32) -> pb::Mount {
         pb::Mount {
             started_at: started_at.into(),
@@ -217,12 +218,12 @@ mod tests {
         assert_eq!(registry.listed(), [("a:/n 8".to_owned(), true), ("b:/m 7".to_owned(), true)]);
         assert_eq!(registry.report(mount("a", "/n", 8), true), registered());
         assert_eq!(registry.listed(), [("b:/m 7".to_owned(), true)]);
-        // A report that was sent before arrives only now.
+        // An earlier report arrives late.
         registry.report(mount("a", "/n", 8), false);
         assert_eq!(registry.listed().len(), 1);
         registry.report(mount("a", "/n", 9), false);
         assert_eq!(registry.listed().len(), 2, "it is mounted again");
-        // One that was not heard of before.
+        // An unmount report for an unknown mount is ignored.
         registry.report(mount("a", "/o", 9), true);
         assert_eq!(registry.listed().len(), 2);
     }
@@ -237,7 +238,7 @@ mod tests {
             registry.report(mount("a", "/m", 7), has_ended);
             assert_eq!(registry.listed(), [("a:/m 8".to_owned(), true)]);
         }
-        // They had one name and are two containers: the one that is left is listed.
+        // The two processes were containers with the same host name. The one that remains is listed.
         registry.pass(MOUNT_AWAY_AFTER);
         registry.report(mount("a", "/m", 7), false);
         assert_eq!(registry.listed(), [("a:/m 7".to_owned(), true)]);

@@ -1,9 +1,9 @@
-//! Snapshots: directories that can be read as they were at an instant, whatever policies say (RG-22).
+//! Snapshots: directories that can be read as they were at an instant, regardless of policies (RG-22).
 //!
 //! A snapshot is one row, however large the directory is. The collector reads all snapshots before it removes
-//! anything. It removes only what had died before the oldest instant of which a new snapshot can be, so
-//! neither waits for the other. A purge cannot wait that long, so it raises a fence, and no later snapshot of
-//! "now" is older than that (GC-14).
+//! anything. It removes only what died before the oldest instant that a new snapshot can have, so neither has
+//! to wait for the other. A purge cannot wait that long, so it raises a fence, and no later snapshot of "now"
+//! is older than that fence (GC-14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,13 +21,14 @@ use crate::level::{reached, upgraded};
 use crate::machine::{Stop, founding};
 use crate::{locked, schema, validate};
 
-/// How long ago the instant of a new snapshot may be. It is less than the grace, since clocks differ.
+/// Returns how far in the past a new snapshot's instant may be. This is less than the grace period, since
+/// clocks differ.
 pub fn reach(grace_ns: u64) -> Duration {
     let grace = if grace_ns == 0 { GRACE } else { Duration::from_nanos(grace_ns) };
     grace * 3 / 4
 }
 
-/// All snapshots whose time is not over, without the locks that have ended.
+/// Returns all snapshots that have not expired, with expired locks cleared.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -35,7 +36,7 @@ pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsR
     list_pins_by(&ByRef(view), now, Date::uncorrected(now))
 }
 
-/// The same if snapshots and locks end by another `date` than the instant.
+/// Like `list_pins`, but snapshots and locks expire against `date` instead of `now`.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -54,8 +55,8 @@ pub fn list_pins_by(view: &dyn Table, now: Time, date: Date) -> Result<pb::ListP
     Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence, objects_locked_until })
 }
 
-/// The command, if any, that must be applied before the snapshots are read for a purge of what died `until`
-/// then. It raises the fence to `now`, so that one command serves a whole tree.
+/// Returns the command, if any, that must be applied before snapshots are read for a purge of entries that
+/// died up to `until`. The command raises the fence to `now`, so that one command serves a whole tree.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -82,8 +83,8 @@ pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// No snapshot of a restored cluster ends before the review. The restore may have run with a wrong clock, or
-/// to fetch that snapshot.
+/// Returns the date against which snapshots expire. No snapshot of a restored cluster expires before the
+/// review, because the restore may have run with a wrong clock, or in order to retrieve that snapshot.
 fn date_of_ends(view: &dyn Table, date: Date) -> Result<Date, TableError> {
     let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
     let unreviewed = schema::backup_settings(view)?.unreviewed.filter(|_| has_level);
@@ -166,7 +167,8 @@ pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Date, op: pb::PutPin) -> Res
     Ok(Reply::Pin(pin))
 }
 
-/// A round can outlast its export. Nobody would ever remove the snapshot that it makes then.
+/// Returns whether the snapshot belongs to an export that was removed. A round can outlast its export, and a
+/// snapshot that it creates then would never be removed.
 fn is_of_removed_export(view: &dyn Table, pin: &pb::Pin) -> Result<bool, TableError> {
     Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
 }
@@ -216,7 +218,7 @@ mod tests {
         assert!(matches!(put(&mut table, pin("old", NOW.0 - 46 * MINUTE)), Reply::Error(_)));
         assert!(matches!(put(&mut table, pin("later", NOW.0 + 2 * MINUTE)), Reply::Error(_)));
         assert!(matches!(put(&mut table, pin("a", NOW.0 - 44 * MINUTE)), Reply::Pin(_)));
-        // Its answer was lost, and it is asked for again; another one cannot have its name.
+        // A retry after a lost reply succeeds, but a different snapshot cannot take the same name.
         assert!(matches!(put(&mut table, pin("a", NOW.0 - 44 * MINUTE)), Reply::Pin(_)));
         assert!(matches!(put(&mut table, pin("a", NOW.0)), Reply::Error(_)));
         assert_eq!(list_pins(&table, NOW).unwrap().pins.len(), 1);

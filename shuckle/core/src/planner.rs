@@ -1,10 +1,11 @@
-//! Decides which stores should replicate and lead each group: a pure function of the rows and the heartbeats.
+//! Decides which stores should replicate and lead each group. This is a pure function of the rows and the
+//! heartbeats.
 //!
-//! For the stores and groups of each kind, it works in this order. First it founds the groups, once there are
-//! enough hosts. Then it replaces lost stores, fills groups that have too few voters, and empties drained
-//! hosts. Only when nothing of that is left, and every group has its wanted members, it balances the replicas
-//! of the stores, and then their leaders. Every step of balancing makes the sum of the squares of the loads
-//! smaller, so it ends. A group without a live leader is left alone, because no store could change it
+//! For each kind of store and group, the planner works in this order. First it creates the groups, once there
+//! are enough hosts. Then it replaces lost stores, fills groups that have too few voters, and empties drained
+//! hosts. Only when none of that work is left, and every group has its wanted members, does it balance the
+//! stores' replicas, and then their leaders. Every balancing step reduces the sum of the squared loads, so
+//! balancing terminates. A group without a live leader is left alone, because no store could change it
 //! (RG-16).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,25 +19,26 @@ use crate::health::Health;
 use crate::machine::same_set;
 use crate::schema::{self, groups_of};
 
-/// The most groups of a kind that change their members at the same time: each change costs a snapshot.
+/// Maximum number of groups of one kind that change their members concurrently. Each change costs a snapshot.
 const CHANGES_AT_ONCE: usize = 64;
-/// The same for changes that only balance the load, which have no hurry, for each store that has too few
-/// replicas.
+/// Maximum number of concurrent load-balancing moves for each store that has too few replicas. These moves
+/// are not urgent.
 const MOVES_AT_ONCE: usize = 8;
-/// Stores that share a group exchange heartbeats. One with this many peers gets no more if there is a choice,
-/// so that an idle host costs no more in a larger cluster. When it fails, its work still spreads over all of
-/// them.
+/// A store with this many peers gets no more if there is a choice. Stores that share a group exchange
+/// heartbeats, so this keeps the cost of an idle host independent of the cluster's size. When a store fails,
+/// its work is still spread over all of its peers.
 const PEERS_ENOUGH: usize = 6;
-/// The most leaders that move at the same time, or two for each store if that is more: each move costs the
-/// group a moment.
+/// Maximum number of concurrent leader transfers, or two per store if that is more. Each transfer briefly
+/// interrupts its group.
 const TRANSFERS_AT_ONCE: usize = 8;
-/// Stores are balanced if their numbers of replicas differ by at least this much.
+/// Replicas are rebalanced if the stores' replica counts differ by at least this much.
 const UNEVEN_REPLICAS: usize = 2;
-/// The same for leaders. It is one more, so that choices of people are not undone at once.
+/// Leaders are rebalanced if the stores' leader counts differ by at least this much. This is one more than
+/// for replicas, so that an admin's choices are not undone immediately.
 const UNEVEN_LEADERS: usize = 3;
 
-/// The changes to groups, to be logged as one `PutGroups`; usually none. Call this again only after they were
-/// applied.
+/// Returns the group changes to log as one `PutGroups`. Usually there are none. Call this again only after
+/// the changes have been applied.
 ///
 /// # Errors
 /// If the table fails.
@@ -67,14 +69,14 @@ pub fn plan<T: Table + ?Sized>(
 #[derive(Debug)]
 struct Store {
     host: String,
-    /// Heard of recently.
+    /// Whether the store has sent a heartbeat recently.
     alive: bool,
     draining: bool,
-    /// It can take new replicas.
+    /// Whether the store can take new replicas.
     usable: bool,
-    /// Its clock allows it to lead.
+    /// Whether the store's clock is accurate enough for it to lead.
     on_time: bool,
-    /// It will not come back, so other stores should take its place.
+    /// Whether the store is not expected to come back, so that others should take its place.
     lost: bool,
 }
 
@@ -88,7 +90,7 @@ impl Store {
     ) -> Store {
         let heard = health.heard(id, now);
         let offset = heard.map_or(0, |heard| heard.clock_offset);
-        // Its host has another disk in its place.
+        // A store is replaced if its host has a newer live store of the same kind.
         let replaced = || {
             all.iter().any(|(other, its)| {
                 its.kind == row.kind
@@ -114,20 +116,19 @@ impl Store {
 #[derive(Debug)]
 struct Group {
     id: GroupId,
-    /// It has no wanted members yet.
+    /// Whether the group has no wanted members yet.
     new: bool,
-    /// The wanted voters. These are known to the group, or (for the registry's own group at its founding) are
-    /// its members already.
+    /// The wanted voters. When the registry's own group is created, these are its existing members.
     voters: Vec<StoreId>,
     preferred: StoreId,
-    /// The number of voters that it should have. People may have forced fewer.
+    /// The number of voters that the group should have. An admin may have forced a lower number.
     replicas: usize,
     few: bool,
-    /// People chose the leader, so it is not balanced.
+    /// Whether an admin chose the leader, which excludes it from balancing.
     leader_chosen: bool,
-    /// It has a leader, which can change it.
+    /// Whether the group has a leader, which is needed to change it.
     led: bool,
-    /// It has its wanted members.
+    /// Whether the group's current members are its wanted members.
     settled: bool,
     changed: bool,
 }
@@ -172,10 +173,10 @@ impl Group {
 struct Plan {
     stores: BTreeMap<StoreId, Store>,
     groups: Vec<Group>,
-    /// For each store, the wanted number of replicas, or of groups that it should lead.
+    /// The wanted number of replicas for each store. `leads` has the number of groups that each should lead.
     load: BTreeMap<StoreId, usize>,
     leads: BTreeMap<StoreId, usize>,
-    /// The stores with which each has shared a group in this plan.
+    /// For each store, the stores with which it has shared a group in this plan.
     peers: BTreeMap<StoreId, BTreeSet<StoreId>>,
 }
 
@@ -201,7 +202,7 @@ impl Plan {
         }
     }
 
-    /// How often a store would get a peer too many, if `id` shared a group with the `others`.
+    /// Counts how many excess peers the stores would get if `id` shared a group with `others`.
     fn surplus_peers<'a>(&self, id: StoreId, others: impl IntoIterator<Item = &'a StoreId>) -> usize {
         let is_surplus = |(of, new): &(StoreId, StoreId)| {
             self.peers.get(of).is_some_and(|peers| peers.len() >= PEERS_ENOUGH && !peers.contains(new))
@@ -274,7 +275,7 @@ impl Plan {
 
     fn set_preferred(&mut self, at: usize, preferred: StoreId) {
         let before = std::mem::replace(&mut self.groups[at].preferred, preferred);
-        // The store that people chose cannot lead any more.
+        // The store that an admin chose can no longer lead.
         self.groups[at].leader_chosen = false;
         self.groups[at].changed = true;
         *self.leads.entry(preferred).or_default() += 1;
@@ -283,9 +284,9 @@ impl Plan {
         }
     }
 
-    // ---- what has to be done ----
+    // ---- required changes ----
 
-    /// Founds all groups of the kind at once, when there are enough hosts.
+    /// Creates all groups of the kind together, once there are enough hosts.
     fn found(&mut self) {
         for at in 0..self.groups.len() {
             if self.groups[at].new {
@@ -329,7 +330,8 @@ impl Plan {
                 if urgent != (short || group.voters.iter().any(lost)) {
                     continue;
                 }
-                // A group that is changing already may as well change to other members.
+                // A group that is already changing is exempt from the limit, since it only gets a different
+                // target.
                 if group.settled && moving >= CHANGES_AT_ONCE {
                     continue;
                 }
@@ -343,8 +345,8 @@ impl Plan {
         }
     }
 
-    /// The voters that the group should have: the good stores that it has, and new ones instead of the
-    /// others. If there are none, less good ones stay, the better ones first.
+    /// Returns the voters that the group should have: its healthy stores, plus replacements for the others.
+    /// If there are no replacements, the less healthy stores stay, best first.
     fn repaired(&self, group: &Group) -> Vec<StoreId> {
         let mut ranked: Vec<(u8, StoreId)> =
             group.voters.iter().map(|&id| (self.stores.get(&id).map_or(9, rank), id)).collect();
@@ -400,7 +402,7 @@ impl Plan {
         }
     }
 
-    // ---- levelling ----
+    // ---- balancing ----
 
     fn usable(&self) -> Vec<StoreId> {
         self.stores.iter().filter(|(_, store)| store.usable).map(|(&id, _)| id).collect()
@@ -422,7 +424,7 @@ impl Plan {
         }
     }
 
-    /// Finds a replica whose move makes the load more even, for the fullest and the emptiest store first.
+    /// Finds a replica whose move would even out the load, trying the fullest and the emptiest store first.
     fn uneven(&self) -> Option<(usize, StoreId, StoreId)> {
         let mut stores = self.usable();
         stores.sort_by_key(|&id| (self.load(id), id));
@@ -438,8 +440,8 @@ impl Plan {
                         && group.voters.contains(&from)
                         && others().all(|&id| id != to && self.host(id) != self.host(to))
                 };
-                // It prefers groups that are not led there, and high numbers, because people try things on
-                // the low ones.
+                // Prefer groups that `from` does not lead, and high group numbers, because admins experiment
+                // with the low ones.
                 let found = self.groups.iter().enumerate().filter(|(_, group)| movable(group));
                 let surplus =
                     |group: &Group| self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from));
@@ -465,8 +467,8 @@ impl Plan {
         }
     }
 
-    /// Transfers that take one group from a store that leads too many to one that leads fewer. If the two
-    /// share no group, the transfers go through other stores, on a shortest path.
+    /// Returns transfers that move one leadership from a store that leads too many groups to one that leads
+    /// fewer. If the two share no group, the transfers go through other stores, along a shortest path.
     fn leader_path(&self) -> Option<Vec<(usize, StoreId)>> {
         let able: BTreeSet<StoreId> =
             self.usable().into_iter().filter(|id| self.stores.get(id).is_some_and(can_lead)).collect();
@@ -505,10 +507,10 @@ impl Plan {
     }
 }
 
-/// Up to this rank a store keeps its replicas: it works, or is away for a moment.
+/// The rank of a store that is briefly offline. Stores up to this rank keep their replicas.
 const AWAY: u8 = 1;
 
-/// How good a store is for a replica; 0 is best.
+/// Ranks how suitable a store is for a replica. 0 is best.
 fn rank(store: &Store) -> u8 {
     match (store.lost, store.draining, store.alive) {
         (false, false, true) => 0,
@@ -523,7 +525,7 @@ fn can_lead(store: &Store) -> bool {
     store.on_time && !store.lost && !store.draining
 }
 
-/// Chooses among equal stores, differently for every group, so that not always the same stores share groups
+/// Breaks ties between stores differently for each group, so that the same stores do not always share groups
 /// (SplitMix64's finalizer; Steele, Lea, Flood 2014).
 fn mix(group: GroupId, store: StoreId) -> u64 {
     let mut z = store.0 ^ (u64::from(group.0) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);

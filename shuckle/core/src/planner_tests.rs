@@ -1,4 +1,4 @@
-//! Lets things happen to clusters, and checks what the planner does.
+//! Simulates cluster events, and checks how the planner responds.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::machine::tests::{apply, founded};
 use crate::{Step, kind_of};
 
 const SHARDS: u16 = 12;
-/// More rounds than it needs: each replica may move once, a few at a time.
+/// Upper bound on planning rounds. Each replica may move once, a few at a time.
 const ROUNDS_MAX: usize = 200;
 
-/// A store as it really is.
+/// The actual state of a store.
 #[derive(Debug, Clone)]
 struct Real {
     id: u64,
@@ -28,7 +28,7 @@ struct Real {
     offset: i64,
 }
 
-/// A group as it really is.
+/// The actual state of a group.
 #[derive(Debug, Clone, Default)]
 struct Replicated {
     voters: Vec<u64>,
@@ -37,7 +37,7 @@ struct Replicated {
     leader: u64,
 }
 
-/// A cluster whose leaders do what the registry wants in one round, when they have a quorum.
+/// A simulated cluster whose leaders carry out the registry's plan in one round if they have a quorum.
 struct World {
     table: MemoryTable,
     health: Health,
@@ -68,14 +68,14 @@ impl World {
         world
     }
 
-    /// A host with a store of every kind.
+    /// Adds a host with a store of every kind.
     fn host(&mut self, host: usize) {
         for kind in [StoreShard, StoreCrossdir, StoreShuckle] {
             self.disk(host, kind);
         }
     }
 
-    /// A new disk, in the place of the one that was there.
+    /// Replaces the host's store of this kind with a new, empty one.
     fn disk(&mut self, host: usize, kind: StoreKind) {
         self.stores.retain(|store| store.host != host || store.kind != kind);
         self.stores.push(Real { id: self.next, kind, host, up: true, offset: 0 });
@@ -86,7 +86,7 @@ impl World {
         self.stores.iter().any(|store| store.id == id && store.up)
     }
 
-    /// As far as the registry knows.
+    /// Returns whether the registry considers the store alive.
     fn heard(&self, id: u64) -> bool {
         self.health.heard(StoreId(id), Time(self.now)).is_some()
     }
@@ -103,7 +103,8 @@ impl World {
         schema::group(&self.table, group).unwrap().and_then(|row| row.wanted).unwrap_or_default()
     }
 
-    /// Groups found themselves, elect, change their members; everybody registers.
+    /// Simulates one round: groups are created, elect leaders and change their members, and all running
+    /// stores register.
     fn live(&mut self) {
         self.now += 1_000_000_000;
         for (group, row) in schema::groups(&self.table).unwrap() {
@@ -184,7 +185,7 @@ impl World {
         schema::store(&self.table, StoreId(id)).unwrap().map(|row| row.host)
     }
 
-    /// Live hosts that may take replicas of the group.
+    /// Returns the live hosts that may take replicas of the group.
     fn hosts_for(&self, group: GroupId) -> BTreeSet<String> {
         let rows = schema::stores(&self.table).unwrap().into_iter();
         let usable =
@@ -192,7 +193,7 @@ impl World {
         usable.map(|(_, row)| row.host).collect()
     }
 
-    /// RG-15.
+    /// Checks a planned change against RG-15.
     fn check(&self, put: &pb::PutGroup) {
         let group = GroupId(u16::try_from(put.group).unwrap());
         let wanted = put.wanted.as_ref().unwrap();
@@ -228,12 +229,12 @@ impl World {
     fn replace_now(&mut self) {
         self.live();
         let replace_after = u64::try_from(self.health.replace_after.as_nanos()).unwrap();
-        // Running stores are heard of all the time.
+        // Running stores keep sending heartbeats.
         self.now += replace_after;
         self.live();
     }
 
-    /// Checks what must be so when nothing changes any more.
+    /// Checks the conditions that must hold once the planner has converged.
     fn check_rest(&self) {
         let rows: BTreeMap<u64, pb::StoreRow> =
             schema::stores(&self.table).unwrap().into_iter().map(|(id, row)| (id.0, row)).collect();
@@ -251,7 +252,7 @@ impl World {
                 let mut wanted = self.wanted(group);
                 let real = &self.groups[&group];
                 if wanted.voters.is_empty() {
-                    // The registry's own, before there is anything to decide about it.
+                    // This is the registry's own group, before anything was planned for it.
                     wanted.voters.clone_from(&real.voters);
                 }
                 calm &= real.leader != 0 && wanted.voters.iter().all(|&id| self.up(id));
@@ -337,7 +338,7 @@ fn a_silent_store_is_replaced_in_time_and_not_before() {
     world.settle();
     assert_eq!(holds(&world), 0);
     world.check_rest();
-    // It comes back, and gets its share again.
+    // The store comes back, and gets its share again.
     world.stores[dead].up = true;
     world.settle();
     world.check_rest();
@@ -415,7 +416,7 @@ fn fewer_replicas_that_people_forced_are_not_filled_up() {
     };
     let all = world.wanted(GroupId(3)).voters;
     assert_eq!(ask(&mut world, &all[..2], true), all[..2]);
-    // One of the two has to go: there are to be two.
+    // When one of the two voters has to leave, the group still keeps two.
     let gone = all[0];
     let host = world.host_of(gone).unwrap();
     world.ask(&Op::DrainHost(pb::DrainHost { host, undo: false }));
@@ -476,7 +477,7 @@ fn a_cluster_without_replication_moves_too() {
     assert_eq!(world.groups[&GroupId::SHUCKLE].voters.len(), 1);
 }
 
-/// Levelling 256 shards over a fourth host takes long, and ends.
+/// Balancing 256 shards onto a fourth host takes many rounds, but terminates.
 #[test]
 fn a_new_host_gets_its_share_of_all_shards_slowly() {
     let mut world = World::new(3);
@@ -528,7 +529,7 @@ fn happens() -> impl Strategy<Value = Happens> {
 
 fn happen(world: &mut World, event: Happens) {
     match event {
-        // A host that is there keeps its disks.
+        // An existing host keeps its disks.
         Happens::Host(host) if world.stores.iter().any(|store| store.host == host) => {}
         Happens::Host(host) => world.host(host),
         Happens::Disk(host, kind) => {
@@ -568,7 +569,7 @@ fn happen(world: &mut World, event: Happens) {
 }
 
 proptest! {
-    /// RG-15, RG-16: whatever happens, what is planned is allowed, and comes to rest.
+    /// RG-15, RG-16: after any sequence of events, every plan is valid and the planner converges.
     #[test]
     #[ignore = "in the full suite"]
     fn whatever_happens_the_planner_comes_to_rest(
@@ -586,7 +587,7 @@ proptest! {
         world.replace_now();
         world.settle();
         world.check_rest();
-        // Everybody comes back: all is well.
+        // All stores come back, and the cluster recovers fully.
         world.stores.iter_mut().for_each(|store| (store.up, store.offset) = (true, 0));
         world.settle();
         world.check_rest();

@@ -1,12 +1,12 @@
-//! Recognises texts of 0.1.0 and 0.2.0 for which their daemons send no field. Nothing else in a report
-//! depends on English words, and daemons must keep these.
+//! Recognizes message texts from 0.1.0 and 0.2.0 for which those daemons send no structured field. No other
+//! part of a report depends on English text, and daemons must keep these texts unchanged.
 
 use eggs_proto::pb;
 
-/// Whether the janitor has yet to finish a round of spreading, below level 3.
+/// Returns whether the janitor has yet to finish a round of spreading, below level 3.
 ///
-/// With older daemons only the task's text says so. A registry of 0.2.0 drops `round_owed`. A janitor of
-/// 0.2.0 never sets it, and its bytes do not help: after one failed move they stay short of their total until
+/// Older daemons reveal this only in the task's text. A 0.2.0 registry drops `round_owed`. A 0.2.0 janitor
+/// never sets it, and its byte counts do not help: after one failed move they stay below their total until
 /// the next round, an hour later.
 pub(crate) fn is_round_owed(task: &pb::JanitorTask) -> bool {
     let says = |words| task.kind() == pb::JanitorTaskKind::JanitorTaskSpread && task.state.contains(words);

@@ -17,9 +17,9 @@ use crate::safety::Spans;
 /// The progress of a disk that should be drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Emptying<'a> {
-    /// It has no blocks that a file needs.
+    /// The disk has no blocks that a file needs.
     Empty,
-    /// A janitor is draining it.
+    /// A janitor is draining the disk.
     Going(&'a pb::JanitorTask),
     /// No janitor has begun.
     Waiting,
@@ -35,7 +35,7 @@ impl Emptying<'_> {
     }
 }
 
-/// The progress of the disks that should be drained, in the order of their ids.
+/// Returns the progress of the disks that should be drained, sorted by id.
 pub fn emptying(map: &pb::ClusterMapReply) -> Vec<(&pb::BlockServiceInfo, Emptying<'_>)> {
     let tasks: BTreeMap<u64, &pb::JanitorTask> = map
         .janitor
@@ -53,7 +53,8 @@ pub fn emptying(map: &pb::ClusterMapReply) -> Vec<(&pb::BlockServiceInfo, Emptyi
     disks.map(|info| (info, state(info))).collect()
 }
 
-/// `3 spans have lost more blocks than their parity`, if the janitor has found such spans.
+/// Returns a text such as `3 spans have lost more blocks than their parity`, if the janitor has found such
+/// spans.
 pub fn lost(map: &pb::ClusterMapReply) -> Option<String> {
     match lost_spans(map) {
         0 => None,
@@ -62,32 +63,33 @@ pub fn lost(map: &pb::ClusterMapReply) -> Option<String> {
     }
 }
 
-/// The number of spans that have lost more blocks than their parity.
+/// Returns the number of spans that have lost more blocks than their parity.
 pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let repairs = || tasks.clone().filter(|task| task.kind() == JanitorTaskRepair);
-    // A span may be on several disks. The janitors report those that are not on the worst disk in the task
-    // about no disk.
+    // A span may be on several disks, so take the worst disk. The janitors report lost spans that are not on
+    // that disk in the task whose `about` is 0.
     let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
     let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
-    // A janitor that has just started knows nothing yet. The blocks of one disk are all of different spans.
+    // A newly started janitor knows nothing yet, so also use the recorded counts. The blocks of one disk all
+    // belong to different spans.
     let recorded = map.block_services.iter().map(|info| info.lost_blocks).max().unwrap_or(0);
     on_disks.saturating_add(elsewhere).max(recorded.into())
 }
 
-/// What the janitor reports about collection as a whole.
+/// Returns the janitor's report about collection as a whole.
 pub fn collection(map: &pb::ClusterMapReply) -> Option<&pb::JanitorTask> {
     map.janitor.as_ref()?.tasks.iter().find(|task| task.kind() == JanitorTaskCollect && task.about == 0)
 }
 
-/// `garbage collection is 12 min behind`, if it does not keep up (GC-10).
+/// Returns a text such as `garbage collection is 12 min behind`, if collection is not keeping up (GC-10).
 pub fn collection_behind(map: &pb::ClusterMapReply) -> Option<String> {
     let task = collection(map).filter(|task| task.falls_behind && !map.collection_paused)?;
     Some(format!("garbage collection is {} behind", duration(task.seconds_late)))
 }
 
-/// `no redundancy left in 12 files`, if the janitor has found such files. `None` once all disks are back or
-/// repaired.
+/// Returns a text such as `no redundancy left in 12 files`, if the janitor has found such files. Returns
+/// `None` once all disks are back or repaired.
 pub fn at_risk(map: &pb::ClusterMapReply) -> Option<String> {
     let found = files_at_risk(map)?;
     let files = count(found.files, "file", "files");
@@ -97,7 +99,7 @@ pub fn at_risk(map: &pb::ClusterMapReply) -> Option<String> {
     })
 }
 
-/// What the janitor has counted, while disks are away or being repaired.
+/// Returns the janitor's count of files at risk, while disks are offline or being repaired.
 pub fn files_at_risk(map: &pb::ClusterMapReply) -> Option<pb::FilesAtRisk> {
     let found = map.janitor.as_ref()?.at_risk.filter(|found| found.files > 0)?;
     let being_repaired =
@@ -105,7 +107,7 @@ pub fn files_at_risk(map: &pb::ClusterMapReply) -> Option<pb::FilesAtRisk> {
     (being_repaired || map.block_services.iter().any(is_away)).then_some(found)
 }
 
-/// `12 % of 3.1 TiB, 20 min left`.
+/// Formats a task's progress, as in `12 % of 3.1 TiB, 20 min left`.
 pub fn progress(task: &pb::JanitorTask) -> String {
     if task.bytes_total == 0 && task.spans_total == 0 {
         return if task.state.is_empty() { "scanning the disk".to_owned() } else { task.state.clone() };
@@ -124,8 +126,8 @@ pub fn progress(task: &pb::JanitorTask) -> String {
     text
 }
 
-/// The number of spans with two blocks on one disk or in one failure domain, and that of all spans with
-/// blocks. Below level 3 the janitor counts them; `None` before it has.
+/// Returns the number of spans with two blocks on one disk or in one failure domain, and the total number of
+/// spans with blocks. Below level 3 the janitor counts them, and this returns `None` until it has.
 pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
     if let Some(spans) = Spans::of(map) {
         return Some((spans.crowded.saturating_add(spans.exposed), spans.all));
@@ -137,7 +139,7 @@ pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
     Some((task.spans_total.saturating_sub(task.spans_done), task.spans_total))
 }
 
-/// The name that people use.
+/// Returns the human-readable name of a task kind.
 pub fn task_kind(kind: pb::JanitorTaskKind) -> &'static str {
     match kind {
         pb::JanitorTaskKind::JanitorTaskRepair => "repair",
@@ -152,7 +154,7 @@ pub fn task_kind(kind: pb::JanitorTaskKind) -> &'static str {
     }
 }
 
-/// The remaining time of a task at its present rate.
+/// Returns the remaining time of a task at its current rate.
 pub fn left(task: &pb::JanitorTask) -> Option<Duration> {
     if task.kind() == pb::JanitorTaskKind::JanitorTaskCollect || task.seconds_left > 0 {
         return (task.seconds_left > 0).then(|| Duration::from_secs(task.seconds_left));

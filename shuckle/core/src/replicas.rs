@@ -16,7 +16,8 @@ use crate::machine::{Stop, conflict, founding};
 use crate::{level, schema};
 
 impl Health {
-    /// Refuses more replicas than there are hosts: a group with two voters stops when either does.
+    /// Checks a request to raise the number of replicas. Refuses more replicas than there are hosts, because
+    /// a group with two voters stops when either one does.
     pub(crate) fn raise_replicas(
         &self,
         view: &dyn Table,
@@ -43,7 +44,7 @@ impl Health {
     }
 }
 
-/// The row that the request changes, if it may.
+/// Validates the request, and returns the row that it changes.
 fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRow, Stop> {
     level::reached(view, LEVEL_NEEDS, "raising the number of replicas is")?;
     if !REPLICAS.contains(&op.replicas) {
@@ -69,7 +70,8 @@ pub(crate) fn raise(tx: &mut Tx<'_>, op: pb::RaiseReplicas) -> Result<Reply, Sto
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// The number that the cluster was created with. The settings of its first host still have it.
+/// Returns the number of replicas that the cluster was created with. The settings of its first host still
+/// contain that number.
 pub(crate) fn at_first(meta: &pb::RegistryMetaRow) -> u32 {
     if meta.replicas_at_first == 0 { meta.replicas } else { meta.replicas_at_first }
 }

@@ -1,7 +1,8 @@
-//! Makes the registry of a new cluster from the rows of a backup (RG-39).
+//! Builds the registry of a new cluster from the rows of a backup (RG-39).
 //!
-//! The backup's rows were read a moment after the cut of the shards. So they may name directories that the
-//! shards do not have, as they do after a removal, and the shards may lack work that the rows call finished.
+//! The backup's rows were read shortly after the cut of the shards. They may therefore name directories that
+//! the shards do not have, just as after a removal, and the shards may lack work that the rows record as
+//! finished.
 
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;
@@ -22,41 +23,43 @@ use crate::{groups_of, kind_name, replicas, users, validate};
 #[derive(Debug, Clone)]
 pub struct Restored {
     pub cluster: ClusterId,
-    /// As in [`pb::BackupSettings`]: of the new cluster, and of the one that has made the backup.
+    /// The restore count of the new cluster, as in [`pb::BackupSettings`]. `restores_of_backup` is the count
+    /// of the cluster that made the backup.
     pub restores: u32,
     pub restores_of_backup: u32,
     pub cut: Time,
-    /// The registry's clock passes it.
+    /// The registry's clock is advanced past this time.
     pub now: Time,
-    /// One of each kind. Their first heartbeats bring their addresses.
+    /// One store of each kind. Their first heartbeats supply their addresses.
     pub stores: Vec<(StoreId, pb::StoreKind)>,
     pub host: String,
-    /// If not, the rows of logins and access keys stay, but let nobody in (RG-27).
+    /// Whether the old cluster secret is still used. If not, the rows of logins and access keys are kept, but
+    /// grant no access (RG-27).
     pub has_old_secret: bool,
-    /// These as in [`pb::BackupSettings`].
+    /// This field and the next two are the same as in [`pb::BackupSettings`].
     pub newer: Option<pb::NewerBackup>,
     pub is_read_only: bool,
     pub skipped_blocks: Vec<pb::BlockIdRange>,
 }
 
-/// What a backup has, for people.
+/// A summary of a backup's contents, for display.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Contents {
     pub cluster: ClusterId,
     pub is_closed: bool,
     pub replicas: u32,
-    /// By name.
+    /// The users, sorted by name.
     pub users: Vec<pb::User>,
-    /// By id.
+    /// The disks, sorted by id.
     pub disks: Vec<Disk>,
     pub grants: u64,
     pub access_keys: usize,
     pub share_links: usize,
-    /// By directory and name.
+    /// The snapshots, sorted by directory and name.
     pub snapshots: Vec<pb::Pin>,
     pub exports: Vec<pb::Export>,
-    /// The bucket that is a place.
+    /// The bucket that is a backup location.
     pub bucket: Option<BlockServiceId>,
 }
 
@@ -68,10 +71,12 @@ pub struct Disk {
     pub path: String,
     pub host: String,
     pub is_bucket: bool,
-    /// It was drained or given up.
+    /// Whether the disk was drained or written off.
     pub is_removed: bool,
 }
 
+/// Summarizes the rows of a backup.
+///
 /// # Errors
 /// If the rows are damaged.
 pub fn contents(backup: &MemoryTable) -> Result<Contents, TableError> {
@@ -99,10 +104,11 @@ pub fn contents(backup: &MemoryTable) -> Result<Contents, TableError> {
     })
 }
 
-/// The whole state of the new registry. `backup` has the rows of [`read_rows`](crate::backups::read_rows).
+/// Builds the complete state of the new registry. `backup` contains the rows from
+/// [`read_rows`](crate::backups::read_rows).
 ///
 /// # Errors
-/// If the rows are damaged, or `restored` describes no new cluster.
+/// If the rows are damaged, or `restored` does not describe a new cluster.
 pub fn rows(backup: &MemoryTable, restored: &Restored) -> Result<MemoryTable, TableError> {
     let since_backup = restored.restores.saturating_sub(restored.restores_of_backup);
     if since_backup == 0 {
@@ -121,7 +127,7 @@ pub fn rows(backup: &MemoryTable, restored: &Restored) -> Result<MemoryTable, Ta
     add_host(&mut tx, restored)?;
     let text = format!("the cluster was restored from its backup of {}", utc_minute(restored.cut));
     events::happened(&mut tx, now, "restored", "", text)?;
-    // As an entry of the log, so that it also sets the group's clock.
+    // Apply the command as a log entry, so that it also sets the group's clock.
     let skip = pb::LogEntry { time: now.0, command: skip_command(since_backup), ..Default::default() };
     group::apply(&RegistryMachine, &mut tx, &skip.encode_to_vec())?;
     let (batch, _) = tx.finish();
@@ -134,7 +140,8 @@ fn meta(backup: &MemoryTable) -> Result<pb::RegistryMetaRow, TableError> {
     meta.ok_or_else(|| TableError("the backup has no registry".to_owned()))
 }
 
-/// What the new registry has of a row. There is no wildcard, so a new kind must be named here.
+/// Returns a row's value in the new registry, or `None` to drop it. The match has no wildcard, so that every
+/// new kind must be listed here.
 fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>, TableError> {
     let value = match kind {
         // The shards may lack marks that were made after the cut.
@@ -145,13 +152,14 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
             }
             area.encode_to_vec().into()
         }
-        // A later snapshot shows the files as of the cut, so it gets that instant. It is not dropped: if no
-        // file has changed since, no later backup was made.
+        // A snapshot taken after the cut shows the files as of the cut, so it gets that instant. It must not
+        // be dropped, because no later backup was made if no file has changed since.
         RowKind::Pin => {
             let pin: pb::Pin = decode(value, "snapshot row")?;
             pb::Pin { instant: pin.instant.min(cut.0), ..pin }.encode_to_vec().into()
         }
-        // It has no owner and no snapshots, so its first round claims the bucket and compares all of it.
+        // The export has no owner and no snapshots, so its first round claims the bucket and compares all of
+        // it.
         RowKind::Export => {
             let export: pb::Export = decode(value, "export row")?;
             pb::Export { complete_at: export.complete_at.min(cut.0), ..export }.encode_to_vec().into()
@@ -167,7 +175,7 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
         | RowKind::Damage
         | RowKind::Job
         | RowKind::Handover => value.clone(),
-        // These are made again.
+        // These rows are recreated.
         RowKind::Meta | RowKind::Backups | RowKind::Store | RowKind::Group => return Ok(None),
         RowKind::Invitation | RowKind::Sample | RowKind::Event | RowKind::Problem => return Ok(None),
     };
@@ -178,7 +186,7 @@ fn new_meta(old: pb::RegistryMetaRow, cluster: ClusterId, now: Time) -> pb::Regi
     pb::RegistryMetaRow {
         cluster_id: Bytes::copy_from_slice(&cluster.0),
         replicas: 1,
-        // The settings of the hosts may have outlived their metadata, and still have that number.
+        // The hosts' settings may have outlived their metadata, and still contain the original number.
         replicas_at_first: replicas::at_first(&old),
         collection_paused: true,
         // The backup's fence may be older than its purges (GC-14).
@@ -205,7 +213,7 @@ fn new_settings(old: pb::BackupSettings, restored: &Restored) -> pb::BackupSetti
     }
 }
 
-/// Adds the stores, and the groups that they have already. No store founds them (RG-11).
+/// Adds the stores, and the groups that they already hold. No store creates these groups (RG-11).
 fn add_host(tx: &mut Tx<'_>, restored: &Restored) -> Result<(), TableError> {
     validate::host(&restored.host).map_err(|error| TableError(error.message))?;
     for kind in [StoreShuckle, StoreCrossdir, StoreShard] {

@@ -1,9 +1,9 @@
-//! Answers "what can I lose now?" from the map: how many hosts or disks may fail, whichever they are, so that
-//! every file can still be read (RG-28).
+//! Computes the current fault tolerance from the map: how many arbitrary hosts or disks may fail while every
+//! file stays readable (RG-28).
 //!
-//! The shards count spans by their shapes, which do not say on which disks a span is. So a disk that is
-//! missing counts against every span, and the answer may be less than the truth, but not more. Disks that
-//! share a physical device are counted in `devices`.
+//! The shards count spans by shape, and a shape does not say which disks a span is on. A missing disk
+//! therefore counts against every span, so the result may be too low, but never too high. Disks that share a
+//! physical device are handled in `devices`.
 
 mod devices;
 
@@ -17,53 +17,53 @@ use eggs_rules::hardware::{DiskPool, Hardware};
 pub use self::devices::{Devices, Restore};
 use crate::repairs::{Emptying, count, emptying};
 
-/// Failure domains named one by one; more are counted.
+/// Maximum number of failure domains listed by name. Further ones are only counted.
 const NAMED_MAX: usize = 4;
 
-/// What the cluster can lose now.
+/// The failures that the cluster can currently survive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Safety {
     pub spare: Result<Spare, Unknown>,
-    /// Known when `spare` is.
+    /// Set whenever `spare` is known.
     pub devices: Option<Devices>,
-    /// Failure domains that expose files, and how many files would be lost with each; the most first.
+    /// Failure domains whose loss would destroy files, each with the number of files, largest first.
     pub needed: Vec<(String, u64)>,
     /// `None` below level 3.
     pub spans: Option<Spans>,
 }
 
-/// So many hosts, or else so many disks, may fail at once.
+/// The number of hosts, or alternatively disks, that may fail at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spare {
     pub hosts: u32,
-    /// Disks with blocks. `None`: no file has blocks.
+    /// Number of disks with blocks that may fail. `None` if no file has blocks.
     pub disks: Option<u32>,
-    /// The hosts that the metadata alone could lose.
+    /// Number of hosts that the metadata alone could lose.
     pub metadata_hosts: u32,
 }
 
-/// Why there is no answer.
+/// The reason why the fault tolerance is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unknown {
-    /// Below level 3 the shards do not count.
+    /// The cluster is below level 3, where shards do not count spans.
     Upgrade,
-    /// So many shards have no leader, or are still counting.
+    /// This many shards have no leader, or are still counting.
     Shards(u32),
 }
 
-/// The spans with blocks of all files that are published or being written.
+/// Counts of spans with blocks, over all files that are published or being written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Spans {
     pub all: u64,
-    /// Under-spread, but they survive the loss of any failure domain, or have no parity to do that with.
+    /// Under-spread spans that still survive the loss of any failure domain, or that have no parity.
     pub crowded: u64,
-    /// Under-spread, so that they would be lost with one failure domain.
+    /// Under-spread spans that would be lost with one failure domain.
     pub exposed: u64,
     pub without_parity: u64,
 }
 
 impl Spans {
-    /// `None` below level 3.
+    /// Counts the spans in the map. Returns `None` below level 3.
     pub fn of(map: &pb::ClusterMapReply) -> Option<Spans> {
         let sum = |counts: fn(&pb::Shape) -> bool| {
             shapes(map)
@@ -94,13 +94,13 @@ impl Safety {
         Safety { spare, devices, needed: needed(map), spans: Spans::of(map) }
     }
 
-    /// The devices, if fewer of them may fail than disks. They are then counted in place of the disks.
+    /// Returns the devices if fewer devices than disks may fail. Devices are then reported instead of disks.
     pub fn shared_devices(&self) -> Option<&Devices> {
         let disks = self.spare.ok()?.disks;
         self.devices.as_ref().filter(|devices| devices.spare < disks)
     }
 
-    /// What the devices and the replicas of the metadata add to the numbers.
+    /// Returns remarks about shared devices and metadata replicas that qualify the numbers.
     fn remarks(&self) -> Vec<String> {
         let (Ok(spare), Some(devices)) = (self.spare, &self.devices) else { return Vec::new() };
         let shared = self.shared_devices().filter(|devices| !devices.has_everything);
@@ -115,7 +115,7 @@ impl Safety {
     }
 }
 
-/// What follows "can lose": `any 1 host or 2 disks`.
+/// Formats the text that follows "can lose", as in `any 1 host or 2 disks`.
 impl fmt::Display for Safety {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hosts = |hosts: u32| count(hosts.into(), "host", "hosts");
@@ -141,14 +141,16 @@ impl fmt::Display for Safety {
     }
 }
 
-/// Whether the answer includes all spans that were certified until a time of the registry's clock, and the
-/// shards place new blocks by this map. With one drive nothing depends on that.
+/// Returns whether the counts include all spans certified up to `since` on the registry's clock, and the
+/// shards place new blocks according to this map. This is always true for a single drive, where nothing
+/// depends on it.
 pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
     let has_drives = map.block_services.windows(2).any(|pair| pair[0].drive() != pair[1].drive());
     !(has_choice(map) || has_drives) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)
 }
 
-/// Files are exposed although the disks allow better. A cluster that cannot do better is healthy.
+/// Describes the files that are exposed although the disks allow a better placement. A cluster that cannot do
+/// better is healthy.
 pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
     let hardware = Hardware::of(map);
     let is_avoidable = |shape: &pb::Shape| {
@@ -162,7 +164,7 @@ pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
     Some(format!("exposed: {}", needed_words(&needed)?))
 }
 
-/// The spans that have one copy, and are about to get more. No failure domain is known to have them.
+/// Counts the spans that have one copy and are about to get more. Their failure domains are not known.
 pub fn awaiting_parity(map: &pb::ClusterMapReply) -> u64 {
     let hardware = Hardware::of(map);
     let awaits = |shape: &pb::Shape| shape.parity == 0 && can_survive_domain(shape, &hardware, map);
@@ -182,7 +184,7 @@ fn can_survive_domain(shape: &pb::Shape, hardware: &Hardware, map: &pb::ClusterM
     stronger.protection.survives_domain || pb::Shape { data, parity, ..Default::default() }.can_be_safe(&room)
 }
 
-/// `20 files would be lost with eggs1, 20 with eggs2`.
+/// Formats a text such as `20 files would be lost with eggs1, 20 with eggs2`.
 fn needed_words(needed: &[(String, u64)]) -> Option<String> {
     let ((first, files), others) = needed.split_first()?;
     let mut text = format!("{} would be lost with {first}", count(*files, "file", "files"));
@@ -225,9 +227,9 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     for disk in used() {
         domains_of.entry(host(disk)).or_default().insert(&disk.failure_domain);
     }
-    // A host takes at most so many failure domains with it.
+    // The maximum number of failure domains that are lost with one host.
     let most = domains_of.values().map(BTreeSet::len).max().unwrap_or(1) as u32;
-    // A reported block may belong to any span, and so may a whole disk.
+    // A reported bad block may belong to any span, so its disk counts as missing, like a disk that is down.
     let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) =
         used().partition(|disk| disk.may_lack_blocks());
     let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
@@ -265,13 +267,14 @@ fn parity_of_new_spans(map: &pb::ClusterMapReply) -> u32 {
     writable.map(|pool| hardware.protection(pool, parity_min).parity).min().unwrap_or(u32::MAX)
 }
 
-/// How many of the hosts that serve a bucket can fail.
+/// Returns how many of the hosts that serve a bucket can fail.
 fn spare_servers(bucket: &pb::BlockServiceInfo) -> u32 {
     let hosts = bucket.also_at.iter().chain([&bucket.address]).map(|at| eggs_proto::address::host(at));
     if flags::readable(bucket.flags) { hosts.collect::<BTreeSet<_>>().len() as u32 - 1 } else { 0 }
 }
 
-/// A shape with the parity that is left if the `missing` disks have as many of its blocks as they can.
+/// Returns `shape` with the parity that remains if the `missing` disks hold as many of its blocks as
+/// possible.
 fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
     let missing = || missing.iter().filter(|disk| DiskPool::of_shape(shape).has(disk.storage_class));
     let domains: BTreeSet<&str> = missing().map(|disk| &disk.failure_domain[..]).collect();
@@ -280,25 +283,27 @@ fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
     pb::Shape { parity: shape.parity.saturating_sub(lost), ..shape.clone() }
 }
 
-/// The most blocks that a span has on some disks, given how many domains, drives and disks those are.
+/// Returns the maximum number of a span's blocks on a set of disks, given how many domains, drives and disks
+/// that set covers.
 fn blocks_on(shape: &pb::Shape, [domains, drives, disks]: [usize; 3]) -> u32 {
     let in_domains = fullest(&shape.in_domains, domains);
     in_domains.min(fullest(shape.blocks_on_drives(), drives)).min(fullest(&shape.on_disks, disks))
 }
 
-/// The most blocks of a span that `places` disks or domains have. `shared`: as in its shape.
+/// Returns the maximum number of a span's blocks on `places` disks or domains. `shared` is the corresponding
+/// list from the span's shape.
 fn fullest(shared: &[u32], places: usize) -> u32 {
     shared.iter().copied().chain(std::iter::repeat(1)).take(places).fold(0, u32::saturating_add)
 }
 
-/// How many hosts or devices a group can lose. `voters`: how many of its living voters each has.
+/// Returns how many hosts or devices a group can lose. `voters` yields the number of live voters on each.
 fn spare_places(group: &pb::GroupPlace, voters: impl Iterator<Item = usize>) -> u32 {
     let voters = voters.collect::<Vec<_>>();
     let spare = voters.iter().sum::<usize>().saturating_sub(group.voters.len() / 2 + 1);
     (spare / voters.into_iter().max().unwrap_or(1)) as u32
 }
 
-/// How many hosts can fail so that every group keeps a majority of its voters.
+/// Returns how many hosts can fail while every group keeps a majority of its voters.
 fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
     // A store that is still checking its replicas cannot stand in for another.
     let alive = map.stores.iter().filter(|store| store.alive && store.unchecked == 0);
@@ -308,7 +313,7 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
         for host in place.voters.iter().filter_map(|voter| hosts.get(voter)) {
             *on_host.entry(host).or_default() += 1;
         }
-        // Two hosts that do not reach each other cannot both be counted on for one majority.
+        // Two hosts that cannot reach each other cannot both count towards one majority.
         for cut in &map.cuts {
             if on_host.contains_key(&cut.from[..]) {
                 on_host.remove(&cut.to[..]);
@@ -319,12 +324,12 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
     map.groups.iter().map(spare).min().unwrap_or(0)
 }
 
-/// For each failure domain, the disks of a class that spreading can use.
+/// Returns, for each failure domain, the number of disks of a class that spreading can use.
 fn room(map: &pb::ClusterMapReply, class: u32) -> Vec<u32> {
     places(map, class, |disk| disk.id)
 }
 
-/// The same, where disks with the same `place` count as one.
+/// Like `room`, but disks with the same `place` count as one.
 fn places(map: &pb::ClusterMapReply, class: u32, place: fn(&pb::BlockServiceInfo) -> u64) -> Vec<u32> {
     let takes = |disk: &&pb::BlockServiceInfo| {
         disk.storage_class == class
@@ -342,7 +347,8 @@ pub(crate) fn has_choice(map: &pb::ClusterMapReply) -> bool {
     map.block_services.windows(2).any(|pair| host(&pair[0]) != host(&pair[1]))
 }
 
-/// Block services of earlier versions do not name their host. As a rule it is their failure domain.
+/// Returns the disk's host. Older block services do not report their host, but it is usually their failure
+/// domain.
 fn host(disk: &pb::BlockServiceInfo) -> &str {
     if disk.host.is_empty() { &disk.failure_domain } else { &disk.host }
 }

@@ -7,7 +7,7 @@
 //! | `P` directory (u64, big endian) name | [`pb::Pin`]: a snapshot |
 //! | `B` block service id (u64, big endian) | [`pb::BlockServiceRow`] |
 //! | `X` block service id, block id (both u64, big endian) | [`pb::DamageRow`] |
-//! | `G` group (u16, big endian) | [`pb::GroupRow`]: who replicates it, and who is to |
+//! | `G` group (u16, big endian) | [`pb::GroupRow`]: its current and wanted replicas |
 //! | `E` export id (u64, big endian) | [`pb::Export`] |
 //! | `J` job id (u64, big endian) | [`pb::Job`] |
 //! | `S` store id (u64, big endian) | [`pb::StoreRow`] |
@@ -20,9 +20,9 @@
 //! | `I` BLAKE3 of a number | [`pb::InvitationRow`] |
 //! | `H` start of an hour (u64, big endian) | [`pb::Sample`] |
 //! | `V` complement of an id (u64, big endian) | [`pb::ClusterEvent`] |
-//! | `T` disk (u64, big endian) kind 0x00 host | [`pb::ClusterEvent`]: the beginning of a problem that lasts |
+//! | `T` disk (u64, big endian) kind 0x00 host | [`pb::ClusterEvent`]: the begin event of an ongoing problem |
 //! | `A` complement of an id (u64, big endian) | [`pb::AuditEntry`] |
-//! | `D` complement of a number (u64, big endian) | [`pb::AuditEntry`] of a user who is no admin of the cluster |
+//! | `D` complement of a number (u64, big endian) | [`pb::AuditEntry`] of a user who is not a cluster admin |
 
 use std::ops::RangeInclusive;
 
@@ -33,8 +33,8 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, GroupId, Message, StoreId, pb};
 use pb::StoreKind;
 
-/// Defines the first byte of each kind of key together with its [`RowKind`]. So no kind exists that backups
-/// do not decide about.
+/// Defines the first byte of each kind of key together with its [`RowKind`]. This forces the backup code to
+/// handle every kind.
 macro_rules! row_kinds {
     ($($kind:ident: $tag:ident = $byte:literal,)*) => {
         $(pub(crate) const $tag: &[u8] = &[$byte];)*
@@ -86,7 +86,7 @@ row_kinds! {
     Damage: DAMAGE = b'X',
 }
 
-/// The kind of store that holds replicas of the group; `None` if there is no such group.
+/// Returns the kind of store that holds replicas of the group, or `None` if there is no such group.
 pub fn kind_of(group: GroupId) -> Option<StoreKind> {
     match group {
         GroupId::CROSSDIR => Some(StoreKind::StoreCrossdir),
@@ -96,7 +96,7 @@ pub fn kind_of(group: GroupId) -> Option<StoreKind> {
     }
 }
 
-/// The groups whose replicas are on stores of that kind.
+/// Returns the groups whose replicas are on stores of this kind.
 pub fn groups_of(kind: StoreKind) -> impl DoubleEndedIterator<Item = GroupId> + Clone {
     let range: RangeInclusive<u16> = match kind {
         StoreKind::StoreShard => 0..=SHARDS - 1,
@@ -201,7 +201,7 @@ pub(crate) fn store(table: &dyn Table, store: StoreId) -> Result<Option<pb::Stor
     get(table, &store_key(store), "store row")
 }
 
-/// In the order of the ids.
+/// Returns all block services, sorted by id.
 pub(crate) fn block_services(
     table: &dyn Table,
 ) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, TableError> {
@@ -213,7 +213,7 @@ pub(crate) fn count_block_services(table: &dyn Table) -> Result<usize, TableErro
     count(table, BLOCK_SERVICES)
 }
 
-/// In the order of the groups.
+/// Returns all groups, sorted by id.
 pub(crate) fn groups(table: &dyn Table) -> Result<Vec<(GroupId, pb::GroupRow)>, TableError> {
     let id = |key| GroupId(u16::from_be_bytes(key));
     all(table, GROUPS, id, "group row")
@@ -223,19 +223,19 @@ pub(crate) fn job(table: &dyn Table, id: u64) -> Result<Option<pb::Job>, TableEr
     get(table, &job_key(id), "job row")
 }
 
-/// In the order of their ids: the oldest first.
+/// Returns all jobs, sorted by id, which is oldest first.
 pub(crate) fn jobs(table: &dyn Table) -> Result<Vec<pb::Job>, TableError> {
     let rows = all(table, JOBS, u64::from_be_bytes, "job row")?;
     Ok(rows.into_iter().map(|(_, job)| job).collect())
 }
 
-/// The oldest first.
+/// Returns all exports, oldest first.
 pub(crate) fn exports(table: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
     let rows = all(table, EXPORTS, u64::from_be_bytes, "export row")?;
     Ok(rows.into_iter().map(|(_, export)| export).collect())
 }
 
-/// The oldest first.
+/// Returns all handovers, oldest first.
 pub(crate) fn handovers(table: &dyn Table) -> Result<Vec<pb::Handover>, TableError> {
     values(table, HANDOVERS, "handover row")
 }
@@ -244,7 +244,7 @@ pub(crate) fn pin(table: &dyn Table, directory: u64, name: &str) -> Result<Optio
     get(table, &pin_key(directory, name), "snapshot row")
 }
 
-/// By directory and name.
+/// Returns all snapshots, sorted by directory and name.
 pub(crate) fn pins(table: &dyn Table) -> Result<Vec<pb::Pin>, TableError> {
     values(table, PINS, "snapshot row")
 }
@@ -253,7 +253,7 @@ pub(crate) fn sample(table: &dyn Table, start: u64) -> Result<Option<pb::Sample>
     get(table, &sample_key(start), "sample row")
 }
 
-/// The oldest first.
+/// Returns all samples, oldest first.
 pub(crate) fn samples(table: &dyn Table) -> Result<Vec<pb::Sample>, TableError> {
     values(table, SAMPLES, "sample row")
 }
@@ -262,7 +262,7 @@ pub(crate) fn problems(table: &dyn Table) -> Result<Vec<pb::ClusterEvent>, Table
     values(table, PROBLEMS, "problem row")
 }
 
-/// In the order of the ids.
+/// Returns all stores, sorted by id.
 pub(crate) fn stores(table: &dyn Table) -> Result<Vec<(StoreId, pb::StoreRow)>, TableError> {
     let id = |key| StoreId(u64::from_be_bytes(key));
     all(table, STORES, id, "store row")
@@ -276,7 +276,7 @@ pub(crate) fn count_users(table: &dyn Table) -> Result<usize, TableError> {
     count(table, USERS)
 }
 
-/// By name.
+/// Returns all users, sorted by name.
 pub(crate) fn users(table: &dyn Table) -> Result<Vec<(String, pb::UserRow)>, TableError> {
     let mut users = Vec::new();
     scan(table, USERS, &prefix_end(USERS), |key, value| {
@@ -292,7 +292,7 @@ pub(crate) fn user_group(table: &dyn Table, name: &str) -> Result<Option<pb::Use
     get(table, &user_group_key(name), "row of a group of users")
 }
 
-/// By name.
+/// Returns all user groups, sorted by name.
 pub(crate) fn user_groups(table: &dyn Table) -> Result<Vec<pb::UserGroup>, TableError> {
     values(table, USER_GROUPS, "row of a group of users")
 }
@@ -301,7 +301,7 @@ pub(crate) fn area(table: &dyn Table, number: u64) -> Result<Option<pb::Area>, T
     get(table, &area_key(number), "area row")
 }
 
-/// By number.
+/// Returns all areas, sorted by number.
 pub(crate) fn areas(table: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
     values(table, AREAS, "area row")
 }
@@ -310,7 +310,7 @@ pub(crate) fn access_key(table: &dyn Table, id: &str) -> Result<Option<pb::Acces
     get(table, &access_key_key(id), "access key row")
 }
 
-/// By id.
+/// Returns all access keys, sorted by id.
 pub(crate) fn access_keys(table: &dyn Table) -> Result<Vec<pb::AccessKey>, TableError> {
     values(table, ACCESS_KEYS, "access key row")
 }
@@ -334,7 +334,7 @@ pub(crate) fn invitation(
     get(table, &invitation_key(number_hash), "invitation row")
 }
 
-/// By the hashes of their numbers.
+/// Returns all invitations, sorted by the hash of their number.
 pub(crate) fn invitations(table: &dyn Table) -> Result<Vec<([u8; 32], pb::InvitationRow)>, TableError> {
     all(table, INVITATIONS, |number_hash| number_hash, "invitation row")
 }

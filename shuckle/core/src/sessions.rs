@@ -1,7 +1,7 @@
-//! A request that is repeated gets its first answer (RG-31).
+//! Sessions, which give a retried request its original reply (RG-31).
 //!
-//! The registry uses the sessions of its group, as shards do (ADR 0008). Heartbeats have none: each describes
-//! the present.
+//! The registry uses the sessions of its consensus group, as shards do (ADR 0008). Heartbeats have no
+//! session, because each one describes the current state.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
@@ -10,7 +10,7 @@ use eggs_proto::{SessionId, pb};
 
 use crate::schema;
 
-/// The session and sequence of a write, as its sender has numbered it.
+/// The session and sequence number that the sender assigned to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteId {
     pub session: SessionId,
@@ -18,10 +18,10 @@ pub struct WriteId {
 }
 
 impl WriteId {
-    /// Of a request whose answer is not remembered.
+    /// The id of a request whose reply is not remembered.
     pub const NONE: WriteId = WriteId { session: SessionId(0), sequence: 0 };
 
-    /// As the header has it, if the operation is a write.
+    /// Returns the id from the header if the operation is a write, and `NONE` otherwise.
     pub(crate) fn of(header: &pb::RequestHeader, op: &Op) -> WriteId {
         if header.session != 0 && is_write(op) {
             WriteId { session: SessionId(header.session), sequence: header.sequence }
@@ -30,11 +30,12 @@ impl WriteId {
         }
     }
 
-    /// The numbers under which the log remembers the answer to `op`. Below level 3 it remembers none.
+    /// Returns the id under which the log remembers the reply to `op`. No replies are remembered below level
+    /// 3.
     ///
-    /// The answer to a `Join` releases the cluster secret, and a repetition is answered without a look at its
-    /// operation. So the session in the log is a hash, keyed with `secret`, that also covers the invitation:
-    /// only the same `Join` finds that answer, and only under the same secret (RG-27).
+    /// The reply to a `Join` reveals the cluster secret, and a retry is answered without checking its
+    /// operation. The session in the log is therefore a hash, keyed with `secret`, that also covers the
+    /// invitation. Only the same `Join` finds that reply, and only under the same secret (RG-27).
     ///
     /// # Errors
     /// If the table fails.
@@ -54,8 +55,8 @@ impl WriteId {
     }
 }
 
-/// Whether the operation changes rows on behalf of its sender. There is no wildcard, so a new operation must
-/// be named here.
+/// Returns whether the operation changes rows on behalf of its sender. The match has no wildcard, so that
+/// every new operation must be listed here.
 pub fn is_write(op: &Op) -> bool {
     match op {
         Op::SetFlags(_)

@@ -1,5 +1,5 @@
-//! The settings of directories that the registry has: how they are found, and how they go to a successor (ADR
-//! 0058).
+//! Directory settings that are stored in the registry: how they are found, and how they are transferred to a
+//! successor directory (ADR 0058).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +12,16 @@ use crate::health::{Health, Step};
 use crate::machine::Stop;
 use crate::{handovers, schema};
 
-/// The rows by their directories, so that a request does not read them all. It holds until the next entry is
-/// applied.
+/// An index of the rows by directory, so that a request does not have to read them all. It is valid until the
+/// next entry is applied.
 #[derive(Debug, Default)]
 pub(crate) struct SettingsIndex {
-    /// The group's clock, which every applied entry moves.
+    /// The group's clock when the index was built. Every applied entry advances that clock.
     built_at: Option<Time>,
     areas: BTreeMap<u64, u64>,
     /// When the last snapshot of each directory expires.
     snapshots_until: BTreeMap<u64, Time>,
-    /// The same for its share links.
+    /// When the last share link of each directory expires.
     links_until: BTreeMap<u64, Time>,
     exported: BTreeSet<u64>,
     roots: BTreeSet<u64>,
@@ -100,17 +100,19 @@ fn granted_areas(view: &dyn Table) -> Result<impl Iterator<Item = pb::Area> + us
     Ok(schema::areas(view)?.into_iter().filter(|area| area.state() != pb::AreaState::Clearing))
 }
 
-/// Those of exports are no settings: they say what a bucket has.
+/// Returns the snapshots that count as settings. Export snapshots are left out, because they describe the
+/// contents of a bucket.
 fn snapshots(view: &dyn Table) -> Result<impl Iterator<Item = pb::Pin> + use<>, TableError> {
     Ok(schema::pins(view)?.into_iter().filter(|pin| !pin.is_of_export()))
 }
 
-/// Those that show an instant are no settings: the past has no successor.
+/// Returns the share links that count as settings. Links to a past instant are left out, because history has
+/// no successor.
 fn share_links(view: &dyn Table) -> Result<impl Iterator<Item = pb::ShareLink> + use<>, TableError> {
     Ok(schema::share_links(view)?.into_iter().filter(|link| link.at == 0))
 }
 
-/// Binds all settings of some directories to their successors, at one instant.
+/// Atomically transfers all settings of the given directories to their successors.
 pub(crate) fn rebind(tx: &mut Tx<'_>, op: &pb::Successors) -> Result<(), TableError> {
     let successors = op.successors.iter().map(|pair| (pair.old, pair.new)).collect::<BTreeMap<_, _>>();
     Setting::ALL.into_iter().try_for_each(|setting| rebind_kind(tx, setting, &successors))
@@ -160,7 +162,7 @@ fn rebind_kind(tx: &mut Tx<'_>, setting: Setting, successors: &BTreeMap<u64, u64
                 tx.put(schema::share_link_key(link.id), pb::ShareLink { directory, ..link }.encode_to_vec())?;
             }
         }
-        // Shards have these, and a mount finds its new directory itself.
+        // Shards store the first three kinds, and a mount finds its new directory by itself.
         Setting::Quota | Setting::Policies | Setting::Keys | Setting::Mount => {}
     }
     Ok(())

@@ -1,7 +1,7 @@
-//! Share links, which show a file or a directory to whoever has their token (DB-5, ADR 0079).
+//! Share links, which show a file or a directory to anyone who has their token (DB-5, ADR 0079).
 //!
-//! A link has no rights of its own: the dashboard reads with the present pass of its maker. Rows have only
-//! the hash of a token.
+//! A link has no rights of its own: the dashboard reads with the current pass of the link's creator. Rows
+//! store only the hash of a token.
 
 use std::time::Duration;
 
@@ -19,13 +19,14 @@ use crate::health::{Step, log};
 use crate::machine::{Stop, conflict, founding};
 use crate::{level, schema, users};
 
-/// One reply has all of them.
+/// Maximum number of links. All of them must fit in one reply.
 const LINKS_MAX: usize = 4096;
 const LINKS_OF_USER_MAX: usize = 256;
-/// The maker's estimate of the cluster's time may be ahead by this much.
+/// How far the creator's estimate of the cluster's time may be ahead.
 const CLOCK_SLACK: Duration = Duration::from_secs(3600);
 
-/// Notes who makes a link. A link outlasts its maker's pass, so a lowered pass makes none.
+/// Records the caller as the link's creator. A link outlives its creator's pass, so a lowered pass cannot
+/// create one.
 pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller, has_secret: bool) -> Result<(), pb::Error> {
     let is_operator = caller.user().is_none() && caller.may(Needs::ADMIN, has_secret);
     if *caller == Caller::Anybody {
@@ -40,7 +41,7 @@ pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller, has_secret: bool) 
     Ok(())
 }
 
-/// The user whose links the caller may list and revoke. Empty: those of all.
+/// Returns the user whose links the caller may list and revoke. An empty name means all users.
 pub(crate) fn managed_by(caller: &Caller, has_secret: bool) -> Result<String, pb::Error> {
     if caller.may(Needs::ADMIN, has_secret) {
         return Ok(String::new());
@@ -79,7 +80,8 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
     if is_valid { Ok(()) } else { Err(RegistryError::Malformed.with("a share link")) }
 }
 
-/// Also deletes the rows of the links that have ended, so an idle cluster logs nothing for them.
+/// Adds a link. This also deletes the rows of links that have ended, so that an idle cluster logs nothing for
+/// them.
 pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Date, link: pb::ShareLink) -> Result<Reply, Stop> {
     validate(&link)?;
     let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
@@ -127,7 +129,8 @@ fn missing() -> pb::Error {
     pb::Error { message: "there is no such link".to_owned(), ..RegistryError::NotFound.bare() }
 }
 
-/// Whether it can never work again: its time is over, or its maker was removed or has a new login.
+/// Returns whether the link can never work again, because it has expired, or because its creator was removed
+/// or has a new login.
 fn has_ended(view: &dyn Table, link: &pb::ShareLink, now: Date) -> Result<bool, TableError> {
     Ok(link.expires_at <= now.0 || has_lost_maker(view, link)?)
 }
@@ -146,7 +149,7 @@ fn answer(mut links: Vec<pb::ShareLink>, pass: Option<pb::Pass>) -> Reply {
     Reply::ShareLinks(pb::ShareLinks { links, pass })
 }
 
-/// The links that have not ended, the oldest first.
+/// Lists the links that have not ended, oldest first.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -161,8 +164,9 @@ pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Date) -> Result<Repl
     Ok(answer(links, None))
 }
 
-/// A link, and the pass with which it is read, which is of `epoch` at least. Only a leader that the others
-/// have confirmed may be asked: one that was replaced does not know what was revoked since.
+/// Returns a link, and a pass for reading it whose epoch is at least `epoch`. This must only be called on a
+/// leader that the other replicas have confirmed, because a deposed leader does not know what was revoked
+/// since.
 ///
 /// # Errors
 /// If the table cannot be read.

@@ -1,10 +1,10 @@
-//! One built map answers all callers until it is out of date (RG-32, ADR 0041).
+//! Caches one built map for all callers until it is out of date (RG-32, ADR 0041).
 //!
-//! It has two forms, each with its own version. Daemons and people get the whole map. Clients renew only the
-//! [`routes`], which have no figures and so stay the same while the cluster is busy.
+//! The map has two forms, each with its own version. Daemons and admin tools get the whole map. Clients
+//! refresh only the [`routes`], which contain no statistics and so stay the same while the cluster is busy.
 //!
-//! A new field of the map needs no line here. It is part of the whole map and of its version, and not of the
-//! routes.
+//! A new field of the map needs no change here. It automatically becomes part of the whole map and its
+//! version, but not of the routes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use eggs_proto::{Message, Time, pb};
 use crate::backups::reports;
 use crate::health::Health;
 
-/// A map is built again after this time, because silence changes it, too.
+/// The map is rebuilt after this time, because missing heartbeats also change it.
 const MAP_REUSED_FOR: Duration = Duration::from_millis(200);
-/// Versions for whose holders only the changed rows are sent. A watcher asks every five seconds.
+/// Number of earlier versions for which only the changed rows are sent. A watcher polls every five seconds.
 const VERSIONS_KEPT: usize = 64;
 
 /// The map as it was built at one moment.
@@ -30,24 +30,24 @@ const VERSIONS_KEPT: usize = 64;
 pub struct SharedMap {
     pub(crate) whole: pb::ClusterMapReply,
     routes: pb::ClusterMapReply,
-    /// Of the block services of `whole`, in their order (RG-8).
+    /// The keys of the block services in `whole`, in the same order (RG-8).
     keys: Vec<Bytes>,
-    /// The last versions of `whole`, this one first.
+    /// The most recent versions of `whole`, starting with this one.
     versions: VecDeque<(u64, Arc<RowHashes>)>,
 }
 
 /// The last map that was built, and what has happened since.
 #[derive(Debug, Default)]
 pub(crate) struct LastMap {
-    /// With the group's clock, which every applied entry moves.
+    /// The map, and the group's clock when it was built. Every applied entry advances that clock.
     built: Option<(Arc<SharedMap>, Time)>,
-    /// Whether a report has come in since.
+    /// Whether a report has arrived since the map was built.
     has_reports: bool,
     builds: u64,
 }
 
 impl LastMap {
-    /// Takes note of a request. All but those named here may change what the map says.
+    /// Records a request. Any request that is not listed here may change the map.
     pub(crate) fn note(&mut self, op: &Op) {
         self.has_reports |= !matches!(
             op,
@@ -74,9 +74,9 @@ impl LastMap {
 }
 
 impl Health {
-    /// A map that is recent enough for `op`. It has all rows. It also has all heartbeats, except for callers
-    /// that ask regularly: they may miss those of the last `MAP_REUSED_FOR`, so that the number of builds
-    /// does not grow with callers or hosts.
+    /// Returns a map that is recent enough for `op`. It reflects all rows and all heartbeats, except that
+    /// callers that poll regularly may miss the heartbeats of the last `MAP_REUSED_FOR`. This keeps the
+    /// number of builds independent of the number of callers and hosts.
     ///
     /// # Errors
     /// If the table fails.
@@ -88,7 +88,7 @@ impl Health {
     ) -> Result<Arc<SharedMap>, TableError> {
         let view: &dyn Table = &ByRef(view);
         let applied = group::clock(view)?;
-        // A cluster that starts waits for what the first heartbeats say.
+        // The map must not lag right after a start, when the cluster is waiting for the first heartbeats.
         let may_lag = (op.routes_only || op.known_version != 0) && now.since(self.started_at) >= STALE_AFTER;
         if let Some((map, rows)) = &self.last_map.built
             && *rows == applied
@@ -109,7 +109,8 @@ impl Health {
         Ok(map)
     }
 
-    /// A map that is younger than `age`. Daemons ask more often than that, so this builds none as a rule.
+    /// Returns a map that is younger than `age`. Daemons poll more often than that, so this usually builds
+    /// nothing.
     pub(crate) fn recent_map(
         &mut self,
         view: &dyn Table,
@@ -122,7 +123,7 @@ impl Health {
         }
     }
 
-    /// How often [`Health::shared_map`] has built the map.
+    /// Returns how many times [`Health::shared_map`] has built the map.
     pub fn map_builds(&self) -> u64 {
         self.last_map.builds
     }
@@ -130,7 +131,8 @@ impl Health {
 
 impl SharedMap {
     fn of(mut whole: pb::ClusterMapReply) -> SharedMap {
-        // A key counts too: a restored disk brings its own back, and nothing else of its row may change then.
+        // Keys count towards the version, because a restored disk supplies its key while nothing else in its
+        // row may change.
         let timeless = without_times(whole.clone());
         let keys = whole.block_services.iter_mut().map(|info| std::mem::take(&mut info.key)).collect();
         let mut routes = routes(&whole);
@@ -145,7 +147,7 @@ impl SharedMap {
         op.known_version == if op.routes_only { self.routes.version } else { self.whole.version }
     }
 
-    /// The answer to `op`, given at `now`.
+    /// Builds the reply to `op` at the time `now`.
     pub fn answer(&self, op: &pb::ClusterMap, now: Time) -> pb::ClusterMapReply {
         let form = if op.routes_only { &self.routes } else { &self.whole };
         if self.is_known(op) {
@@ -171,7 +173,7 @@ impl SharedMap {
     }
 }
 
-/// What a client needs of a map to reach groups and disks.
+/// Returns the part of a map that a client needs to reach groups and disks.
 pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
     let store = |info: &pb::StoreInfo| pb::StoreInfo {
         id: info.id,
@@ -192,7 +194,7 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         founding: place.founding.clone(),
         ..Default::default()
     };
-    // Clients name such disks in their errors.
+    // Clients name offline disks in their errors.
     let if_away = |info: &pb::BlockServiceInfo, text: &str| {
         if crate::away::is_away(info) { text.to_owned() } else { String::new() }
     };
@@ -220,12 +222,13 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
     }
 }
 
-/// The map without what changes in an idle cluster, too.
+/// Removes the values that change even in an idle cluster.
 fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
     reports::without_times(&mut map);
     map.now = 0;
     for store in &mut map.stores {
-        // Watchers keep a row until it changes, and must learn of a wrong clock.
+        // Round the offsets instead of clearing them: watchers keep a row until it changes, and must learn of
+        // a wrong clock.
         store.last_seen = 0;
         store.clock_offset /= CLOCK_OFFSET_MAX.as_nanos() as i64;
         store.clock_lead /= CLOCK_OFFSET_MAX.as_nanos() as u64;
@@ -240,14 +243,15 @@ fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
     map
 }
 
-/// The highest seven bits. Other programs write to the file systems of disks, too, and without this every
-/// heartbeat would give all watchers a new map.
+/// Keeps only the highest seven bits of `bytes`. Other programs also write to the disks' filesystems, so
+/// without rounding every heartbeat would give all watchers a new map.
 fn about(bytes: u64) -> u64 {
     let low = (u64::BITS - bytes.leading_zeros()).saturating_sub(7);
     bytes >> low << low
 }
 
-/// It follows from the contents, so it holds across leaders. 0 is no version.
+/// Derives a version from the map's contents, so that it is stable across leaders. The result is never 0,
+/// which means no version.
 fn version(map: pb::ClusterMapReply) -> u64 {
     let reply = pb::RegistryReply { header: None, result: Some(pb::registry_reply::Result::Map(map)) };
     let mut version = [0; 8];
@@ -297,7 +301,7 @@ mod tests {
         assert_eq!(map(large, 0), map(large + (1 << 29), 0));
         assert_ne!(map(large, 0), map(large, 1));
         assert_ne!(map(large, 0), map(large + (1 << 33), 0));
-        // Near the end every byte counts.
+        // Every byte counts when a disk is almost full.
         for room in 0..128 {
             assert_ne!(map(room, 0), map(room + 1, 0), "{room}");
         }

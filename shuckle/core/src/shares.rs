@@ -1,5 +1,5 @@
-//! Which janitors are alive, which one is chosen (RG-18), which share of the files each has, and what they do
-//! together (RG-29).
+//! Tracks which janitors are alive, which one is chosen (RG-18) and which share of the files each has, and
+//! merges their reports (RG-29).
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use pb::JanitorTaskKind::{
 use crate::backups::reports;
 use crate::health::Health;
 
-/// The most janitors that are remembered. Further ones stand by.
+/// Maximum number of janitors that are remembered. Further ones stand by.
 const JANITORS_MAX: usize = 1024;
-/// The most janitors whose words a task has. No more than these share tiering.
+/// Maximum number of janitors whose status texts appear in a task. No more than this many share tiering.
 const SPEAKERS_MAX: usize = 8;
 
 /// Host and address. Both are needed, since every host has its own 127.0.0.1.
@@ -26,13 +26,14 @@ type Endpoint = (String, String);
 pub(crate) struct Janitors {
     all: BTreeMap<Endpoint, Janitor>,
     chosen: Endpoint,
-    /// It stays true when janitors leave or shares change, so it never falls.
+    /// The time up to which the totals are current. This remains true when janitors leave or shares change,
+    /// so it never decreases.
     totals_current_to: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct Janitor {
-    /// Its last heartbeat, without the jobs.
+    /// The janitor's last heartbeat, without the jobs.
     pub(crate) report: pb::RegisterJanitor,
     pub(crate) last_seen: Time,
 }
@@ -42,15 +43,15 @@ impl Janitor {
         Health::fresh(self.last_seen, now)
     }
 
-    /// A janitor of 0.2.0 knows no shares.
+    /// Returns whether the janitor supports shares, which 0.2.0 does not.
     fn can_share(&self) -> bool {
         self.report.share.is_some()
     }
 }
 
 impl Janitors {
-    /// Takes a heartbeat, and returns whether it is the chosen janitor's. A new process takes the place of
-    /// the one that had its endpoint at once, since that one has ended.
+    /// Records a heartbeat, and returns whether it is from the chosen janitor. A new process immediately
+    /// replaces the previous one at its endpoint, since that one must have ended.
     pub(crate) fn hear(&mut self, report: &pb::RegisterJanitor, now: Time) -> bool {
         let endpoint = (report.host.clone(), report.address.clone());
         self.all.retain(|_, janitor| janitor.is_alive(now));
@@ -68,8 +69,8 @@ impl Janitors {
         is_chosen
     }
 
-    /// Up to when all shards' changes have reached the root. `None` unless every janitor has reported on the
-    /// share that it has now.
+    /// Returns the time up to which all shards' changes have reached the root, or `None` unless every janitor
+    /// has reported on its current share.
     fn reported_totals(&self, now: Time) -> Option<u64> {
         let chosen = self.chosen()?;
         let sharing = sharing_upkeep(&chosen.report, &self.sharing(chosen, now));
@@ -82,7 +83,7 @@ impl Janitors {
         (!sharing.is_empty()).then_some(oldest)
     }
 
-    /// Changes whenever the garbage of a janitor waits for a new backup.
+    /// Returns a counter that changes whenever a janitor's garbage is waiting for a new backup.
     pub(crate) fn backups_wanted(&self) -> u64 {
         let reports = self.all.values().filter_map(|janitor| janitor.report.upkeep.as_ref());
         reports.map(|upkeep| upkeep.backups_wanted).fold(0, u64::wrapping_add)
@@ -124,32 +125,33 @@ impl Janitors {
         })
     }
 
-    /// The janitors that have a share, in the order of the shares. Without any that is alive, the last word
-    /// of the chosen one stands.
+    /// Returns the janitors that have a share, in share order. If none is alive, the chosen janitor's last
+    /// report is used.
     fn sharing<'a>(&'a self, chosen: &'a Janitor, now: Time) -> Vec<&'a pb::RegisterJanitor> {
         let able = self.all.values().filter(|janitor| janitor.is_alive(now) && janitor.can_share());
         let mut able: Vec<_> = able.map(|janitor| &janitor.report).collect();
         if able.is_empty() || !chosen.can_share() {
             return vec![&chosen.report];
         }
-        // If all are stuck, the cause is not with them.
+        // If all janitors are stuck, the cause lies elsewhere, so they keep their shares.
         if able.iter().any(|report| !report.stuck) {
             able.retain(|report| !report.stuck);
         }
-        // The first one stays the same while others come and go, and with it what is known of empty disks.
+        // Put the chosen janitor first, so that the first share, and with it the knowledge of empty disks,
+        // stays put while others come and go.
         able.sort_by_key(|report| report.boot != chosen.report.boot);
         able
     }
 }
 
-/// The share of each janitor, by its boot.
+/// Returns the share of each janitor, by boot id.
 fn numbered(sharing: &[&pb::RegisterJanitor]) -> BTreeMap<u64, pb::JanitorShare> {
     let count = sharing.len() as u32;
     (0..count).zip(sharing).map(|(index, report)| (report.boot, pb::JanitorShare { index, count })).collect()
 }
 
-/// The janitors that share collection, tiering, totals and exports. A chosen janitor of 0.3.0 does them all,
-/// so the list is empty then.
+/// Returns the janitors that share collection, tiering, totals and exports. The list is empty if the chosen
+/// janitor runs 0.3.0, because it then does all of that work itself.
 fn sharing_upkeep<'a>(
     chosen: &pb::RegisterJanitor,
     sharing: &[&'a pb::RegisterJanitor],
@@ -157,7 +159,7 @@ fn sharing_upkeep<'a>(
     sharing.iter().copied().filter(|report| chosen.upkeep.is_some() && report.upkeep.is_some()).collect()
 }
 
-/// The tasks of all janitors as those of one, the most urgent first.
+/// Merges the tasks of all janitors into one list, most urgent first.
 fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec<pb::JanitorTask> {
     let mut tasks: BTreeMap<(i32, u64), pb::JanitorTask> = BTreeMap::new();
     let mut parts: BTreeMap<(i32, u64), Vec<Part<'_>>> = BTreeMap::new();
@@ -173,7 +175,7 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
             } else if report.boot != chosen.boot
                 && matches!(task.kind(), JanitorTaskRepair | JanitorTaskSpread)
             {
-                // The chosen janitor speaks for the cluster, and the others add their numbers.
+                // The chosen janitor's task describes the cluster, and the others only add their numbers.
                 let blank =
                     pb::JanitorTask { kind, about, started_at: task.started_at, ..Default::default() };
                 add(tasks.entry((kind, about)).or_insert(blank), task);
@@ -193,8 +195,9 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
     tasks
 }
 
-/// The spans of all disks wait in the same queues, the most urgent first. So a disk is done when all that are
-/// as urgent are, and its own rate says little. `tasks` are sorted by urgency.
+/// Estimates the remaining time of each repair. The spans of all disks wait in the same queues, most urgent
+/// first, so a disk finishes together with all equally urgent disks, and its own rate says little. `tasks`
+/// must be sorted by urgency.
 fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
     let bytes_left = |task: &pb::JanitorTask| task.bytes_total.saturating_sub(task.bytes_done);
     let is_moving = |task: &&mut pb::JanitorTask| {
@@ -214,7 +217,7 @@ fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
     }
 }
 
-/// Adds what the other janitors report of collection, garbage and tiering to the tasks of the chosen one.
+/// Adds the other janitors' reports on collection, garbage and tiering to the chosen janitor's tasks.
 fn add_upkeep(
     tasks: &mut BTreeMap<(i32, u64), pb::JanitorTask>,
     chosen: &pb::RegisterJanitor,
@@ -232,8 +235,8 @@ fn add_upkeep(
     }
     for ((kind, about), parts) in parts {
         let mut sum = pb::JanitorTask { kind, about, started_at: u64::MAX, ..Default::default() };
-        // Only the chosen janitor makes snapshots. What the others say of them is left from when they were
-        // chosen.
+        // Only the chosen janitor creates snapshots. Snapshot figures from the others are left over from when
+        // they were chosen.
         if let Some(own) = tasks.remove(&(kind, about)) {
             (sum.old_policies, sum.old_policies_total) = (own.old_policies, own.old_policies_total);
             sum.snapshots_missing = own.snapshots_missing;
@@ -246,7 +249,7 @@ fn add_upkeep(
             sum.seconds_late = sum.seconds_late.max(task.seconds_late);
             sum.falls_behind |= task.falls_behind;
         }
-        // People rely on a pause, so it counts only when every janitor has reported it.
+        // Admins rely on a pause, so it only counts once every janitor has reported it.
         sum.paused = parts.iter().filter(|part| part.task.paused).count() > others.len();
         sum.state = upkeep_state(&parts, sum.paused);
         tasks.insert((kind, about), sum);
@@ -257,7 +260,8 @@ fn is_upkeep(task: &pb::JanitorTask) -> bool {
     matches!(task.kind(), JanitorTaskCollect | JanitorTaskGarbage | JanitorTaskTier)
 }
 
-/// What the janitors say, each with its host. The words of a pause are the same for all.
+/// Joins the janitors' status texts, each prefixed with its host. The text for a pause is the same for all,
+/// so it appears once.
 fn upkeep_state(parts: &[Part<'_>], is_paused: bool) -> String {
     let mut speakers =
         parts.iter().filter(|part| !part.task.state.is_empty() && part.task.paused == is_paused);
@@ -268,8 +272,8 @@ fn upkeep_state(parts: &[Part<'_>], is_paused: bool) -> String {
     states.collect::<Vec<_>>().join("; ")
 }
 
-/// Why a janitor that is not chosen could not spread its share. A state with a count of spans is left from
-/// when it was chosen.
+/// Returns why a janitor that is not chosen could not spread its share. A state with a span count is ignored,
+/// because it is left over from when that janitor was chosen.
 fn spread_trouble(report: &pb::RegisterJanitor) -> Option<String> {
     let task = report.tasks.iter().find(|task| task.kind() == JanitorTaskSpread)?;
     let is_trouble = task.spans_total == 0 && !task.round_owed && !task.state.is_empty();
@@ -284,14 +288,14 @@ fn is_divided(task: &pb::JanitorTask) -> bool {
     }
 }
 
-/// What the janitor with share `index` reports of a task.
+/// The report on a task from the janitor with share `index`.
 struct Part<'a> {
     index: usize,
     host: &'a str,
     task: &'a pb::JanitorTask,
 }
 
-/// One task from its parts, when `count` janitors have a share.
+/// Combines the parts of a task into one. `count` is the number of janitors that have a share.
 fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
     let (first, others) = parts.split_first()?;
     let mut task = first.task.clone();
@@ -304,7 +308,8 @@ fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
                 task.bytes_per_second = 0;
             }
         }
-        // Its spans are the shards of a round, and the round is as far as its slowest janitor.
+        // The span counts of a scrub are the shards of a round, and the round's progress is determined by its
+        // slowest janitor.
         JanitorTaskScrub => {
             let slowest = parts.iter().min_by_key(|part| part.task.spans_done)?;
             (task.spans_done, task.spans_total) = (slowest.task.spans_done, slowest.task.spans_total);
@@ -318,8 +323,8 @@ fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
     Some(task)
 }
 
-/// RG-29: only the first janitor looks at all that is on a disk, so no other can say that nothing is at risk.
-/// Any can contradict.
+/// RG-29: only the first janitor scans everything on a disk, so only it can report that nothing is at risk.
+/// Any janitor can contradict that.
 fn least_redundancy(first: &Part<'_>, others: &[Part<'_>]) -> u32 {
     let tasks = || others.iter().chain([first]).map(|part| part.task);
     let at_risk = tasks().filter(|task| task.least_redundancy != NOTHING_AT_RISK);

@@ -1,4 +1,4 @@
-//! Tests who gets a share, and how the reports of several janitors add up.
+//! Tests which janitors get a share, and how the reports of several janitors add up.
 
 use eggs_proto::limits::STALE_AFTER;
 
@@ -17,7 +17,7 @@ fn janitor(host: &str, tasks: Vec<pb::JanitorTask>) -> pb::RegisterJanitor {
     }
 }
 
-/// The first of them is chosen.
+/// Records these heartbeats. The first janitor becomes the chosen one.
 fn heard(reports: impl IntoIterator<Item = pb::RegisterJanitor>) -> Janitors {
     let mut janitors = Janitors::default();
     for report in reports {

@@ -1,4 +1,4 @@
-//! Adds up what the leaders of the shards report of their spans (RG-28).
+//! Adds up the span counts that the shard leaders report (RG-28).
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use eggs_proto::{GroupId, ShardId, Time, pb, spread};
 use crate::health::Health;
 use crate::stores::Lead;
 
-/// What the last heartbeat of a shard's leader said of its spans.
+/// The span counts from the last heartbeat of a shard's leader.
 #[derive(Debug, Clone)]
 pub(crate) struct Counted {
     counts: pb::SpanCounts,
     disks_hash: u64,
-    /// The counts were read after this time, since a store makes a heartbeat when the one before was
-    /// answered. Zero for a new leader, which may not have applied all entries yet.
+    /// The counts were read after this time, since a store builds a heartbeat only once the previous one was
+    /// answered. This is zero for a new leader, which may not have applied all entries yet.
     after: Time,
 }
 
 impl Counted {
-    /// `before`: the last report of the group.
+    /// Extracts the counts from a leader's report. `before` is the group's previous report.
     pub(crate) fn of(led: &pb::LedGroup, before: Option<&Lead>) -> Option<Counted> {
         let before = before.filter(|lead| lead.term == led.term && lead.applied_index <= led.applied_index);
         let after = before.map_or(Time::ZERO, |lead| lead.last_seen);
@@ -27,7 +27,7 @@ impl Counted {
 }
 
 impl Health {
-    /// The sum over the shards among `groups`. `disks` are those of the map.
+    /// Sums the counts of the shards in `groups`. `disks` are the disks in the map.
     pub(crate) fn spans(
         &self,
         groups: &[pb::GroupPlace],
@@ -41,8 +41,8 @@ impl Health {
         for shard in groups.iter().filter_map(|place| ShardId::try_from(place.group).ok()).map(GroupId::from)
         {
             let counted = self.last_lead(shard).and_then(|lead| lead.spans.as_ref());
-            // A leader with an older map may go by other domains, and still places blocks as if a host was
-            // away.
+            // Counts from a leader with an older map are not current: it may use different domains, and still
+            // place blocks as if a host were offline.
             let after =
                 counted.filter(|counted| counted.disks_hash == disks_hash).map(|counted| counted.after);
             let is_known = after.is_some() || counted.is_some_and(|counted| counted.counts.shapes.is_empty());

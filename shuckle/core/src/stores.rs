@@ -1,4 +1,4 @@
-//! Stores: what their heartbeats say, who is alive, who leads what.
+//! Tracks the heartbeats of stores: which stores are alive, and which groups they lead.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(crate) struct StoreHealth {
     pub(crate) host: String,
     pub(crate) address: String,
     boot: u64,
-    /// The previous start, whose process must have ended.
+    /// Boot id of the previous process, which must have ended.
     former_boot: Option<u64>,
     pub(crate) last_seen: Time,
     pub(crate) clock_offset: i64,
@@ -44,7 +44,7 @@ pub(crate) struct StoreHealth {
 pub(crate) struct Lead {
     pub(crate) store: StoreId,
     pub(crate) term: u64,
-    /// Whether it still leads, as far as it has reported.
+    /// Whether the store still leads the group, according to its latest heartbeat.
     leading: bool,
     pub(crate) last_seen: Time,
     pub(crate) applied_index: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Lead {
 }
 
 impl Health {
-    /// A heartbeat. RG-5, RG-7, RG-21.
+    /// Handles a store's heartbeat (RG-5, RG-7, RG-21).
     pub(crate) fn register_store(
         &mut self,
         view: &dyn Table,
@@ -94,8 +94,8 @@ impl Health {
         Ok(raise.map_or_else(registered, |raise| log(Command::RaiseLevel(raise))))
     }
 
-    /// RG-5: one live process for each store, and one live store of a kind on each host. Returns the other
-    /// one, if there is or may be one.
+    /// RG-5: each store has one live process, and each host has one live store of a kind. Returns the
+    /// conflicting process, if there is or may be one.
     fn one_of_a_kind(
         &self,
         row: Option<&pb::StoreRow>,
@@ -125,13 +125,14 @@ impl Health {
             if heard.kind != op.kind() {
                 return Err(conflict(format!("store {id} is a {} store", kind_name(heard.kind))));
             }
-            // Another process has taken its address, and yet it speaks.
+            // Another process has taken over this one's address, but this one is still reporting.
             let by = self.replaced.get(&id).filter(|by| heard.boot == op.boot && self.alive(**by, now));
             if by.is_some() || (heard.former_boot == Some(op.boot) && self.alive(id, now)) {
                 return Ok(Some(copy_of(&heard.address, true)));
             }
         }
-        // At the same address, the earlier process has ended, and its disk is gone.
+        // An earlier store at the same address is not a conflict, because its process has ended and its disk
+        // is gone.
         let other = self
             .on_host(others, op)
             .find(|(other, address)| *other != id && *address != op.address && self.alive(*other, now));
@@ -149,7 +150,7 @@ impl Health {
         }))
     }
 
-    /// The stores of that kind on that host, with their addresses.
+    /// Returns the stores with the same kind and host as `op`, with their addresses.
     fn on_host<'a>(
         &'a self,
         rows: &'a [(StoreId, pb::StoreRow)],
@@ -203,7 +204,7 @@ impl Health {
         }
         for led in &op.led {
             let Ok(group) = validate::group(led.group) else { continue };
-            // RG-13: of two claims, the higher term counts.
+            // RG-13: if two stores claim to lead, the higher term wins.
             if self.leads.get(&group).is_some_and(|lead| lead.store != id && lead.term > led.term) {
                 continue;
             }
@@ -218,7 +219,7 @@ impl Health {
         }
     }
 
-    /// RG-7: the memberships with news.
+    /// RG-7: returns only the memberships that have changed.
     fn new_memberships(
         &self,
         view: &dyn Table,
@@ -242,10 +243,10 @@ impl Health {
         Ok(puts)
     }
 
-    // ---- what is known ----
+    // ---- queries ----
 
-    /// Whether the store was heard of recently, or it is too early to draw conclusions from its silence since
-    /// the start.
+    /// Returns whether the store has reported recently, or the registry started too recently to draw
+    /// conclusions from its silence.
     pub(crate) fn alive(&self, id: StoreId, now: Time) -> bool {
         match self.stores.get(&id) {
             _ if self.replaced.contains_key(&id) => false,
@@ -254,32 +255,33 @@ impl Health {
         }
     }
 
-    /// Whether it was not heard of since the start, and is not known to be gone.
+    /// Returns whether the store has not reported since the registry started, and is not known to be gone.
     pub(crate) fn is_awaited(&self, id: StoreId) -> bool {
         !self.stores.contains_key(&id) && !self.replaced.contains_key(&id)
     }
 
-    /// The last heartbeat of a store, if it was heard of recently.
+    /// Returns the last heartbeat of a store, if it is recent.
     pub(crate) fn heard(&self, id: StoreId, now: Time) -> Option<&StoreHealth> {
         self.stores.get(&id).filter(|_| self.alive(id, now))
     }
 
-    /// How long the store has been silent; since the start of the registry if it was never heard of.
+    /// Returns how long the store has been silent, counting from the registry's start if it has never
+    /// reported.
     pub(crate) fn silent_for(&self, id: StoreId, now: Time) -> Duration {
         now.since(self.stores.get(&id).map_or(self.started_at, |heard| heard.last_seen))
     }
 
-    /// The present leader of the group, as far as it was heard of recently.
+    /// Returns the current leader of the group, if it has reported recently.
     pub(crate) fn leader(&self, group: GroupId, now: Time) -> Option<&Lead> {
         self.leads.get(&group).filter(|lead| lead.leading && self.heard(lead.store, now).is_some())
     }
 
-    /// The last report of the last leader, even if that is gone.
+    /// Returns the last report of the group's last leader, even if that leader is gone.
     pub(crate) fn last_lead(&self, group: GroupId) -> Option<&Lead> {
         self.leads.get(&group)
     }
 
-    /// The members of the group, as logged or as reported since.
+    /// Returns the members of the group, as logged or as reported since.
     pub(crate) fn membership(&self, group: GroupId, row: &pb::GroupRow) -> Option<pb::Membership> {
         let heard = self.leads.get(&group).map(|lead| &lead.membership);
         match (heard, &row.membership) {
@@ -317,15 +319,15 @@ impl Lead {
     }
 }
 
-/// Whether the leader of a group has stepped down so recently that the heartbeat of its successor may be on
-/// its way (RG-13). Every planned move of a leader passes through this state, so it says nothing about the
+/// Returns whether the group's leader stepped down so recently that its successor's heartbeat may still be in
+/// flight (RG-13). Every planned leader transfer passes through this state, so it says nothing about the
 /// group's health yet.
 #[doc(hidden)]
 pub fn awaits_leader(map: &pb::ClusterMapReply, place: &pb::GroupPlace) -> bool {
     !place.alive && Health::fresh(Time(place.last_seen), Time(map.now))
 }
 
-/// The name of a store in messages: `shard store 0x… on host c`.
+/// Formats a store's name for messages, as in `shard store 0x… on host c`.
 pub(crate) fn name(id: StoreId, row: &pb::StoreRow) -> String {
     format!("{} store {id} on host {}", kind_name(row.kind()), row.host)
 }

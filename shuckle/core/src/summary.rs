@@ -1,4 +1,4 @@
-//! The state of the cluster in words and numbers, for the dashboard and `eggsctl status`.
+//! A summary of the cluster's state, for the dashboard and `eggsctl status`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::{HostSummary, Kind, View};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// Nothing to do.
+    /// No action is needed.
     Healthy,
     /// Everything works, but something needs attention.
     Degraded,
@@ -43,7 +43,7 @@ pub struct Reason {
     pub kind: Kind,
     pub state: State,
     pub text: String,
-    /// [`Kind::is_planned`], where 0.2.0 had it.
+    /// The result of [`Kind::is_planned`], kept for compatibility with 0.2.0.
     #[doc(hidden)]
     pub is_planned: bool,
 }
@@ -59,13 +59,14 @@ impl Reason {
     }
 }
 
-/// Disks and their space. A lost or stale disk counts as a full one of the size of what it holds.
+/// Disk counts and space totals. A lost or stale disk counts as full, with a capacity equal to its used
+/// space.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Capacity {
     pub disks: u32,
     /// Disks that are neither down nor lost.
     pub disks_alive: u32,
-    /// Disks that may take new blocks and have room.
+    /// Disks that accept new blocks and have free space.
     pub disks_writable: u32,
     pub capacity_bytes: u64,
     pub used_bytes: u64,
@@ -74,7 +75,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Of all disks, without buckets.
+    /// Sums all disks, excluding buckets.
     pub(crate) fn of_disks(map: &pb::ClusterMapReply) -> Capacity {
         let mut total = Capacity::default();
         disks(map).for_each(|info| total.add(info));
@@ -110,22 +111,22 @@ impl Capacity {
 pub struct Summary {
     /// The worst state of all reasons.
     pub state: State,
-    /// Worst first.
+    /// The reasons, worst first.
     pub reasons: Vec<Reason>,
     pub shards_alive: u32,
     pub shards: u32,
     pub crossdir_alive: bool,
     pub crossdir_transactions: u32,
-    /// By name.
+    /// The hosts, sorted by name.
     pub hosts: Vec<HostSummary>,
     pub total: Capacity,
-    /// By storage class.
+    /// The capacity of each storage class.
     pub classes: BTreeMap<u32, Capacity>,
     pub failure_domains: BTreeMap<String, Capacity>,
 }
 
 impl Health {
-    /// The state of the cluster.
+    /// Summarizes the state of the cluster.
     ///
     /// # Errors
     /// If the table fails.
@@ -135,7 +136,7 @@ impl Health {
     }
 }
 
-/// The state of the cluster with this map.
+/// Summarizes the state of the cluster from its map.
 pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     let mut failure_domains: BTreeMap<String, Capacity> = BTreeMap::new();
     for info in disks(map) {

@@ -22,7 +22,7 @@ pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_TARGETS))
 }
 
-/// The disks as their rows describe them, without those whose size is not known yet.
+/// Returns the disks as their rows describe them, except those whose size is not known yet.
 fn stored_disks(view: &dyn Table) -> Result<Vec<pb::BlockServiceInfo>, TableError> {
     let mut rows = schema::block_services(view)?;
     rows.retain(|(_, row)| row.capacity_bytes > 0 && !is_bucket(row.storage_class, &row.path));
@@ -52,7 +52,7 @@ fn hardware_of(view: &dyn Table, disks: &[pb::BlockServiceInfo]) -> Result<Hardw
     Ok(Hardware::new(disks, meta.losses).with_targets(meta.targets))
 }
 
-/// The hardware that the rows describe. `None` below level 6.
+/// Returns the hardware that the rows describe, or `None` below level 6.
 pub(crate) fn stored_hardware(view: &dyn Table) -> Result<Option<Hardware>, TableError> {
     are_stored(view)?.then(|| hardware_of(view, &stored_disks(view)?)).transpose()
 }
@@ -62,7 +62,8 @@ fn store(tx: &mut Tx<'_>, targets: Vec<pb::PoolTarget>) -> Result<(), TableError
     tx.put(schema::META, pb::RegistryMetaRow { targets, ..meta }.encode_to_vec())
 }
 
-/// Follows disks that have reported their size for the first time. Call this after their rows are stored.
+/// Updates the targets for disks that have reported their size for the first time. Call this after their rows
+/// are stored.
 pub(crate) fn follow_addition(
     tx: &mut Tx<'_>,
     added: &BTreeSet<u64>,
@@ -74,7 +75,7 @@ pub(crate) fn follow_addition(
     store(tx, if is_new_cluster { hardware.default_targets() } else { hardware.targets_after_adding(added) })
 }
 
-/// Follows an admin's change of the intended disks. `before` is from [`stored_hardware`].
+/// Updates the targets after an admin has changed the intended disks. `before` is from [`stored_hardware`].
 pub(crate) fn follow_change(tx: &mut Tx<'_>, before: Option<Hardware>) -> Result<(), TableError> {
     match (before, stored_hardware(tx)?) {
         (Some(before), Some(after)) => store(tx, after.targets_after_change(&before)),
@@ -82,14 +83,14 @@ pub(crate) fn follow_change(tx: &mut Tx<'_>, before: Option<Hardware>) -> Result
     }
 }
 
-/// Takes the defaults for the present drives.
+/// Resets the targets to the defaults for the current drives.
 pub(crate) fn reset(tx: &mut Tx<'_>) -> Result<(), TableError> {
     stored_hardware(tx)?.map_or(Ok(()), |hardware| store(tx, hardware.default_targets()))
 }
 
-/// Stores the first targets, when the cluster switches to level 6. Until then, the janitor has closed disks
-/// with the same flag as an admin's drain. So all such disks are marked, and putting them back into use
-/// restores the target that they allow.
+/// Stores the initial targets when the cluster switches to level 6. Before that level, the janitor closed
+/// disks with the same flag that an admin's drain uses. All such disks are therefore marked, and putting them
+/// back into use restores the target that they allow.
 pub(crate) fn migrate(tx: &mut Tx<'_>) -> Result<(), TableError> {
     for (id, row) in schema::block_services(tx)? {
         let is_closed = row.flags & (flags::DECOMMISSIONED | flags::NO_READ) == flags::DECOMMISSIONED;
@@ -110,7 +111,7 @@ pub(crate) fn migrate(tx: &mut Tx<'_>) -> Result<(), TableError> {
     }
 }
 
-/// The map as it would be after an admin has set and cleared flags of these disks.
+/// Returns the map as it would be after an admin set and cleared flags on these disks.
 pub fn with_flags(map: &pb::ClusterMapReply, ids: &[u64], set: u32, clear: u32) -> pb::ClusterMapReply {
     let mut after = map.clone();
     for info in after.block_services.iter_mut().filter(|info| ids.contains(&info.id)) {
@@ -145,8 +146,8 @@ pub fn check_writes_go_on(
     Ok(())
 }
 
-/// `None` if `/` has an exact layout or uses a bucket. An admin who drains disks then changes that policy,
-/// too.
+/// Returns whether large files can be stored, or `None` if `/` has an exact layout or uses a bucket. In those
+/// cases, an admin who drains disks also changes that policy.
 fn takes_large_files(map: &pb::ClusterMapReply) -> Option<bool> {
     policy::fitting(&policy::of_root(map)).filter(|_| !policy::root_spills(map))?;
     let storable = Storable::of_root(map)?;
@@ -165,14 +166,14 @@ fn takes_blocks(map: &pb::ClusterMapReply) -> bool {
 pub struct LossesEffect {
     pub before: FaultTolerance,
     pub after: FaultTolerance,
-    /// The bytes of large files that fit now.
+    /// Bytes of large files that currently fit.
     pub free_bytes: u64,
-    /// An estimate of the same once the janitor has added the parity.
+    /// An estimate of `free_bytes` after the janitor has added the parity.
     pub free_bytes_after: u64,
 }
 
 impl LossesEffect {
-    /// `losses` is as in `SetLosses`.
+    /// Computes the effect of `losses`, which has the same meaning as in `SetLosses`.
     pub fn of(map: &pb::ClusterMapReply, losses: Option<u32>) -> LossesEffect {
         let now = Hardware::of(map);
         let then = now.with_losses(losses);
@@ -213,15 +214,16 @@ impl LossesEffect {
     }
 }
 
-/// An admin accepts an [`offer`] with this command.
+/// The command with which an admin accepts an [`offer`].
 pub const ACCEPT_OFFER: &str = "eggsctl disk set-losses auto";
 
-/// The additional redundancy that a new cluster would have on these drives, unless an admin has chosen a
-/// number of losses.
+/// Returns the additional redundancy that a new cluster would have on these drives, unless an admin has
+/// chosen a number of losses.
 pub fn offer(map: &pb::ClusterMapReply) -> Option<LossesEffect> {
     map.layouts.as_ref().filter(|layouts| layouts.losses.is_none())?;
     let hardware = Hardware::of(map);
-    // A dead drive is listed beside its replacement until an admin forgets it.
+    // Count only live drives, because a dead drive is listed next to its replacement until an admin forgets
+    // it.
     let working = default_losses(hardware.drives_alive(hardware.default_pool()));
     Some(LossesEffect::of(map, None)).filter(|effect| effect.is_increase() && effect.after.parity <= working)
 }

@@ -1,8 +1,8 @@
-//! What disks hold, also while they are away.
+//! Tracks the space used on disks, including offline ones.
 //!
-//! The blocks of a dead disk still belong to files, and need room when they are rebuilt. So the disk keeps
-//! its last figures until the janitor has written its blocks elsewhere. A new leader has heard nothing of a
-//! dead disk, and takes them from its row.
+//! The blocks of a dead disk still belong to files, and will need space when they are rebuilt. The disk
+//! therefore keeps its last figures until the janitor has written its blocks elsewhere. A new leader gets no
+//! heartbeat for a dead disk, and takes the figures from its row.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use eggs_proto::{flags, pb};
 use crate::repairs::{Emptying, emptying};
 use crate::schema;
 
-/// The used bytes of a disk are logged at once when they have changed by more than one part in this many, …
+/// A disk's used bytes are logged immediately when they change by more than `1 / USED_PARTS`.
 const USED_PARTS: u64 = 16;
-/// … and otherwise at most this often.
+/// Minimum interval for logging smaller changes.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
 
-/// Whether rows have the host and the usage of disks.
+/// Returns whether the rows of disks store their host and usage.
 pub(crate) fn is_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_PLACEHOLDERS))
 }
 
-/// The report, with the last known figures if the disk is lost or not open yet, and so cannot count.
+/// Fills in the last known figures if the disk is lost or not open yet, and so cannot report its own.
 pub(crate) fn completed(
     report: &pb::BlockServiceReport,
     heard: Option<&pb::BlockServiceReport>,
@@ -41,7 +41,7 @@ pub(crate) fn completed(
     if (is_lost || report.opening) && report.blocks == 0 {
         (report.used_bytes, report.blocks) = (used_bytes, blocks);
     }
-    // Its host has not measured it yet. It takes no blocks meanwhile, but must not look full.
+    // The host has not measured the disk yet. The disk takes no blocks meanwhile, but must not look full.
     if report.opening && report.capacity_bytes == 0 {
         (report.capacity_bytes, report.available_bytes) =
             (capacity_bytes, capacity_bytes.saturating_sub(used_bytes));
@@ -49,7 +49,8 @@ pub(crate) fn completed(
     report
 }
 
-/// Whether the row should get the host and the usage of this report. The last ones were logged `ago`.
+/// Returns whether this report's host and usage should be written to the row. `ago` is the time since they
+/// were last logged.
 pub(crate) fn worth_logging(
     row: &pb::BlockServiceRow,
     host: &str,
@@ -60,8 +61,8 @@ pub(crate) fn worth_logging(
     row.used_bytes.abs_diff(report.used_bytes) > tolerated || row.host != host
 }
 
-/// Takes from disks that were given up what the janitor has rebuilt: other disks count it now. A lost disk is
-/// as large as what it holds, so that sums have no room that does not exist.
+/// Subtracts what the janitor has rebuilt from decommissioned disks, because other disks now count it. A lost
+/// disk's capacity is set to its used space, so that totals include no free space that does not exist.
 pub(crate) fn settle(map: &mut pb::ClusterMapReply) {
     let rebuilt = |(info, state): (&pb::BlockServiceInfo, Emptying<'_>)| match state {
         _ if info.flags & (flags::STALE | flags::LOST) == 0 => None,

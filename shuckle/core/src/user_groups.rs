@@ -15,12 +15,13 @@ use crate::health::{Step, log};
 use crate::machine::{Stop, conflict};
 use crate::{access, grants, level, schema, users, validate};
 
-/// The most groups, and the most members of all groups together. One reply has all of them.
+/// Maximum number of groups. `MEMBERSHIPS_MAX` limits the members of all groups together. All of them must
+/// fit in one reply.
 const GROUPS_MAX: usize = 1024;
 const MEMBERSHIPS_MAX: usize = 40_000;
-/// Each pass of a user reads the rows of all its groups.
+/// Maximum number of groups per user. Issuing a pass reads the rows of all the user's groups.
 const GROUPS_OF_USER_MAX: usize = 32;
-/// Users that one request adds or removes.
+/// Maximum number of users that one request adds or removes.
 const CHANGED_MAX: usize = 1024;
 
 /// Checks a request to change a group.
@@ -69,7 +70,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, op: &pb::ChangeUserGroup) -> Result<Reply,
     access::put(tx, &meta)
 }
 
-/// Adds all of these users, or none (RG-2). A group that is missing is made.
+/// Adds either all of these users or none (RG-2). Creates the group if it does not exist.
 fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), Stop> {
     let stored = schema::user_group(tx, name)?;
     if stored.is_none() && schema::user_groups(tx)?.len() >= GROUPS_MAX {
@@ -79,7 +80,8 @@ fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), Stop> {
     let mut joined = Vec::new();
     for member in BTreeSet::from_iter(names) {
         let mut user = users::with_rights(tx, member)?;
-        // Otherwise the admin of a directory could make it public, by a grant to the group.
+        // The anonymous user must not join, or the admin of a directory could make it public with a grant to
+        // the group.
         if user.secret_hash.is_empty() {
             return Err(conflict(format!("{member} stands for unsigned requests, and joins no group")).into());
         }
@@ -103,7 +105,7 @@ fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), Stop> {
     Ok(tx.put(schema::user_group_key(name), group.encode_to_vec())?)
 }
 
-/// Grants to a group, or revokes.
+/// Sets or revokes a group's grant.
 pub(crate) fn set_grant(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -139,8 +141,8 @@ pub(crate) fn check_pass_room(
     if is_further && grants.len() >= PASS_GRANTS_MAX { Err(too_many_areas(name)) } else { Ok(()) }
 }
 
-/// Ends the passes of a user who no longer has all that the `former` grants gave (RG-25). Returns whether it
-/// did.
+/// Invalidates the passes of a user who has lost any right that the `former` grants gave (RG-25). Returns
+/// whether it did so.
 pub(crate) fn renumber_if_lost(
     view: &dyn Table,
     meta: &mut pb::RegistryMetaRow,
@@ -157,7 +159,7 @@ pub(crate) fn renumber_if_lost(
     Ok(has_lost)
 }
 
-/// The grants of a user and of its groups, by area.
+/// Returns the grants of a user and its groups, sorted by area.
 pub(crate) fn grants_of(view: &dyn Table, user: &pb::UserRow) -> Result<Vec<pb::Grant>, TableError> {
     let groups = groups_of(view, user)?;
     Ok(highest(groups.iter().flat_map(|group| &group.grants).chain(&user.grants)))
@@ -167,7 +169,7 @@ pub(crate) fn groups_of(view: &dyn Table, user: &pb::UserRow) -> Result<Vec<pb::
     user.groups.iter().filter_map(|name| schema::user_group(view, name).transpose()).collect()
 }
 
-/// The highest grant in each area.
+/// Returns the highest grant in each area.
 fn highest<'a>(grants: impl Iterator<Item = &'a pb::Grant>) -> Vec<pb::Grant> {
     let mut roles = BTreeMap::new();
     for grant in grants {
@@ -189,7 +191,7 @@ pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserGroup, Stop> 
     Ok(schema::user_group(view, name)?.ok_or_else(missing)?)
 }
 
-/// By name, with their members.
+/// Lists the groups by name, with their members.
 pub(crate) fn list(view: &dyn Table) -> Result<pb::UserGroups, TableError> {
     let mut groups = schema::user_groups(view)?;
     for (name, user) in schema::users(view)? {
@@ -222,15 +224,15 @@ pub(crate) mod tests {
     use crate::grants::tests::{grant, pass, teams};
     use crate::machine::tests::{apply, code};
 
-    /// As [`teams`], at level 4.
+    /// Like [`teams`], but at level 4.
     pub(crate) fn lab() -> MemoryTable {
         let mut table = teams();
         apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
         table
     }
 
-    /// `words` are the group, `+` or `-`, and users. `-` without users deletes the group. Returns the code of
-    /// the error, or 0.
+    /// Changes a group. `words` contains the group, `+` or `-`, and the users. `-` without users deletes the
+    /// group. Returns the error code, or 0.
     fn group(table: &mut MemoryTable, words: &str) -> u32 {
         let words = words.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let mut op = pb::ChangeUserGroup { name: words[0].clone(), ..Default::default() };

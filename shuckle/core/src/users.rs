@@ -1,8 +1,7 @@
-//! Users of the cluster, people and programs: who they are, and the passes that they get for their logins
-//! (RG-25).
+//! The cluster's users, both people and programs, and the passes issued for their logins (RG-25).
 //!
 //! The registry stores the hash of a login's secret. A plain hash is enough, because the secret is not a
-//! password: it has 32 random bytes.
+//! password but 32 random bytes.
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError, Tx};
@@ -19,7 +18,8 @@ use crate::level::reached;
 use crate::machine::{Stop, conflict, founding};
 use crate::{access, access_keys, accounts, grants, schema, user_groups, validate, ways};
 
-/// The longest list of removed users. When it is full, all passes end, and it begins again.
+/// Maximum length of the list of removed users. When the list is full, all passes are invalidated and the
+/// list is cleared.
 const REMOVED_MAX: usize = 1024;
 
 pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply, Stop> {
@@ -57,7 +57,8 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply
     Ok(authority())
 }
 
-/// Only the service knows the key that the certificates of the cluster are signed with.
+/// Returns an empty reply for the service to fill in, since only the service knows the key that signs the
+/// cluster's certificates.
 pub(crate) fn authority() -> Reply {
     Reply::Authority(pb::Authority::default())
 }
@@ -73,15 +74,15 @@ pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveUser) -> Result<Reply, Stop
     access::put(tx, &meta)
 }
 
-/// Checks a request for another role. Replicas of 0.2.0 cannot apply it.
+/// Checks a request to change a role. Replicas that run 0.2.0 cannot apply it.
 pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, Stop> {
     reached(view, LEVEL_PLACEHOLDERS, "changing a role is")?;
     validate::user(&op.name, op.role())?;
     Ok(log(pb::registry_command::Command::SetRole(op.clone())))
 }
 
-/// Gives the user a new number with the role. The ports refuse the old number, so running programs ask for a
-/// new pass (RG-25).
+/// Changes the user's role, and gives the user a new number. The ports refuse the old number, so running
+/// programs request a new pass (RG-25).
 pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, Stop> {
     validate::user(&op.name, op.role())?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -104,8 +105,8 @@ pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<St
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
 }
 
-/// Replaces the login of a user, and ends its passes (RG-25). Its role and grants stay, and the access keys
-/// that others have made.
+/// Replaces a user's login, and invalidates its passes (RG-25). The user keeps its role, its grants, and the
+/// access keys that others created for it.
 pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<Reply, Stop> {
     validate::renew_user(op)?;
     let name = &op.name;
@@ -123,7 +124,7 @@ pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<R
         }
         user.secret_hash = op.secret_hash.clone();
         renumber(&mut meta, &mut user);
-        // What the old login has begun must not go on under the new one.
+        // Reset the id, so that nothing begun under the old login continues under the new one.
         user.id = 0;
         access_keys::remove_if(tx, |key| key.is_self_made && key.user == *name)?;
         tx.put(schema::META, meta.encode_to_vec())?;
@@ -132,7 +133,7 @@ pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<R
     Ok(authority())
 }
 
-/// Ends the passes of a user. The login stays valid, so its hash is not listed.
+/// Invalidates a user's passes. The login stays valid, so its hash is not added to the list of removed users.
 pub(crate) fn renumber(meta: &mut pb::RegistryMetaRow, user: &mut pb::UserRow) {
     if meta.level >= LEVEL_NEEDS {
         user.id = id_of(user);
@@ -142,7 +143,7 @@ pub(crate) fn renumber(meta: &mut pb::RegistryMetaRow, user: &mut pb::UserRow) {
     user.number = meta.users_added;
 }
 
-/// What identifies a user until it gets a new login.
+/// Returns the id that identifies a user until it gets a new login.
 pub(crate) fn id_of(user: &pb::UserRow) -> u64 {
     if user.id == 0 { user.number } else { user.id }
 }
@@ -162,7 +163,7 @@ pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
     Ok(schema::user(view, name)?.ok_or_else(missing)?)
 }
 
-/// A user that can have a role, grants and access keys.
+/// Finds a user that can have a role, grants and access keys, which excludes gateways.
 pub(crate) fn with_rights(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
     let user = find(view, name)?;
     if user.role() == pb::UserRole::Gateway {
@@ -171,7 +172,7 @@ pub(crate) fn with_rights(view: &dyn Table, name: &str) -> Result<pb::UserRow, S
     Ok(user)
 }
 
-/// By name.
+/// Lists all users, sorted by name.
 pub(crate) fn list(view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
     let users = schema::users(view)?.into_iter().map(|(name, user)| pb::User {
         name,
@@ -185,8 +186,9 @@ pub(crate) fn list(view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
     Ok(pb::ListUsersReply { users: users.collect() })
 }
 
-/// The pass for a login, or a refusal that does not say whether there is such a user. Only a leader that the
-/// others have confirmed may be asked: one that was replaced does not know who was removed since.
+/// Returns the pass for a login, or a refusal that does not reveal whether the user exists. This must only be
+/// called on a leader that the other replicas have confirmed, because a deposed leader does not know who was
+/// removed since.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -222,9 +224,8 @@ pub fn get_pass<T: Table + ?Sized>(
     pass_of(view, &meta, &op.name, &user).map(Ok)
 }
 
-/// The pass that the login of a user would get now. `None`: the user was removed or has expired, is a
-/// gateway, or has another `id`. As with [`get_pass`], only a leader that the others have confirmed may be
-/// asked.
+/// Returns the pass that a user's login would get now, or `None` if the user was removed, has expired, is a
+/// gateway, or has a different `id`. As with [`get_pass`], this must only be called on a confirmed leader.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -260,14 +261,14 @@ pub(crate) fn pass_of(
     Ok(pass)
 }
 
-/// A pass as it is answered. `key` is that of [`eggs_proto::pass::key`].
+/// Signs a pass for a reply. `key` comes from [`eggs_proto::pass::key`].
 pub fn signed(pass: &Pass, key: &Key) -> pb::Pass {
     let role = match pass.role {
         Role::Reader => pb::UserRole::Reader,
         Role::Writer => pb::UserRole::Writer,
         Role::Admin => pb::UserRole::Admin,
         Role::Stranger => pb::UserRole::None,
-        // No user has it.
+        // No user has this role.
         Role::Daemon => pb::UserRole::Unspecified,
     };
     pb::Pass {

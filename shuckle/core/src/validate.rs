@@ -1,5 +1,5 @@
-//! Checks input: limits, lengths, ids (RG-6). The same rules hold for a heartbeat before it is logged, and
-//! for a command when it is applied.
+//! Validates input against limits, lengths and id rules (RG-6). The same rules apply to a heartbeat before it
+//! is logged, and to a command when it is applied.
 
 use std::collections::BTreeSet;
 
@@ -12,40 +12,40 @@ use eggs_proto::{GroupId, InodeId, RegistryError, ServiceError, flags, names, pb
 
 use crate::schema::{kind_name, kind_of};
 
-/// `host:port`.
+/// Maximum length of a `host:port` address.
 pub const ADDRESS_BYTES_MAX: usize = 256;
-/// Disks of one host.
+/// Maximum number of disks on one host.
 pub const BLOCK_SERVICES_PER_HOST_MAX: usize = 1024;
-/// The text of a host about a lost disk.
+/// Maximum length of a host's description of a lost disk.
 pub const PROBLEM_BYTES_MAX: usize = 1024;
-/// Blocks in one report.
+/// Maximum number of blocks in one report.
 pub const REPORT_BLOCKS_MAX: usize = 4096;
-/// The most block services in one request that sets flags or forgets them.
+/// Maximum number of block services in one request that sets their flags or forgets them.
 pub const SET_FLAGS_MAX: usize = 4096;
-/// The most tasks of a janitor in one heartbeat. It leaves out the least urgent ones.
+/// Maximum number of tasks in one janitor heartbeat. The janitor leaves out the least urgent ones.
 pub const TASKS_MAX: usize = 256;
 pub const TASK_STATE_BYTES_MAX: usize = 512;
-/// The most directories with policies of an earlier version that a janitor reports.
+/// Maximum number of directories with policies from an earlier version that a janitor reports.
 pub const OLD_POLICIES_MAX: usize = 64;
-/// The most places of backups that a janitor reports.
+/// Maximum number of backup locations that a janitor reports.
 const BACKUP_PLACES_MAX: usize = 16;
-/// The longest name and maker of a snapshot.
+/// Maximum length of a snapshot's name and of its creator's name.
 pub const PIN_TEXT_BYTES_MAX: usize = 255;
-/// Jobs that are under way.
+/// Maximum number of unfinished jobs.
 pub const JOBS_MAX: usize = 256;
-/// Jobs that are done and can still be looked at.
+/// Number of finished jobs that are kept for display.
 pub const JOBS_DONE_KEPT: usize = 16;
 pub const CURSOR_BYTES_MAX: usize = 16 << 10;
-/// Stores a cluster remembers.
+/// Maximum number of stores that a cluster remembers.
 pub const STORES_MAX: usize = 4096;
-/// Shards, coordinator, registry.
+/// Number of groups: the shards, the coordinator and the registry.
 pub const GROUPS_MAX: usize = SHARDS as usize + 2;
 /// A host's name is also the failure domain of its disks.
 pub const HOST_BYTES_MAX: usize = FAILURE_DOMAIN_BYTES_MAX;
 const KEY_BYTES: usize = 32;
-/// The longest secret of a login and number of an invitation that is looked at.
+/// Maximum accepted length of a presented login secret or invitation number.
 pub const SHOWN_SECRET_BYTES_MAX: usize = 64;
-/// BLAKE3.
+/// Length of a BLAKE3 hash.
 pub const HASH_BYTES: usize = 32;
 
 type Check = Result<(), pb::Error>;
@@ -81,7 +81,7 @@ pub fn failure_domain(domain: &str) -> Check {
     text("failure domain", domain, FAILURE_DOMAIN_BYTES_MAX)
 }
 
-/// `host_domain` is used if the disk names none.
+/// Validates a disk's report. `host_domain` is used if the disk names no failure domain.
 pub fn block_service(report: &pb::BlockServiceReport, host_domain: &str) -> Check {
     if report.id == 0 {
         return Err(malformed("block service 0"));
@@ -112,7 +112,7 @@ pub fn block_services(
     host_domain: &str,
     reports: &[pb::BlockServiceReport],
 ) -> Check {
-    // Daemons of earlier versions do not say it.
+    // Older daemons do not report their host.
     if !host.is_empty() {
         self::host(host)?;
     }
@@ -150,7 +150,7 @@ pub fn store(id: u64, kind: i32, host: &str, address: &str) -> Check {
     self::address(address)
 }
 
-/// A group that exists.
+/// Converts `group` to a `GroupId`, if such a group exists.
 pub fn group(group: u32) -> Result<GroupId, pb::Error> {
     let id = u16::try_from(group).ok().map(GroupId).filter(|&id| kind_of(id).is_some());
     id.ok_or_else(|| malformed(format_args!("group {group}")))
@@ -311,7 +311,7 @@ pub fn put_job(op: &pb::PutJob) -> Check {
     if !InodeId(op.directory).is_directory() {
         return Err(malformed(format_args!("{} is not a directory", InodeId(op.directory))));
     }
-    // Paths may be any bytes. This one is for people, and the caller has made it text.
+    // Paths may contain any bytes, but this one is only for display, and the caller has converted it to text.
     text("path", &op.path, PATH_BYTES_MAX)
 }
 
@@ -323,7 +323,7 @@ pub fn put_pin(op: &pb::PutPin) -> Check {
     if !InodeId(pin.directory).is_directory() {
         return Err(malformed(format_args!("{} is not a directory", InodeId(pin.directory))));
     }
-    // The removal of an export takes its snapshots along.
+    // Removing an export also removes its snapshots.
     if pin.is_locked() && pin.is_of_export() {
         return Err(malformed("the snapshot of an export cannot be locked"));
     }

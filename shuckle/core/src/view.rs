@@ -21,7 +21,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// `None` if the group has no replicas yet.
+    /// Looks up a group. Returns `None` if it has no replicas yet.
     pub fn group(&self, group: GroupId) -> Option<&'a pb::GroupPlace> {
         self.groups.get(&u32::from(group.0)).copied()
     }
@@ -30,12 +30,12 @@ impl<'a> View<'a> {
         self.stores.get(&store).copied()
     }
 
-    /// The host of a store, or the store's id if it was forgotten.
+    /// Returns the host of a store, or the store's id if it was forgotten.
     pub fn host(&self, store: u64) -> String {
         self.store(store).map_or_else(|| StoreId(store).to_string(), |store| store.host.clone())
     }
 
-    /// `a, b`, or `-` for no stores.
+    /// Formats the hosts of the stores as `a, b`, or `-` if there are none.
     pub fn hosts(&self, stores: &[u64]) -> String {
         let mut hosts: Vec<String> = stores.iter().map(|&store| self.host(store)).collect();
         hosts.sort_unstable();

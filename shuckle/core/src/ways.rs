@@ -1,8 +1,8 @@
-//! The ways of areas: the directories that lead or led to them (ADR 0075).
+//! The ways of areas. An area's way is the set of its current and former ancestor directories (ADR 0075).
 //!
-//! Only shards know where a directory is. The shell asks them, and the row of an area keeps what it has
-//! found, so that a pass needs no shard. A way only grows, because snapshots are read through the directories
-//! that an area was in.
+//! Only shards know where a directory is. The shell asks them and stores the result in the area's row, so
+//! that issuing a pass needs no shard. A way only grows, because snapshots are read through the directories
+//! that an area used to be in.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,11 @@ use pb::registry_reply::Result as Reply;
 use crate::machine::Stop;
 use crate::{level, schema};
 
-/// The ways for a pass with these grants, in ascending order.
+/// Returns the ancestor directories for a pass with these grants, in ascending order.
 pub(crate) fn of_grants(view: &dyn Table, grants: &[pb::Grant]) -> Result<Vec<u64>, TableError> {
     let mut ways = BTreeSet::new();
     for area in areas_of(view, grants)? {
-        // A top that is not marked yet would be listed as an empty directory.
+        // Leave out a top directory that is not marked yet, because it would be listed as empty.
         let top = (area.state() == AreaState::Marked).then_some(area.directory);
         let above = area.way.iter().copied().filter(|directory| *directory != area.directory);
         for directory in [InodeId::ROOT.0].into_iter().chain(top).chain(above) {
@@ -37,7 +37,7 @@ fn areas_of(view: &dyn Table, grants: &[pb::Grant]) -> Result<Vec<pb::Area>, Tab
     grants.iter().filter_map(|grant| schema::area(view, grant.area).transpose()).collect()
 }
 
-/// The areas whose ways are in a pass.
+/// Returns the areas whose ancestors are included in a pass.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -45,7 +45,7 @@ pub fn of_pass(view: &dyn Table, pass: &Pass) -> Result<Vec<pb::Area>, TableErro
     if pass.ways.is_empty() { Ok(Vec::new()) } else { areas_of(view, &pass.grants) }
 }
 
-/// The areas that have no way to their present top.
+/// Returns the areas whose stored way does not reach their current top directory.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -58,18 +58,19 @@ pub fn missing(view: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
     Ok(areas)
 }
 
-/// What must be logged of an area if shards say that this is its way. `None`: its row has all of it.
+/// Returns the update to log for an area whose way the shards report as `way`, or `None` if its row already
+/// has all of it.
 pub fn growth(area: &pb::Area, way: Vec<u64>) -> Option<pb::Area> {
     let is_known = way.iter().all(|directory| area.way.contains(directory));
     (!is_known).then(|| pb::Area { number: area.number, way, ..Default::default() })
 }
 
-/// The command for the results of [`growth`].
+/// Builds the command that stores the results of [`growth`].
 pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
     pb::RegistryCommand { command: Some(Command::SetWays(pb::AreaList { areas })), ..Default::default() }
 }
 
-/// The new way comes first. Of the old one, what was found longest ago makes room.
+/// Puts the new way before the stored one. If the result is too long, the oldest directories are dropped.
 pub(crate) fn set(tx: &mut Tx<'_>, op: pb::AreaList) -> Result<Reply, Stop> {
     level::meta_at_needs(tx)?;
     for pb::Area { number, mut way, .. } in op.areas {

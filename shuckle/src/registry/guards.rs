@@ -1,5 +1,5 @@
-//! The registry's part against mishaps: it tells stores the cluster's date, and refuses purges while it is in
-//! doubt (ADR 0085).
+//! The registry's safeguards against accidents: it tells stores the cluster's date, and refuses purges while
+//! the cluster is in doubt (ADR 0085).
 
 use eggs_consensus::Views;
 use eggs_proto::pb;
@@ -11,7 +11,7 @@ use super::Registry;
 use crate::service::GROUP;
 
 impl Registry {
-    /// Completes the answer to a store's heartbeat.
+    /// Adds the clock information to the reply to a store's heartbeat.
     pub(super) async fn with_clock(
         &self,
         answer: Answer,
@@ -25,7 +25,8 @@ impl Registry {
         Ok(Answer::Registered(pb::Registered { clock: Some(clock), ..registered }))
     }
 
-    /// The library asks before every purge, and so does a shard for callers without the cluster secret.
+    /// Refuses a purge check while the cluster is in doubt. The client library makes such a check before
+    /// every purge, and shards make one for callers without the cluster secret.
     pub(super) async fn refuse_purge_in_doubt(&self, op: &Op) -> Result<(), pb::Error> {
         let is_purge = match op {
             Op::ListPins(op) => op.purges_until != 0,

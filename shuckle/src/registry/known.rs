@@ -1,4 +1,4 @@
-//! What a replica knows of the cluster, for the dashboard and for metrics. One that does not lead asks the
+//! A replica's view of the cluster, for the dashboard and for metrics. A replica that does not lead asks the
 //! leader.
 
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::state::Known;
 const ASK_MAX: Duration = Duration::from_millis(1500);
 
 impl Registry {
-    /// The present cluster for the dashboard: the map of the leader, here or on another host. Without a
-    /// leader, the last known map with the reason.
+    /// Returns the current cluster state for the dashboard, using the leader's map, whether the leader is
+    /// local or remote. If there is no leader, returns the last known map with the reason.
     ///
     /// # Errors
     /// If this shuckle is not part of a cluster yet, or is stopping.
     pub async fn known(&self) -> Result<Known, pb::Error> {
         let cluster = self.cluster().ok_or_else(pb::Error::no_cluster)?;
-        // A shuckle that has joined and waits for its replica knows less.
+        // A shuckle that has joined but is still waiting for its replica has less information.
         let hello = self.hello().await.unwrap_or_default();
         let (map, trouble) = match self.current_map().await {
             Ok(map) => (map, None),
@@ -34,7 +34,7 @@ impl Registry {
         Ok(Known { mounts, ..self.knows(cluster, &hello, map, trouble) })
     }
 
-    /// The cluster as this leader knows it, for its metrics. `None` if it does not lead.
+    /// Returns the cluster as this leader knows it, for its metrics, or `None` if this replica does not lead.
     pub(crate) async fn known_here(&self) -> Option<Known> {
         let cluster = self.cluster()?;
         let hello = self.hello().await.ok()?;
@@ -79,8 +79,8 @@ impl Registry {
         }
     }
 
-    /// The mounts that the leader knows, on whichever host it runs. The list is empty if it does not answer,
-    /// or runs an earlier version.
+    /// Returns the mounts that the leader knows, on whichever host it runs. The list is empty if the leader
+    /// does not reply, or runs an earlier version.
     async fn mounts(&self) -> Vec<pb::MountInfo> {
         match self.ask_leader(Op::ListMounts(pb::ListMounts {})).await {
             Some(Answer::ListMounts(list)) => list.mounts,
@@ -88,7 +88,7 @@ impl Registry {
         }
     }
 
-    /// The same of the caches of all logins.
+    /// Returns the caches of all logins that the leader knows.
     pub(crate) async fn caches(&self) -> Vec<pb::PeerCache> {
         match self.ask_leader(Op::ListCaches(pb::ListCaches { all: true, ..Default::default() })).await {
             Some(Answer::Caches(list)) => list.caches,
@@ -107,7 +107,7 @@ impl Registry {
         }
     }
 
-    /// The last map that was received, else one from the rows here.
+    /// Returns the last map that was received, or else one built from the local rows.
     pub(crate) async fn last_map(&self) -> Result<pb::ClusterMapReply, pb::Error> {
         if let Some(map) = self.inner.joined.get().map(|joined| joined.map.get()).filter(|map| map.now != 0) {
             return Ok((*map).clone());

@@ -1,4 +1,5 @@
-//! What snapshots, their locks and object locks keep from purges and from other requests.
+//! Enforces the protection that snapshots, snapshot locks and object locks give against purges and other
+//! requests.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use super::{Inner, Registry, decode, encode, storage};
 use crate::service::GROUP;
 
 impl Registry {
-    /// Orders a purge of what died `until` then with the snapshots that are being made (GC-14).
+    /// Orders a purge of entries that died up to `until` relative to snapshots that are being created
+    /// (GC-14).
     pub(super) async fn fence_purge(&self, until: Time) -> Result<(), pb::Error> {
         if until.is_unset() {
             return Ok(());
@@ -34,8 +36,8 @@ impl Registry {
         }
     }
 
-    /// What a purge must spare. A `limited` caller asks for itself. Others may read everything, and ask for a
-    /// user.
+    /// Returns what a purge must spare. A `limited` caller asks on its own behalf. Other callers may read
+    /// everything, and ask on behalf of a user.
     pub(super) async fn check_purge(
         &self,
         op: pb::CheckPurge,
@@ -48,11 +50,11 @@ impl Registry {
         Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(directories, &op, &visible).await? })
     }
 
-    /// What locked snapshots keep from a purge (BK-7). Without any lock, no shard is asked.
+    /// Returns what locked snapshots protect from a purge (BK-7). No shard is queried if there is no lock.
     pub(super) async fn check_locks(&self, op: &pb::CheckPurge) -> Result<pb::PurgeCheck, pb::Error> {
         let until = op.entries.iter().map(|entry| entry.died_at).max().unwrap_or(0);
         let mut all = self.pins(None).await?;
-        // The library has raised the fence itself, but other clients need not.
+        // The client library raises the fence itself, but other clients may not.
         if all.purge_fence < until {
             self.fence_purge(Time(until)).await?;
             all = self.pins(None).await?;
@@ -67,7 +69,7 @@ impl Registry {
         Ok(pb::PurgeCheck { lock, ..checked })
     }
 
-    /// Why a lock keeps a caller without the cluster secret from a request (BK-7).
+    /// Returns the error if a lock forbids this request for a caller without the cluster secret (BK-7).
     pub(super) async fn refusal_for_lock(&self, op: &Op) -> Result<Option<pb::Error>, pb::Error> {
         if locked::guarded(op).is_none() {
             return Ok(None);

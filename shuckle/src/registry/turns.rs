@@ -1,8 +1,8 @@
-//! Writes that must see each other's results.
+//! Serializes writes that must see each other's results.
 //!
-//! A command is prepared on the applied rows, which lack the commands that are still on their way. The
-//! planner and `SetReplicas` both replace all that is wanted of a group. Without turns, a plan could undo a
-//! choice that an operator has just been told is made.
+//! A command is prepared against the applied rows, which do not include commands that are still in flight.
+//! The planner and `SetReplicas` both replace a group's entire wanted state. If they were not serialized, a
+//! plan could undo a choice that was just confirmed to an operator.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use crate::service::GROUP;
 
-/// Prepares a write only after the one before it was applied or has lost its leader.
+/// Prepares a write only after the previous one has been applied or has lost its leader.
 #[derive(Debug)]
 pub(super) struct Turns(Arc<Mutex<Handle>>);
 
@@ -24,15 +24,15 @@ impl Turns {
         Turns(Arc::new(Mutex::new(consensus)))
     }
 
-    /// As [`Handle::write`]. The caller limits the wait.
+    /// Like [`Handle::write`]. The caller is responsible for the timeout.
     pub(super) async fn write(
         &self,
         write: WriteId,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
         let consensus = Arc::clone(&self.0).lock_owned().await;
-        // The command stays on its way if the caller gives up, so a task keeps the turn until consensus has
-        // answered.
+        // The command stays in flight even if the caller gives up, so a spawned task holds the lock until
+        // consensus has replied.
         let written = async move { consensus.write(GROUP, write.session, write.sequence, prepare).await };
         tokio::spawn(written).await.unwrap_or(Err(ConsensusError::Stopped))
     }

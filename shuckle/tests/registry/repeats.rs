@@ -1,5 +1,5 @@
-//! Every write is sent again after other writes and a restart. It gets its first answer, and changes nothing
-//! (RG-31).
+//! Resends every write after other writes and a restart, and checks that it gets its original reply and
+//! changes nothing (RG-31).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use prost::Message;
 
 use crate::support::{SECRET, Shuckle, disk, disks, eventually, register, send, store};
 
-/// All that writes can change.
+/// Returns a dump of all state that writes can change.
 async fn rows(registry: &Registry) -> String {
     let map = registry.map(false).await.unwrap();
     let flags: Vec<_> =
@@ -56,7 +56,7 @@ fn group(deletes: bool) -> Op {
     Op::ChangeUserGroup(pb::ChangeUserGroup { name: "lab".to_owned(), deletes, ..Default::default() })
 }
 
-/// A link to the root for a day, and its revoke.
+/// Returns requests that create a one-day link to the root and then revoke it.
 fn link(now: u64) -> Vec<Op> {
     let link = pb::ShareLink {
         token_hash: vec![7; 32].into(),
@@ -68,7 +68,8 @@ fn link(now: u64) -> Vec<Op> {
     vec![Op::AddShareLink(link), Op::RemoveShareLink(revoke)]
 }
 
-/// Each write is followed by one that undoes it, or after which it would have another result.
+/// Returns all kinds of writes. Each is followed by one that undoes it, or after which it would have a
+/// different result.
 fn writes(now: u64) -> Vec<Op> {
     let directory = InodeId::ROOT.0;
     let flags =
@@ -156,7 +157,7 @@ fn writes(now: u64) -> Vec<Op> {
     .concat()
 }
 
-/// Two shard stores, two disks that work, and one that may be forgotten.
+/// Registers two shard stores, two working disks, and one disk that may be forgotten.
 async fn prepare(registry: &Registry) {
     register(registry, store(11, StoreShard, "a", 0..0)).await;
     eventually("the shards are founded", async || registry.map(false).await.unwrap().groups.len() > 256)
@@ -205,7 +206,7 @@ async fn a_repeated_write_gets_its_first_answer_and_changes_nothing() {
     for (session, op) in (1..).zip(writes(registry.map(false).await.unwrap().now)) {
         let mut answer = send(&shuckle, session, &op).await;
         assert!(!matches!(answer, Answer::Error(_)), "{op:?}: {answer:?}");
-        // That is as of the answer, not of the write.
+        // `access` reflects the time of the reply, not of the write.
         if let Answer::Registered(registered) = &mut answer {
             registered.access = None;
         }
@@ -236,14 +237,14 @@ async fn a_repeated_write_gets_its_first_answer_and_changes_nothing() {
 
 #[test]
 fn no_write_is_left_out() {
-    // Each field number, with an empty message.
+    // Try each field number with an empty message.
     let requests = (2..1000u16).filter_map(|number| {
         let key = number << 3 | 2;
         pb::RegistryRequest::decode(&[key as u8 | 0x80, (key >> 7) as u8, 0][..]).ok()?.op
     });
     let all: BTreeSet<&str> = requests.filter(is_write).map(|op| operation_name(&op)).collect();
     let mut tried: BTreeSet<&str> = writes(0).iter().map(operation_name).collect();
-    // It is the operation of `grant`.
+    // `revoke` is the same operation as `grant`.
     assert!(tried.remove("revoke"));
     assert_eq!(tried, all);
 }

@@ -1,5 +1,5 @@
-//! Three shuckles on loopback: founding and joining, the answers of a follower, the loss of one and of two,
-//! and a restart of all at other ports.
+//! Tests three shuckles on loopback: founding and joining, a follower's replies, the loss of one and of two
+//! replicas, and a restart of all three on new ports.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -28,7 +28,7 @@ async fn open(root: &Path, host: usize, peers: &[String], listener: TcpListener)
     Shuckle::open(config, listener).await.unwrap()
 }
 
-/// The registry's own group.
+/// Returns the registry's own group.
 async fn group(registry: &Registry) -> Option<pb::GroupPlace> {
     let map = registry.map(false).await.ok()?;
     map.groups.into_iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0))
@@ -77,7 +77,7 @@ async fn three_found_one_cluster_and_bear_the_loss_of_one() {
     let set = pb::SetFlags { block_services: vec![2], set: flags::NO_WRITE, clear: 0, ..Default::default() };
     registry.call(pb::registry_request::Op::SetFlags(set)).await.unwrap();
     for (host, shuckle) in shuckles.iter().enumerate() {
-        // Leadership may move between two questions.
+        // Leadership may move between two requests.
         eventually("it knows whether it leads", async || {
             let leads = leader(&shuckles).await;
             shuckle.json("/api/v1/cluster").await["registry"]["here"] == (host == leads)
@@ -122,7 +122,8 @@ async fn three_found_one_cluster_and_bear_the_loss_of_one() {
     shuckles.remove(0).stop().await;
 }
 
-/// RG-31. For all that it knows, the others have elected another leader, which has made that invitation.
+/// RG-31. For all the isolated leader knows, the others have elected a new leader that has created the
+/// invitation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leader_that_is_cut_off_refuses_no_write_by_its_rows() {
     let root = tempfile::tempdir().unwrap();

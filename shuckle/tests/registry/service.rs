@@ -29,7 +29,8 @@ async fn host(registry: &Registry, leads: std::ops::Range<u32>) {
             == 258
     })
     .await;
-    // Twice, because a heartbeat logs what is new of the store, and the next one what is new of its groups.
+    // Register twice, because one heartbeat logs the changes to the store, and the next one logs the changes
+    // to its groups.
     for _ in 0..2 {
         register(registry, shards(leads.clone())).await;
         register(registry, crossdir()).await;
@@ -169,7 +170,7 @@ async fn who_is_silent_becomes_stale_and_comes_back() {
     assert_eq!(health["state"], "unavailable");
     let lost = "quorum lost: all 256 shards, the coordinator cannot work without host host";
     assert_eq!(health["reasons"][0]["text"], lost);
-    // It registers from another address. The old process is gone, so there is no conflict.
+    // The host registers from another address. The old process is gone, so there is no conflict.
     let moved = |kind, id, led: &Op| match led {
         Op::RegisterStore(op) => Op::RegisterStore(pb::RegisterStore {
             address: format!("other:{id}"),
@@ -238,7 +239,7 @@ async fn the_page_and_the_api_say_what_is() {
         assert_eq!(cluster["block_services"][1]["state"], "lost");
         assert_eq!(cluster["block_services"][1]["problem"], "<script>alert(1)</script>");
         assert_eq!(cluster["block_services"][0]["reported_blocks"], 1);
-        // The lost disk counts with what it holds.
+        // The lost disk counts with its used space.
         assert_eq!(cluster["classes"][0]["block_services"], 2);
         assert_eq!(cluster["classes"][0]["capacity_bytes"], 1400);
         assert_eq!(cluster["total"]["blocks"], 14);
@@ -259,7 +260,7 @@ async fn the_page_and_the_api_say_what_is() {
     }
     assert!(shuckle.page("/healthz").await.ends_with("ok\n"));
     eventually("there are gauges", async || {
-        // Without new heartbeats the services would be stale before that.
+        // Keep sending heartbeats, or the services would be stale before the gauges are set.
         host(&registry, 0..200).await;
         shuckle.page("/metrics").await.contains("eggs_shuckle_shards{state=\"alive\"} 200")
     })
@@ -307,7 +308,7 @@ async fn settings_that_do_not_fit_are_refused_in_one_line() {
     assert!(line(&Service::open(two).await.unwrap_err()).contains("1, 3 or 5"));
     let which = Config { secret: SecretSource::InDirectory, ..good(&["10.0.0.1:5000"]) };
     assert!(line(&Service::open(which).await.unwrap_err()).contains("--secret-file FILE is needed"));
-    // It is not the first in the list, so it must not make a secret that the others do not have.
+    // This shuckle is not first in the list, so it must not create a secret that the others do not have.
     let absent = directory.path().join("secret");
     let copy = Config { secret: SecretSource::File(absent.clone()), ..good(&["10.0.0.1:5000"]) };
     let refused = line(&Service::open(copy).await.unwrap_err());
@@ -359,7 +360,7 @@ async fn a_closed_cluster_gives_passes_to_users_and_the_secret_to_invited_hosts(
     shuckle.stop().await;
 }
 
-/// RG-27: others may have made them with the old secret.
+/// RG-27: an attacker may have created logins and invitations with the old secret.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_secret_ends_logins_and_invitations() {
     let directory = tempfile::tempdir().unwrap();

@@ -87,7 +87,7 @@ impl Shuckle {
         Arc::into_inner(self.service).unwrap().stop().await;
     }
 
-    /// Waits until it ends by itself, and returns the reason.
+    /// Waits until the shuckle exits by itself, and returns the reason.
     pub async fn ended(self) -> OpenError {
         let error = tokio::time::timeout(PATIENCE, self.ran).await.expect("it goes on").unwrap().unwrap_err();
         self.close.cancel();
@@ -156,7 +156,7 @@ pub fn disks(disks: Vec<pb::BlockServiceReport>) -> Op {
     })
 }
 
-/// A heartbeat of a store that leads these groups alone.
+/// Builds a heartbeat from a store that leads these groups as their only voter.
 pub fn store(id: u64, kind: StoreKind, host: &str, leads: std::ops::Range<u32>) -> Op {
     let led = |group| pb::LedGroup {
         group,

@@ -1,11 +1,11 @@
-//! Upper bounds on what a build counts: fsyncs, requests, memory and bytes that are sent.
+//! Upper bounds on counted quantities: fsyncs, requests, memory and bytes sent.
 //!
-//! Times, rates and CPU have no bounds, and neither have their ratios. They depend on the machine, so healthy
-//! code would miss a bound on a slow or busy one.
+//! Times, rates, CPU and their ratios have no bounds. They depend on the machine, so healthy code would
+//! exceed a bound on a slow or busy one.
 
 use super::jobs::{COUNTS, FSYNC};
 
-/// Suite, row, clients, and the bound.
+/// Upper bounds as `(suite, row, clients, bound)`.
 const BOUNDS: &[(&str, &str, u32, f64)] = &[
     ("start", "idle_rss_mib", 0, 250.0),
     ("start", "rebuild_million_rss_mib", 0, 600.0),
@@ -30,9 +30,10 @@ const BOUNDS: &[(&str, &str, u32, f64)] = &[
     ("tiers", "four_hosts_sent", 4, 1.2),
 ];
 
-/// A job, what its rows end with, and the bounds of its [`COUNTS`]: shard reads, shard writes, block calls
-/// and FUSE requests. They suit Debian's standard library of Python 3.11, and leave room for requests that a
-/// slow machine repeats. That of `random_reads` needs memory in which the kernel keeps the first pass.
+/// For each job: its name, the suffix of its rows, and the bounds of its [`COUNTS`] (shard reads, shard
+/// writes, block calls and FUSE requests). The bounds are tuned for Debian's Python 3.11 standard library,
+/// with a margin for requests that a slow machine repeats. The bounds for `random_reads` assume enough memory
+/// for the kernel to cache the first pass.
 const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
     ("untar", "", [0.1, 2.4, 0.8, 16.0]),
     ("untar", FSYNC, [0.1, 0.2, 0.15, 16.0]),
@@ -61,7 +62,7 @@ const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
     ("random_reads", "", [1.1, 0.1, 2.5, 7.0]),
 ];
 
-/// What the median of a row must stay below, if the row has a bound.
+/// Returns the upper bound for a row's median, if the row has one.
 pub fn of(suite: &str, row: &str, clients: u32) -> Option<f64> {
     if suite == "jobs" {
         return of_job(row);

@@ -1,23 +1,23 @@
-//! Builds that are compared, and their order in the suites that have the cluster of only one build at a time.
+//! The builds being compared, and their order in suites that run only one build's cluster at a time.
 
 use std::path::PathBuf;
 
 /// The programs that a cluster is made of.
 #[derive(Debug, Clone)]
 pub struct Build {
-    /// What the names of its rows end with. Those of a build that is measured alone have nothing there.
+    /// Suffix of this build's row names. Empty if only one build is measured.
     pub suffix: String,
-    /// The daemons are beside it.
+    /// Path of `eggsctl`. The daemons are in the same directory.
     pub eggsctl: PathBuf,
 }
 
 impl Build {
-    /// The only build that is measured.
+    /// Creates a build that is measured on its own, without a row suffix.
     pub fn alone(eggsctl: PathBuf) -> Build {
         Build { suffix: String::new(), eggsctl }
     }
 
-    /// From `NAME=DIR`.
+    /// Parses `NAME=DIR`.
     pub fn parse(text: &str) -> Result<Build, String> {
         let (name, folder) = text.split_once('=').ok_or("say NAME=DIR")?;
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
@@ -31,8 +31,8 @@ impl Build {
     }
 }
 
-/// Whose turn it is, by numbers. Every second run goes backwards, so that a machine that gets slower or
-/// faster favours none.
+/// Returns the build indices in the order in which they run. The order is reversed in every second run, so
+/// that no build benefits if the machine speeds up or slows down.
 pub fn turns(builds: usize, runs: u32) -> Vec<usize> {
     let forwards: Vec<usize> = (0..builds).collect();
     let backwards = forwards.iter().rev().copied().collect();

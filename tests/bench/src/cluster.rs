@@ -1,4 +1,4 @@
-//! The cluster that is measured: how each suite starts it, its clients, and its costs.
+//! The cluster under test: starting it, connecting clients and measuring its resource usage.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -11,19 +11,18 @@ use eggs_tests::{Process, Up, measured_program};
 
 use super::measure;
 
-/// A start that takes longer has failed: rebuilding the state of a million files takes a minute where others
-/// work too.
+/// Timeout for starting a cluster. Rebuilding the state of a million files takes a minute on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// From the start of a cluster until it is measured. A new one uses all that its version can do by then, and
-/// the work that a start leaves for later is done. Clusters of earlier versions wait as long, so that none is
-/// measured earlier than another.
+/// Delay between starting a cluster and measuring it. By then a new cluster has enabled all features of its
+/// version and finished its deferred startup work. Clusters of older versions wait just as long, so that all
+/// are measured at the same age.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// The port of a cluster that has a network to itself.
+/// The port of a cluster that runs in its own network namespace.
 const PORT: u16 = 5000;
 
-/// A directory for everything a suite writes; it goes with the suite.
+/// A temporary directory for everything a suite writes. It is removed when the suite ends.
 pub struct Scratch {
     directory: tempfile::TempDir,
 }
@@ -43,7 +42,7 @@ impl Scratch {
         self.directory.path()
     }
 
-    /// An empty place of that name: what was there is removed.
+    /// Returns the path for `name` in the scratch directory, after removing anything already there.
     pub fn fresh(&self, name: &str) -> Result<PathBuf> {
         let path = self.directory.path().join(name);
         if path.exists() {
@@ -56,14 +55,14 @@ impl Scratch {
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Of every shuckle.
+    /// Addresses of all shuckles.
     addrs: Vec<String>,
-    /// When it was started, unless that was somebody else.
+    /// When the cluster was started, or `None` for an external cluster.
     began: Option<Instant>,
     own: Option<Own>,
-    /// The daemons of separate hosts. The suite `hosts` starts and ends them.
+    /// Process ids of the daemons of separate hosts. The `hosts` suite starts and stops them.
     daemons: Vec<u32>,
-    /// With it, clients encrypt if the hosts do.
+    /// The cluster secret, which lets clients encrypt if the hosts do.
     secret: Option<ClusterSecret>,
 }
 
@@ -74,13 +73,13 @@ struct Own {
 }
 
 impl Cluster {
-    /// Somebody else's cluster: it is neither stopped nor are its costs known.
+    /// Refers to an external cluster, which is never stopped and whose resource usage is unknown.
     pub fn foreign(addr: &str) -> Cluster {
         let addrs = addr.split(',').map(str::to_owned).collect();
         Cluster { addrs, began: None, own: None, daemons: Vec::new(), secret: None }
     }
 
-    /// A cluster of separate daemons that have just been started, by their process ids.
+    /// Wraps a cluster of separate daemons that have just been started. `daemons` are their process ids.
     pub fn of_hosts(addrs: Vec<String>, daemons: Vec<u32>, secret: ClusterSecret) -> Cluster {
         Cluster { addrs, began: Some(Instant::now()), own: None, daemons, secret: Some(secret) }
     }
@@ -90,23 +89,24 @@ impl Cluster {
         Cluster::start_replicated(eggsctl, data, 1)
     }
 
-    /// Starts a cluster of one host with so many disks.
+    /// Starts a single-host cluster with `disks` disks.
     pub fn start_with_disks(eggsctl: &Path, data: &Path, disks: u32) -> Result<Cluster> {
         Cluster::start_up(eggsctl, data, 1, |command| {
             command.args(["--disks", &disks.to_string()]);
         })
     }
 
-    /// Starts a cluster that collects what has been dead for a second, and not for an hour.
+    /// Starts a cluster whose garbage collection grace period is one second instead of one hour.
     pub fn start_to_collect(eggsctl: &Path, data: &Path) -> Result<Cluster> {
         Cluster::start_up(eggsctl, data, 1, |command| {
             command.env("EGGS_TEST_GRACE_SECONDS", "1");
-            // A round of spreading reads every file, and would hide what collection costs.
+            // A spreading round reads every file, which would hide the cost of collection.
             command.args(["--spread-interval", "0s"]);
         })
     }
 
-    /// Starts a cluster that has a bucket beside its disks. `variables` say how it is reached.
+    /// Starts a cluster that has a bucket in addition to its disks. `variables` are the environment variables
+    /// needed to access the bucket.
     pub fn start_with_bucket(
         eggsctl: &Path,
         data: &Path,
@@ -138,7 +138,7 @@ impl Cluster {
         Ok(Cluster::spawn(&mut command, data, 1))
     }
 
-    /// Starts a cluster with a command that `change` has completed.
+    /// Starts a cluster, letting `change` adjust the command first.
     pub fn start_up(
         eggsctl: &Path,
         data: &Path,
@@ -163,7 +163,7 @@ impl Cluster {
         Cluster { addrs, began: Some(began), own: Some(Own { up, took }), daemons: Vec::new(), secret: None }
     }
 
-    /// From running the program to the line that says ready.
+    /// Returns the time from launching the program until it reported that it was ready.
     pub fn took(&self) -> Duration {
         self.own.as_ref().map_or(Duration::ZERO, |own| own.took)
     }
@@ -175,12 +175,12 @@ impl Cluster {
         }
     }
 
-    /// The process, when it is ours.
+    /// Returns the process id, if the benchmark started the cluster.
     pub fn pid(&self) -> Option<u32> {
         self.own.as_ref().map(|own| own.up.id())
     }
 
-    /// Of the first shuckle.
+    /// Returns the address of the first shuckle.
     pub fn address(&self) -> Result<&str> {
         Ok(self.addrs.first().context("no address")?)
     }
@@ -189,7 +189,7 @@ impl Cluster {
         self.client_with(|options| options).await
     }
 
-    /// A client with other options than the defaults.
+    /// Connects a client with non-default options.
     pub async fn client_with(&self, change: impl FnOnce(Options) -> Options) -> Result<Client> {
         let shuckle = self.addrs.clone();
         let secret = self.secret.clone();
@@ -198,12 +198,13 @@ impl Cluster {
         connected.with_context(|| format!("no cluster at {}", self.addrs.join(", ")))
     }
 
-    /// The sum of a counter over all of its labels, as the process counts it.
+    /// Returns the sum of one of the process's counters over all labels.
     pub fn counter(&self, name: &str) -> Result<f64> {
         measure::counter(self.address()?, name)
     }
 
-    /// CPU of the cluster and of this process so far, in seconds. Of separate daemons, it is theirs alone.
+    /// Returns the CPU seconds used so far by the cluster and this process. For a cluster of separate
+    /// daemons, only the daemons count.
     pub fn cpu(&self) -> Result<f64> {
         if !self.daemons.is_empty() {
             return self.daemons.iter().map(|daemon| measure::cpu_seconds(&daemon.to_string())).sum();
@@ -215,14 +216,14 @@ impl Cluster {
         }
     }
 
-    /// Drains it, as an operator would.
+    /// Stops the cluster gracefully, as an operator would.
     pub fn stop(self) {
         if let Some(own) = self.own {
             own.up.stop();
         }
     }
 
-    /// Ends it as a crash does.
+    /// Kills the cluster to simulate a crash.
     pub fn crash(self) {
         if let Some(own) = self.own {
             own.up.kill();
@@ -230,7 +231,7 @@ impl Cluster {
     }
 }
 
-/// Of a cluster of ours: the file in its directory holds hexadecimal digits.
+/// Reads the secret of a cluster that the benchmark started, from the hex-encoded file in its data directory.
 pub fn secret(data: &Path) -> Result<ClusterSecret> {
     let digits = std::fs::read_to_string(data.join("secret"))?;
     let bytes = digits.trim().as_bytes().chunks(2).map(|pair| {

@@ -1,4 +1,4 @@
-//! What the cluster did for the operations of a run, by its own counters.
+//! Per-operation costs of a run, derived from the cluster's own counters.
 
 use anyhow::Result;
 
@@ -20,12 +20,12 @@ impl Counted {
         Ok(Counted { fsyncs: cluster.counter(FSYNCS)?, transactions: cluster.counter(TRANSACTIONS)? })
     }
 
-    /// Syncs of consensus logs since then, for each operation.
+    /// Returns the number of consensus log fsyncs per operation since the earlier snapshot.
     pub fn fsyncs(self, since: Counted, operations: u64) -> Sample {
         ((self.fsyncs - since.fsyncs) / operations.max(1) as f64).into()
     }
 
-    /// Operations since then that the coordinator did not hear of, in percent.
+    /// Returns the percentage of operations since the earlier snapshot that did not involve the coordinator.
     pub fn alone(self, since: Counted, operations: u64) -> Sample {
         let asked = (self.transactions - since.transactions) / operations.max(1) as f64;
         (100.0 * (1.0 - asked).clamp(0.0, 1.0)).into()

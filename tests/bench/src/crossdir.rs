@@ -1,11 +1,13 @@
-//! Suite `crossdir`: the operations on more than one directory.
+//! Suite `crossdir`: operations that involve more than one directory.
 //!
-//! Rows of their plain name spread the clients over directories of their own; `…_shared` rows put all of them
-//! into the same one (moves: between the same two). There, new directories are on their parent's shard, which
-//! does most operations alone. In `…_spread` rows each new directory is on another shard, and the coordinator
-//! runs the operations as transactions. What an operation needs is made before the time begins. A row
-//! `…_fsyncs` says how often a log was synced for each operation, the coordinator's and all shards' together;
-//! a row `…_alone` how many percent of the operations the coordinator did not hear of.
+//! In rows without a suffix, each client has its own directory. In `…_shared` rows, all clients use the same
+//! directory (or, for moves, the same two). In both cases new directories are on their parent's shard, which
+//! handles most operations alone. In `…_spread` rows each new directory is on another shard, and the
+//! coordinator runs the operations as transactions. Anything an operation needs is created before timing
+//! starts.
+//!
+//! `…_fsyncs` rows give the log fsyncs per operation, summed over the coordinator and all shards. `…_alone`
+//! rows give the percentage of operations that did not involve the coordinator.
 
 use std::sync::Arc;
 
@@ -18,11 +20,11 @@ use super::load::{Load, Operation, Worker, Workspace};
 use super::report::{Report, Sample};
 
 const CLIENTS: [u32; 3] = [1, 16, 64];
-/// Directories made before rmdir is measured, beside those that mkdir makes in one run: more than rmdir
-/// removes in one.
+/// Number of directories created before rmdir is measured, as a multiple of those that mkdir creates in one
+/// run. This is more than rmdir can remove in one run.
 const REMOVED_SHARE: f64 = 2.0;
 
-/// The names of an operation's rows in all places.
+/// Returns an operation's row name for each kind of workspace.
 fn rows(name: &str) -> [(String, Workspace); 4] {
     let places = [
         ("", Workspace::Own),
@@ -78,10 +80,10 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The two directories between which a worker moves its thing; made when they are not there.
+/// Returns the two directories between which a worker moves its file or directory, creating them if needed.
 async fn sides(worker: &Worker) -> Result<&[Directory; 2]> {
     let side = async |n| {
-        // Those who share a directory share its sides.
+        // Workers that share a directory also share these two subdirectories.
         let path = format!("{}/side-{n}", worker.path);
         worker.client.mkdir_all(&path).await?;
         anyhow::Ok(worker.client.directory(&path).await?)
@@ -101,8 +103,8 @@ fn thing(worker: &Worker) -> String {
     format!("thing-{}", worker.number)
 }
 
-/// The rows of one operation in one place: each client first does `prepare`, and then, timed, `operation`;
-/// each so often at most. Returns the highest rate.
+/// Measures one operation in one kind of workspace and reports its rows. Each client first runs `prepare`,
+/// then the timed `operation`, each at most the given number of times. Returns the highest rate.
 async fn measure(
     setup: &Setup,
     report: &mut Report,

@@ -1,8 +1,8 @@
-//! The rows `crowd_…` of the suite `meta`: so many clients that their requests queue, and the CPU of each
-//! thread of the host.
+//! The `crowd_…` rows of the `meta` suite. They use enough clients that requests queue up, and report the CPU
+//! time of each thread of the host.
 //!
-//! A host with many cores does one operation in the time that its consensus thread takes for it, because all
-//! other threads are pools.
+//! On a host with many cores, the consensus thread's time per operation limits the throughput, because all
+//! other threads are in pools.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Clients at work: each a [`Client`] of its own with one operation in flight.
+//! Load generation. Each worker has its own [`Client`] with one operation in flight.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::Setup;
 use super::cluster::Cluster;
 use super::report::Sample;
 
-/// A cluster, its clients, and the directory that all of a suite is below.
+/// A cluster, its clients, and the suite's root directory.
 pub struct Load<'a> {
     pub cluster: &'a Cluster,
     pub clients: Vec<Client>,
@@ -22,18 +22,18 @@ pub struct Load<'a> {
     setup: &'a Setup,
 }
 
-/// One client at work: everything an operation needs.
+/// One client's state, with everything an operation needs.
 pub struct Worker {
     pub client: Client,
     pub directory: Directory,
-    /// Of the directory.
+    /// Path of `directory`.
     pub path: String,
     pub number: u32,
-    /// Of those who move things to and fro.
+    /// The two directories between which the move benchmarks move an entry.
     pub sides: OnceCell<[Directory; 2]>,
 }
 
-/// What a worker does again and again. It is told its number within the run and client.
+/// An operation that a worker repeats. It receives its sequence number within the run and the client.
 pub trait Operation: Fn(Arc<Worker>, u64) -> Self::Done + Clone + Send + 'static {
     type Done: Future<Output = Result<()>> + Send;
 }
@@ -49,32 +49,32 @@ where
 /// Where the clients of a row work.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Workspace {
-    /// Each in a directory of its own. All of these are on one shard.
+    /// Each client has its own directory, and all directories are on one shard.
     Own,
-    /// Each in a directory of its own, on another shard than the others.
+    /// Each client has its own directory, on a different shard.
     Apart,
-    /// All in one directory.
+    /// All clients share one directory.
     Shared,
-    /// As [`Workspace::Own`], but what they make in these directories is spread over the shards.
+    /// Like [`Workspace::Own`], but new subdirectories are spread over the shards.
     OwnSpread,
     SharedSpread,
 }
 
 impl Workspace {
-    /// Whether what is made in the directory above the clients' own ones spreads.
+    /// Returns whether the parent of the clients' directories spreads its subdirectories over the shards.
     fn spreads_above(self) -> bool {
         matches!(self, Workspace::Apart | Workspace::SharedSpread)
     }
 }
 
-/// What one run came to.
+/// The result of one run.
 pub struct Run {
     pub operations: u64,
     pub sample: Sample,
 }
 
 impl<'a> Load<'a> {
-    /// Connects that many clients.
+    /// Connects `clients` clients.
     pub async fn new(setup: &'a Setup, cluster: &'a Cluster, suite: &str, clients: u32) -> Result<Load<'a>> {
         setup.settle(cluster).await;
         let mut connected = Vec::new();
@@ -82,7 +82,7 @@ impl<'a> Load<'a> {
             connected.push(cluster.client().await?);
         }
         let root = format!("/bench-{suite}-{}", std::process::id());
-        // Each run is on a shard of its own, so that none is slower because of those before it.
+        // Put each run on its own shard, so that earlier runs do not slow it down.
         make(connected.first().context("no clients")?, &root, true).await?;
         Ok(Load { cluster, clients: connected, root, setup })
     }
@@ -93,7 +93,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Lets `clients` clients do `operation` for the time of a run, below a new directory of this name.
+    /// Has `clients` clients repeat `operation` for the duration of a run, in a new directory called `name`.
     pub async fn run(
         &self,
         name: &str,
@@ -140,8 +140,8 @@ impl<'a> Load<'a> {
         self.measure(time, work).await
     }
 
-    /// Measures `work` in the turns of this build, for `time` in all. `work` gets the end of the turn, and
-    /// returns how much it has done.
+    /// Measures `work` during this build's turns, for `time` in total. `work` receives the end of the current
+    /// turn and returns the number of operations it completed.
     pub async fn measure(
         &self,
         time: Option<Duration>,
@@ -149,12 +149,12 @@ impl<'a> Load<'a> {
     ) -> Result<Run> {
         let turn = &self.setup.turn;
         let slices = time.map_or(vec![None], |time| turn.slices(time).map(Some).collect());
-        // Work without a time limit may take too long for a cluster to stand still.
+        // Only freeze the cluster if there is a time limit. Unlimited work could keep it frozen for too long.
         let frozen = time.and(self.cluster.pid());
         let mut operations = 0;
         let mut took = Duration::ZERO;
         let mut cpu = 0.0;
-        // All builds end what they have prepared before one of them stands still …
+        // Let all builds finish their preparations before any cluster is frozen.
         turn.pass().await;
         for slice in slices {
             turn.pass_frozen(frozen).await?;
@@ -165,12 +165,13 @@ impl<'a> Load<'a> {
             cpu += self.cluster.cpu()? - cpu_before;
         }
         turn.pass_frozen(frozen).await?;
-        // … and all run again before one of them prepares more.
+        // Let all clusters resume before any build starts its next preparation.
         turn.pass().await;
         Ok(Run { operations, sample: sample(operations, took, cpu) })
     }
 
-    /// Directories made below a new one of this name, connections open: what follows is the operation alone.
+    /// Creates the workers and their directories under a new directory called `name`, so that only the
+    /// operation itself remains to be measured.
     pub async fn workers(&self, name: &str, clients: u32, place: Workspace) -> Result<Vec<Arc<Worker>>> {
         let parent = &format!("{}/{name}", self.root);
         make(&self.clients[0], parent, place.spreads_above()).await?;
@@ -207,7 +208,7 @@ pub async fn put_many(directory: &Directory, files: impl Iterator<Item = SmallFi
     directory.put_many(files.collect()).await.into_iter().map(|published| Ok(published?.inode)).collect()
 }
 
-/// Makes a directory. `spreads`: what is made in it goes to all shards in turn.
+/// Creates a directory. If `spreads` is set, its subdirectories are placed on all shards in turn.
 async fn make(client: &Client, path: &str, spreads: bool) -> Result<()> {
     client.make(path).directory().await?;
     if spreads {
@@ -218,7 +219,7 @@ async fn make(client: &Client, path: &str, spreads: bool) -> Result<()> {
     Ok(())
 }
 
-/// The rate of `operations`, and the CPU seconds for each.
+/// Returns the rate of `operations` and the CPU seconds per operation.
 pub fn sample(operations: u64, took: Duration, cpu: f64) -> Sample {
     let took = took.as_secs_f64();
     Sample { value: operations as f64 / took, cpu_per_unit: Some(cpu / operations.max(1) as f64) }

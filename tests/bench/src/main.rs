@@ -1,15 +1,15 @@
-//! `cargo xtask bench SUITE`: how fast a release build is, and what it costs.
+//! `cargo xtask bench SUITE`: measures the speed and resource usage of a release build.
 //!
-//! Each suite starts `eggsctl up` in a directory of its own, loads it from this process through the client
-//! library over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit
-//! never change their meaning: figures are compared over months. `rows.txt`, which `--help` prints, says what
-//! every row is. The harness of the tests starts and ends all processes, networks and mounts, and panics if
-//! one of them fails.
+//! Each suite starts `eggsctl up` in its own directory, loads it from this process through the client library
+//! over the real wire protocol, and measures the CPU time of both processes. The meaning of a row's name,
+//! clients and unit never changes, because results are compared over months. `rows.txt`, which `--help`
+//! prints, describes every row. The test harness starts and stops all processes, networks and mounts, and
+//! panics if one of them fails.
 //!
-//! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured), `measure`
-//! (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted`
-//! (what the cluster did for them), then the suites `start`, `meta`, `crossdir`, `data`, `replicated`,
-//! `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
+//! Reading order: this file, `builds` and `turn` (alternating between builds), `cluster` (the cluster under
+//! test), `measure` (CPU, medians), `report` (rows, table), `bounds` (limits on counts), `load` (load
+//! generation), `counted` (the cluster's counters), then the suites `start`, `meta`, `crossdir`, `data`,
+//! `replicated`, `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -52,42 +52,43 @@ use cluster::{Cluster, Scratch};
 use report::Report;
 use turn::Turn;
 
-/// Loads a release build of a cluster through the client library and prints the figures
+/// Benchmarks a release build of a cluster through the client library and prints the results
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench", max_term_width = 100, after_long_help = include_str!("rows.txt"))]
 struct Bench {
-    /// What to measure
+    /// The suite to run
     suite: Suite,
-    /// Write the figures as JSON here
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// How often each figure is taken; the median counts
+    /// Number of runs per row; the median is reported
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     runs: u32,
-    /// How long one run of a rate is, in seconds
+    /// Duration of one run of a rate measurement, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 3.0)]
     seconds: f64,
-    /// Make the scratch directory of the cluster in here (the disk that is measured) instead of the system's
+    /// Create the cluster's scratch directory here (on the disk to measure) instead of in the system's
+    /// temporary directory
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Load a cluster that runs already (meta, crossdir, data and mount): its CPU is not seen
+    /// Use a cluster that is already running (meta, crossdir, data and mount); its CPU time is not measured
     #[arg(long, value_name = "HOST:PORT")]
     addr: Option<String>,
-    /// Measure another filesystem, too, which is mounted at DIR (mount and jobs); repeatable
+    /// Also measure another filesystem, mounted at DIR (mount and jobs); repeatable
     #[arg(long, value_name = "NAME=DIR", value_parser = mount::Beside::parse)]
     beside: Vec<mount::Beside>,
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, jobs, tiers and s3)
     ///
-    /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all
-    /// builds run at the same time and are loaded in turn. Only in replicated, links, seeks, time and growth,
-    /// each build measures the whole suite on new clusters, once in every run.
+    /// Each build is compared with the first one, and rows that it does not support are omitted. The clusters
+    /// of all builds run at the same time and are loaded in turn. In replicated, links, seeks, time and
+    /// growth, each build instead runs the whole suite on new clusters, once per run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data,
-    /// links, time, growth, jobs, tiers and s3); repeatable
+    /// Measure only rows whose names begin with NAME, and related rows (start, meta, crossdir, data, links,
+    /// time, growth, jobs, tiers and s3); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
-    /// The program that is the cluster [default: the eggsctl beside this program]
+    /// The program that runs the cluster [default: the eggsctl next to this program]
     #[arg(long, value_name = "FILE")]
     eggsctl: Option<PathBuf>,
     #[command(flatten)]
@@ -102,37 +103,38 @@ struct Bench {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Suite {
-    /// How long `up` takes, and what a cluster costs at rest
+    /// How long `up` takes, and the resource usage of an idle cluster
     Start,
-    /// Names: create, mkdir, stat, list, rename, unlink
+    /// Metadata operations: create, mkdir, stat, list, rename, unlink
     Meta,
     /// Operations on more than one directory: mkdir, rmdir, moves of files and directories
     Crossdir,
-    /// Contents: one large file in and out, beside what the disk and the loopback can do
+    /// Writing and reading one large file, compared with the raw disk and loopback
     Data,
-    /// Names with three replicas beside names with one, and what three replicas cost at rest
+    /// Metadata operations with three replicas and with one, and the idle cost of three replicas
     Replicated,
-    /// Three hosts with daemons and networks of their own, and a delay between them (needs root)
+    /// Three hosts with their own daemons and networks, and a delay between them (needs root)
     Hosts,
-    /// Many hosts with slow links: how much of them readers, writers and repair use, beside MinIO (needs
-    /// root; minio and curl are taken from PATH)
+    /// Many hosts with slow links: link utilisation by readers, writers and repair, compared with MinIO
+    /// (needs root; minio and curl are taken from PATH)
     Links,
     /// The requests that reach six hard disks (needs root)
     Seeks,
-    /// The past: reading it, bringing it back, snapshots, collection
+    /// History: reading it, restoring from it, snapshots, collection
     Time,
-    /// Millions of small files: their costs, the waits of a neighbour, starts, one large directory,
+    /// Millions of small files: resource usage, latency for other users, restarts, one large directory,
     /// collection
     Growth,
-    /// A mount, beside the disk, the client library, and others that are mounted (needs root)
+    /// A mount, compared with the disk, the client library and other mounted filesystems (needs root)
     Mount,
-    /// Everyday programs on a real tree in a mount, beside the disk and others that are mounted (needs root)
+    /// Everyday programs on a real tree in a mount, compared with the disk and other mounted filesystems
+    /// (needs root)
     Jobs,
-    /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are
-    /// taken from PATH)
-    Tiers,
-    /// The S3 gateway, beside MinIO, Garage, SeaweedFS and JuiceFS (s5cmd, curl, the peers and redis-server
+    /// Buckets, the cache and peers, compared with JuiceFS and rclone (needs root; minio, rclone and juicefs
     /// are taken from PATH)
+    Tiers,
+    /// The S3 gateway, compared with MinIO, Garage, SeaweedFS and JuiceFS (s5cmd, curl, the peers and
+    /// redis-server are taken from PATH)
     S3,
 }
 
@@ -141,8 +143,8 @@ impl Suite {
         format!("{self:?}").to_lowercase()
     }
 
-    /// Whether the clusters of several builds can run at the same time, because the suite passes its [`Turn`]
-    /// on.
+    /// Returns whether the suite passes its [`Turn`] on, so that the clusters of several builds can run at
+    /// the same time.
     fn passes_turns(self) -> bool {
         matches!(self, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Hosts)
     }
@@ -167,11 +169,11 @@ impl Suite {
     }
 }
 
-/// As eggsctl's: the clients are in this process.
+/// The same allocator as eggsctl uses, because the clients run in this process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What every suite works with.
+/// Settings and state shared by all suites.
 struct Setup {
     /// Whether this build takes turns with others.
     takes_turns: bool,
@@ -190,17 +192,17 @@ struct Setup {
 }
 
 impl Setup {
-    /// Whether a row was asked for.
+    /// Returns whether a row was requested.
     fn wants(&self, row: &str) -> bool {
         self.rows.is_empty() || self.rows.iter().any(|start| row.starts_with(&start[..]))
     }
 
-    /// Whether one of these rows was asked for.
+    /// Returns whether any of these rows was requested.
     fn wants_any(&self, rows: &[impl AsRef<str>]) -> bool {
         rows.iter().any(|row| self.wants(row.as_ref()))
     }
 
-    /// The cluster to load: one of our own, unless an address was given.
+    /// Returns the cluster to load. Starts a new one unless an address was given.
     fn cluster(&self) -> Result<Cluster> {
         match &self.addr {
             Some(addr) => Ok(Cluster::foreign(addr)),
@@ -215,14 +217,14 @@ impl Setup {
         cluster.settle().await;
     }
 
-    /// Stops a cluster when the other builds have done their last measurement, which removing its data would
-    /// slow down.
+    /// Stops a cluster after the other builds have finished their last measurement, because removing its data
+    /// would slow them down.
     async fn stop(&self, cluster: Cluster) {
         self.turn.pass().await;
         cluster.stop();
     }
 
-    /// Runs a command of `eggsctl` on a cluster, and waits until it has ended.
+    /// Runs an `eggsctl` command against a cluster and waits for it to finish.
     fn run_eggsctl(&self, cluster: &Cluster, words: &[impl AsRef<OsStr>]) -> Result<()> {
         let mut command = Command::new(&self.eggsctl);
         command
@@ -237,7 +239,7 @@ impl Setup {
 }
 
 impl Bench {
-    /// Refuses options that the suite does not have.
+    /// Rejects options that the suite does not support.
     fn check(&self) -> Result<()> {
         let has_own = matches!(
             self.suite,
@@ -299,7 +301,7 @@ impl Bench {
         if self.suite == Suite::Jobs && self.jobs.tree.is_some() {
             report.drop_bounds();
         }
-        // The builds that run at the same time, and how many runs they take.
+        // Each round lists the builds that run at the same time, and their number of runs.
         let rounds = if !takes_turns || self.suite.passes_turns() {
             vec![((0..builds.len()).collect(), self.runs)]
         } else {

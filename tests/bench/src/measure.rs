@@ -1,4 +1,4 @@
-//! Counting: CPU seconds, resident memory, load, medians.
+//! Measurement helpers: CPU seconds, resident memory, load, medians.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 
-/// A page of metrics takes milliseconds.
+/// Timeout for fetching a metrics page, which normally takes milliseconds.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// CPU seconds that a process has used, and the programs that it ran and that have ended: all threads, user
-/// and system. `process` is a pid or `self`.
+/// Returns the user and system CPU seconds used by all threads of a process and by its finished children.
+/// `process` is a pid or `self`.
 pub fn cpu_seconds(process: &str) -> Result<f64> {
     let path = format!("/proc/{process}/stat");
     let stat = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    // The name, in parentheses, may hold anything; the fields after it are fixed (proc(5)): state is the
-    // third.
+    // The name, in parentheses, may contain anything. The fields after it are fixed (proc(5)), starting with
+    // the third, which is the state.
     let fields = stat.rsplit_once(')').map(|(_, rest)| rest).ok_or_else(|| anyhow!("{path}: no name"))?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let ticks = |at: usize| -> Result<u64> { Ok(fields.get(at).context("short line")?.parse()?) };
@@ -25,8 +25,8 @@ pub fn cpu_seconds(process: &str) -> Result<f64> {
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// CPU seconds of the living threads of a process, by their names. Threads that differ only in a number at
-/// the end count together.
+/// Returns the CPU seconds of a process's live threads, by thread name. Threads whose names differ only in a
+/// trailing number are added up.
 pub fn thread_cpu_seconds(pid: u32) -> Result<BTreeMap<String, f64>> {
     let mut threads = BTreeMap::new();
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -48,7 +48,7 @@ pub fn machine_cpu_seconds() -> Result<f64> {
     let line = stat.lines().next().context("empty /proc/stat")?;
     let ticks: Vec<u64> =
         line.split_ascii_whitespace().skip(1).map(str::parse::<u64>).collect::<Result<_, _>>()?;
-    // The others are idle, iowait, and what other machines of the same host took (proc(5)).
+    // The skipped fields are idle, iowait, and time stolen by other virtual machines (proc(5)).
     let [user, nice, system, _, _, irq, softirq, ..] = ticks[..] else { bail!("short line in /proc/stat") };
     Ok((user + nice + system + irq + softirq) as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
@@ -58,12 +58,12 @@ pub fn resident_mib(pid: u32) -> Result<f64> {
     Ok(proc_field(pid, "status", "VmRSS:")? / 1024.0)
 }
 
-/// The most memory that was ever resident, in MiB.
+/// Returns the peak resident memory in MiB.
 pub fn peak_mib(pid: u32) -> Result<f64> {
     Ok(proc_field(pid, "status", "VmHWM:")? / 1024.0)
 }
 
-/// The number after `field` in a file of a process in /proc.
+/// Returns the number after `field` in one of a process's files in `/proc`.
 fn proc_field(pid: u32, file: &str, field: &str) -> Result<f64> {
     let path = format!("/proc/{pid}/{file}");
     let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
@@ -71,7 +71,7 @@ fn proc_field(pid: u32, file: &str, field: &str) -> Result<f64> {
     Ok(number.with_context(|| format!("{path} has no {field}"))?.parse()?)
 }
 
-/// Bytes a process has made the disks write so far.
+/// Returns the bytes a process has written to disk so far.
 pub fn written_bytes(pid: u32) -> Result<f64> {
     proc_field(pid, "io", "write_bytes:")
 }
@@ -82,7 +82,7 @@ pub fn load1() -> Result<f64> {
     Ok(text.split_ascii_whitespace().next().context("empty /proc/loadavg")?.parse()?)
 }
 
-/// A counter of `/metrics` at this address, all its label sets together.
+/// Fetches `/metrics` from `addr` and returns a counter, summed over all label sets.
 pub fn counter(addr: &str, name: &str) -> Result<f64> {
     let mut stream = TcpStream::connect(addr).with_context(|| addr.to_owned())?;
     stream.set_read_timeout(Some(PAGE_TIMEOUT))?;
@@ -92,7 +92,7 @@ pub fn counter(addr: &str, name: &str) -> Result<f64> {
     sum(&page, name).with_context(|| format!("{addr} has no counter {name}"))
 }
 
-/// A counter or one series of it in a page of metrics, all its label sets together.
+/// Returns the value of a counter, or of one of its series, in a metrics page, summed over all label sets.
 pub fn sum(page: &str, name: &str) -> Option<f64> {
     let values = page.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
@@ -102,7 +102,7 @@ pub fn sum(page: &str, name: &str) -> Option<f64> {
     values.fold(None, |sum, value| Some(sum.unwrap_or(0.0) + value))
 }
 
-/// The middle one; of an even number, the mean of the two in the middle.
+/// Returns the median. For an even number of values, this is the mean of the two middle ones.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -1,9 +1,9 @@
-//! Suite `meta`: how many operations on names a cluster does in a second.
+//! Suite `meta`: metadata operations per second.
 //!
-//! A client is a [`Client`] of its own with one operation in flight. In rows of several clients each has a
-//! directory of its own, as programs mostly do; `…_shared` rows put all of them into one directory. These
-//! directories are on one shard; in `…_apart` rows each is on another. Every operation that changes something
-//! is durable when it is counted.
+//! Each worker has its own [`Client`] with one operation in flight. In rows with several clients, each has
+//! its own directory, as programs usually do. In `…_shared` rows they all share one directory. The
+//! directories are on one shard, except in `…_apart` rows, where each is on a different shard. Every
+//! modifying operation is durable by the time it is counted.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -87,7 +87,7 @@ impl Bench<'_> {
         self.counted("mkdir_shared", MANY, Workspace::Shared, mkdir).await
     }
 
-    /// As `rate`, with what the cluster did for each operation.
+    /// Measures a row like `rate`, and also reports the cluster's per-operation counters.
     async fn counted(
         &mut self,
         name: &str,
@@ -103,7 +103,7 @@ impl Bench<'_> {
         let mut alone = Vec::new();
         for run in 0..self.setup.runs {
             let workers = self.load.workers(&format!("{name}-{clients}-{run}"), clients, place).await?;
-            // A cluster that runs already may have its counters elsewhere.
+            // An external cluster may serve its counters at another address.
             let before = Counted::now(self.load.cluster).ok();
             let done =
                 self.load.all(&workers, u64::MAX, Some(self.setup.run_time), operation.clone()).await?;
@@ -122,7 +122,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A directory made and removed: two operations, counted as one.
+    /// Measures creating and removing a directory. The pair counts as one operation.
     async fn rmdir(&mut self) -> Result<()> {
         let brief = |worker: Arc<Worker>, n| async move {
             let name = format!("brief-{n}");
@@ -134,7 +134,7 @@ impl Bench<'_> {
         self.counted("mkdir_rmdir", MANY, Workspace::Own, brief).await
     }
 
-    /// One file per client, given a new name again and again.
+    /// Measures repeatedly renaming one file per client.
     async fn rename(&mut self) -> Result<()> {
         let rename = |worker: Arc<Worker>, n: u64| async move {
             if n == 0 {
@@ -149,7 +149,7 @@ impl Bench<'_> {
         self.rate("rename_same_dir", MANY, Workspace::Own, rename).await
     }
 
-    /// One file per client, moved to and fro between two directories.
+    /// Measures moving one file per client back and forth between two directories.
     async fn move_across(&mut self) -> Result<()> {
         let to_and_fro = |worker: Arc<Worker>, n: u64| {
             let place = |side: u64| format!("{}/side-{side}", worker.path);
@@ -172,7 +172,7 @@ impl Bench<'_> {
         self.counted("rename_across", MANY, Workspace::Own, to_and_fro).await
     }
 
-    /// A file made and removed: two operations, counted as one.
+    /// Measures creating and removing a file. The pair counts as one operation.
     async fn unlink(&mut self) -> Result<()> {
         let brief = |worker: Arc<Worker>, n| async move {
             let name = format!("brief-{n}");
@@ -239,7 +239,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A row: `clients` clients do `operation` for the time of a run, in every run.
+    /// Measures one row. In every run, `clients` clients repeat `operation` for the run's duration.
     async fn rate(
         &mut self,
         name: &str,

@@ -1,5 +1,5 @@
-//! Suite `start`, with a million small files: what a start costs after an orderly stop, after SIGKILL, and
-//! when the state of the shards is gone.
+//! Suite `start`, with a million small files: the cost of starting after a clean stop, after SIGKILL, and
+//! after the shards' state was deleted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use super::{Setup, measure, start};
 /// Directories are spread over the shards.
 pub const DIRECTORIES: u32 = 256;
 pub const FILES: u32 = 3907;
-/// Directories that are filled at once.
+/// Number of directories filled concurrently.
 const AT_ONCE: u32 = 8;
 /// Files that are written to each of a few more directories, right before a stop or a kill.
 const LAST_FILES: u32 = 250;
-/// What a start leaves for later belongs to it.
+/// Extra measurement time, so that work deferred by a start is included in its cost.
 const AFTER: Duration = Duration::from_secs(3);
 
-/// What a start took from running the program until shortly after all shards serve.
+/// Resource usage from launching the program until shortly after all shards are serving.
 struct Costs {
     cpu_seconds: f64,
     peak_mib: f64,
@@ -49,8 +49,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let [mut killed, mut existing, mut ratios] = [const { Vec::<Sample>::new() }; 3];
     let [mut killed_memory, mut rebuilt, mut memory] = [const { Vec::<Sample>::new() }; 3];
     for run in 0..setup.runs {
-        // A start reads all that was written to the state since the one before: that has to be the same in
-        // both.
+        // A start reads everything written to the state since the previous start. Write the same amount
+        // before the stop and before the kill, so that they are comparable.
         let cluster = Cluster::start(&setup.eggsctl, &directory)?;
         put(&cluster, &format!("stopped-{run}"), AT_ONCE, LAST_FILES).await?;
         cluster.stop();
@@ -90,7 +90,7 @@ async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
     Ok((Costs { cpu_seconds, peak_mib: measure::peak_mib(pid)? }, cluster))
 }
 
-/// Makes so many directories, all with as many files.
+/// Creates `directories` directories with `files` files each.
 pub async fn put(cluster: &Cluster, name: &str, directories: u32, files: u32) -> Result<()> {
     let mut workers = JoinSet::new();
     for worker in 0..AT_ONCE {

@@ -1,14 +1,15 @@
-//! Suite `replicated`: what three replicas of everything cost, beside one.
+//! Suite `replicated`: the cost of three replicas compared with one.
 //!
-//! A cluster of one host and one of three hosts run at the same time, each in one process, on the same disk,
-//! and take turns: what else the machine does meets both. The ratio of a row is the median of the ratios of
-//! its turns. What three machines would do side by side, this one does with the same cores: the CPU is
-//! shared, only the waiting is not.
+//! A one-host cluster and a three-host cluster run at the same time, each in one process and on the same
+//! disk. They take turns, so other activity on the machine affects both alike. A row's ratio is the median of
+//! its per-turn ratios. Work that three machines would do in parallel runs on the same cores here: the hosts
+//! share the CPU, and only their waiting overlaps.
 //!
-//! The clients work on different shards, so that all hosts lead some of them; only the rows of `one_tree` say
-//! what it costs if they do not.
+//! The clients work on different shards, so that every host leads some of them. Only the `one_tree` rows show
+//! the cost of working on a single shard.
 //!
-//! fsyncs are those of the consensus logs, per operation and host: all hosts' together, divided by the hosts.
+//! The fsync rows count consensus log fsyncs per operation and host: the total of all hosts, divided by the
+//! number of hosts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let replicated =
         Cluster::start_replicated(&setup.eggsctl, &setup.scratch.fresh("replicated")?, REPLICAS)?;
     report.row("up_new", 0, "s", &[replicated.took().as_secs_f64().into()]);
-    // At rest first, with nothing else of ours running.
+    // Measure the idle cluster first, while the benchmark runs nothing else.
     let (percent, mib) = rest(setup, &replicated).await?;
     report.row("idle_cpu_percent", 0, "%", &[percent.into()]);
     report.row("idle_rss_mib", 0, "MiB", &[mib.into()]);
@@ -53,7 +54,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     for clients in CLIENTS {
         compare(setup, report, &loads, "create", clients, create).await?;
     }
-    // What was created is in the state store within seconds: that work is not the next operation's.
+    // New files reach the state store within seconds. Wait, so that this work is not charged to the next
+    // operation.
     tokio::time::sleep(SETTLE).await;
     for clients in CLIENTS {
         compare(setup, report, &loads, "mkdir", clients, mkdir).await?;
@@ -62,7 +64,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     loads.0.close().await;
     loads.1.close().await;
     single.stop();
-    // After the work, everything is to be as quiet as before it.
+    // After the work, the cluster should be as quiet as it was before.
     let (percent, mib) = rest(setup, &replicated).await?;
     report.row("idle_cpu_percent_after", 0, "%", &[percent.into()]);
     report.row("idle_rss_mib_after", 0, "MiB", &[mib.into()]);
@@ -70,8 +72,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// What it costs that a tree has one leader: clients in one tree, and on different shards, in turns. The
-/// names of the rows end with `suffix`.
+/// Measures the cost of a tree having a single leader, by alternating between clients in one tree and clients
+/// on different shards. The row names end with `suffix`.
 pub async fn one_tree(
     setup: &Setup,
     report: &mut Report,
@@ -97,7 +99,7 @@ pub async fn one_tree(
     Ok(())
 }
 
-/// One operation on both clusters in turns.
+/// Measures one operation on both clusters alternately.
 async fn compare(
     setup: &Setup,
     report: &mut Report,

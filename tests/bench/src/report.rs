@@ -1,4 +1,4 @@
-//! What suites find, the table a person reads and the JSON a program reads.
+//! The results of a suite, as a human-readable table and as JSON.
 
 use std::path::Path;
 
@@ -12,14 +12,14 @@ use super::measure::{load1, median};
 
 const OVER: &str = "OVER";
 
-/// Collects what a suite finds.
+/// Collects the results of a suite.
 #[derive(Debug, Clone)]
 pub struct Report {
     suite: String,
     load1: f64,
-    /// What the names of their rows end with.
+    /// The row suffix of each build.
     builds: Vec<String>,
-    /// The number of the build that [`Report::row`] adds to.
+    /// Index of the build that [`Report::row`] adds to.
     build: usize,
     figures: Vec<Figure>,
     has_bounds: bool,
@@ -31,11 +31,11 @@ struct Figure {
     name: String,
     clients: u32,
     unit: &'static str,
-    /// Of each build, one for each run. Empty, if the build cannot do it.
+    /// The samples of each build, one per run. Empty for a build that does not support the row.
     samples: Vec<Vec<Sample>>,
 }
 
-/// One run's figure.
+/// The result of one run.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
     pub value: f64,
@@ -48,11 +48,11 @@ impl From<f64> for Sample {
     }
 }
 
-/// What a suite found.
+/// The final results of a suite.
 #[derive(Debug, Serialize)]
 pub struct Results {
     suite: String,
-    /// Load average of the last minute when the suite began: what else the machine was doing.
+    /// One-minute load average when the suite began, which shows how busy the machine was otherwise.
     load1: f64,
     rows: Vec<Row>,
 }
@@ -60,13 +60,13 @@ pub struct Results {
 #[derive(Debug, Serialize)]
 struct Row {
     name: String,
-    /// Concurrent clients; 0 where there is no client.
+    /// Number of concurrent clients, or 0 if the row has none.
     clients: u32,
     median: f64,
     min: f64,
     max: f64,
     unit: &'static str,
-    /// CPU seconds of server and clients per operation, entry, job or GiB; null where it says nothing.
+    /// CPU seconds of server and clients per operation, entry, job or GiB. Null if not meaningful.
     cpu_per_unit: Option<f64>,
     /// The median must stay below this.
     #[serde(skip)]
@@ -79,7 +79,7 @@ impl Report {
         Ok(Report { suite, load1: load1()?, builds, build: 0, figures: Vec::new(), has_bounds: true })
     }
 
-    /// Judges no row, because the bounds are for another input.
+    /// Disables the bounds, for when they were chosen for a different input.
     pub fn drop_bounds(&mut self) {
         self.has_bounds = false;
     }
@@ -94,14 +94,14 @@ impl Report {
         self.of_build(self.build)
     }
 
-    /// Takes in the rows of a report that [`Report::of_build`] has made.
+    /// Merges the rows of a report created by [`Report::of_build`].
     pub fn add(&mut self, part: Report) {
         for Figure { name, clients, unit, samples } in part.figures {
             self.figure(name, clients, unit).samples[part.build].extend(&samples[part.build]);
         }
     }
 
-    /// Adds the figures of one or more runs to a row, and says them at once.
+    /// Adds the samples of one or more runs to a row, and prints them immediately.
     pub fn row(&mut self, name: impl Into<String>, clients: u32, unit: &'static str, samples: &[Sample]) {
         let name = name.into();
         let build = self.build;
@@ -119,7 +119,7 @@ impl Report {
         &mut self.figures[at]
     }
 
-    /// The medians of all runs, and how the builds compare.
+    /// Returns the medians of all runs, and the ratios between builds.
     pub fn results(&self) -> Results {
         let rows = self.figures.iter().flat_map(|figure| self.rows(figure)).collect();
         Results { suite: self.suite.clone(), load1: self.load1, rows }
@@ -132,7 +132,7 @@ impl Report {
         let samples = &figure.samples;
         let mut rows = Vec::new();
         for (build, own) in self.builds.iter().zip(samples).filter(|(_, own)| !own.is_empty()) {
-            // Builds that take turns have no bounds: an earlier release need not keep them.
+            // Bounds do not apply when builds are compared, because an earlier release need not meet them.
             let bound =
                 bounds::of(&self.suite, name, clients).filter(|_| self.has_bounds && build.is_empty());
             rows.push(Row { bound, ..Row::new(format!("{name}{build}"), clients, unit, own) });
@@ -167,14 +167,14 @@ impl Row {
         }
     }
 
-    /// How a build compares with the first one, run by run. `None`: the first one has no such figures, or
-    /// they are 0.
+    /// Builds a row from a build's per-run ratios to the first build. Returns `None` if the first build has
+    /// no such samples, or they are 0.
     fn ratio(name: String, clients: u32, ratios: impl Iterator<Item = f64>) -> Option<Row> {
         let ratios: Vec<Sample> = ratios.filter(|ratio| ratio.is_finite()).map(Sample::from).collect();
         (!ratios.is_empty()).then(|| Row::new(name, clients, "of first", &ratios))
     }
 
-    /// Whether it keeps its bound, in a word.
+    /// Returns a word that says whether the row meets its bound.
     fn verdict(&self) -> &'static str {
         match self.bound {
             None => "",
@@ -240,7 +240,7 @@ fn middle(samples: &[Sample]) -> f64 {
     rounded(median(&values))
 }
 
-/// Four significant digits: more would be noise.
+/// Rounds to four significant digits. More would be noise.
 fn rounded(value: f64) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return value;

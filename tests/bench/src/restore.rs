@@ -1,5 +1,5 @@
-//! Suite `start`, with a million small files: how fast they are written while backups are made, and what
-//! their restore costs.
+//! Suite `start`, with a million small files: the write rate while backups are being made, and the cost of
+//! restoring them.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,7 +14,7 @@ use super::{Setup, measure};
 
 pub const ROWS: [&str; 3] = ["backed_up_million", "restore_million", "restore_million_rss_mib"];
 
-/// Between two looks at the memory of a restore.
+/// Interval between samples of the restore's memory usage.
 const LOOK: Duration = Duration::from_millis(50);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
@@ -55,7 +55,7 @@ async fn fill(cluster: &Cluster) -> Result<Sample> {
     Ok(Sample { value: files / began.elapsed().as_secs_f64(), cpu_per_unit })
 }
 
-/// Returns the most memory that was resident, in MiB.
+/// Runs `eggsctl restore` and returns its peak resident memory in MiB.
 async fn restore(eggsctl: &Path, directory: &Path) -> Result<f64> {
     let mut command = Command::new(eggsctl);
     command.args(["restore", "--yes", "--data"]).arg(directory);
@@ -65,7 +65,7 @@ async fn restore(eggsctl: &Path, directory: &Path) -> Result<f64> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
     let mut peak_mib = 0.0;
     loop {
-        // A process that has just ended shows none.
+        // A process that has just exited reports no memory usage.
         peak_mib = measure::peak_mib(child.id()).unwrap_or(peak_mib);
         if let Some(status) = child.try_wait()? {
             ensure!(status.success(), "{command:?}: {status}");

@@ -1,5 +1,5 @@
-//! Bugs put in on purpose, to see that the checkers find them. None touches the cores' code: a bug is
-//! a store, a shell, a table or a network that does not do what it should.
+//! Bugs that are planted on purpose, to verify that the checkers find them. The code of the cores is never
+//! changed: each bug is a store, shell, table or network that misbehaves.
 
 pub(crate) mod backups;
 mod drives;
@@ -46,22 +46,22 @@ macro_rules! bugs {
             /// Every bug, in the order they are documented.
             pub const ALL: &[Bug] = &[$(Bug::$variant,)*];
 
-            /// As it is typed.
+            /// Returns the name that selects the bug on the command line.
             pub fn name(self) -> &'static str {
                 match self { $(Bug::$variant => $name,)* }
             }
 
-            /// The workload that meets it.
+            /// Returns the workload that triggers the bug.
             pub fn workload(self) -> WorkloadKind {
                 match self { $(Bug::$variant => [$(WorkloadKind::$workload,)? WorkloadKind::Names][0],)* }
             }
 
-            /// The check that must catch it. What other checks find does not count.
+            /// Returns the check that must catch the bug. Findings of other checks do not count.
             pub fn check(self) -> Check {
                 match self { $(Bug::$variant => Check::$check,)* }
             }
 
-            /// A seed that caught it when this was recorded, with the default options.
+            /// Returns a seed that, with the default options, caught the bug when the seed was recorded.
             pub fn seed(self) -> u64 {
                 match self { $(Bug::$variant => $seed,)* }
             }
@@ -70,7 +70,7 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// The shards' logs say that they are durable and are not.
+    /// The shards' logs report entries as durable without syncing them.
     SkipFsync = "skip-fsync", caught by Consensus, seed 1;
     /// A shard answers a write before it is in the log.
     AckBeforeCommit = "ack-before-commit", caught by Edges, seed 1;
@@ -78,245 +78,249 @@ bugs! {
     NoTransactionCheck = "no-transaction-check", caught by Tree, seed 1;
     /// Shards do not remember the last reply of a session (C rows).
     NoSessionCheck = "no-session-check", caught by Retries, seed 1;
-    /// Whoever thinks that it leads answers reads without asking the others.
+    /// A replica that believes it is the leader serves reads without confirming this with the other replicas.
     StaleReads = "stale-reads", caught by Edges, seed 5;
-    /// Stores do not write down whom they voted for.
+    /// Stores do not persist their votes.
     ForgetVote = "forget-vote", caught by Consensus, seed 1;
-    /// Stores that start again apply their last entries once more.
+    /// Restarted stores apply their last entries a second time.
     ApplyTwice = "apply-twice", caught by Daemons, seed 1;
-    /// Snapshots come without the sessions' last answers.
+    /// Snapshots omit the last reply of each session.
     SnapshotWithoutSessions = "snapshot-without-sessions", caught by Daemons, seed 1;
-    /// A store whose log is damaged cuts it there and goes on under its old id.
+    /// A store with a damaged log truncates the log at the damage and continues under its old id.
     DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 11;
-    /// Stores believe their state after a power cut as they do after a killed process.
+    /// Stores trust their state after a power cut, as if only the process had been killed.
     BelieveAfterPowerCut = "believe-after-power-cut", caught by Daemons, seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
     DeleteAtOnce = "delete-at-once", caught by TurnSize, seed 1;
-    /// A log is refused because files are missing that an earlier version had purged.
+    /// A log is rejected because it lacks files that an earlier version had purged.
     GapIsLoss = "gap-is-loss", caught by Daemons, seed 2;
     /// A log that has lost a file is opened as if an earlier version had purged it.
     LossIsGap = "loss-is-gap", caught by Daemons, seed 2;
     /// A directory that was moved still says it belongs to its old parent.
     NoSetOwner = "no-set-owner", caught by Tree, seed 1;
-    /// Of an exchange only the one name changes: the other is unlocked as it was.
+    /// An exchange changes only one of its two names. The other name is unlocked unchanged.
     HalfExchange = "half-exchange", caught by Edges, seed 2;
-    /// Of several directories to be made, the last one is not.
+    /// A step that creates several directories omits the last one.
     HalfPath = "half-path", caught by Edges, seed 1;
     /// Now and then a shard loses an entry of the dead map.
     ForgetDeadMap = "forget-dead-map", caught by Edges, seed 1;
     /// A shard's clock now and then goes back.
     ClockGoesBack = "clock-goes-back", caught by Edges, seed 1;
-    /// A death still owns what was undeleted from it.
+    /// A dead entry still owns its inode after the inode was undeleted.
     UndeleteKeepsDeath = "undelete-keeps-death", caught by Tree, seed 2;
-    /// A file is purged, and nobody knows its blocks any more.
+    /// Purging a file drops all records of its blocks.
     PurgeForgetsBlocks = "purge-forgets-blocks", caught by Blocks, seed 1;
     /// A purged name stays in the dead map.
     PurgeKeepsName = "purge-keeps-name", caught by Rows, seed 1;
-    /// Readers believe a name that a move has locked.
+    /// Readers trust a name that a move has locked.
     UnresolvedMoves = "unresolved-moves", caught by Edges, seed 1;
-    /// Clients tell servers the time of their own clocks.
+    /// Clients send servers the time of their own clocks.
     ClientClocks = "client-clocks", caught by Clock, seed 1;
-    /// The coordinator takes every directory for one of the root's when it looks for loops.
+    /// The coordinator's loop check treats every directory as a child of the root.
     UnclearedMoves = "uncleared-moves", caught by Tree, seed 1;
-    /// The coordinator does not take up what it had begun before it stopped.
+    /// The coordinator does not resume the transactions that it had begun before it stopped.
     NoRecovery = "no-recovery", caught by Tree, seed 1;
     /// A block service proves a block before it is durable.
     ProofBeforeSync = "proof-before-sync", caught by Blocks, seed 1;
-    /// A client forgets after each span which hosts are silent.
+    /// After each span, a client forgets which hosts are unresponsive.
     ForgetSilence = "forget-silence", caught by LateBlocks, seed 2;
-    /// A reader believes every cell it gets.
+    /// A reader accepts every cell without checking its CRC.
     IgnoreCellCrc = "ignore-cell-crc", caught by Contents, seed 4;
-    /// Copies are swapped in whatever the span has by now.
+    /// Block copies are swapped in without checking that the span still has the blocks they replace.
     SwapBlindly = "swap-blindly", caught by Blocks, seed 34;
-    /// Copies are swapped in that nobody has written.
+    /// Block copies that were never written are swapped in.
     SwapUnproven = "swap-unproven", caught by Blocks, seed 1;
-    /// What copies took the place of is not listed to be erased.
+    /// Blocks that were replaced by copies are not listed for erasure.
     SwapForgetsBlocks = "swap-forgets-blocks", caught by Blocks, seed 1;
-    /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the
-    /// copies.
+    /// A shard forgets which blocks of an unpublished file were moved. The file's writer has no proofs for
+    /// the copies.
     ForgetMoved = "forget-moved", caught by Answers, seed 1;
-    /// A janitor calls a disk empty when it has no file of its own share.
+    /// A janitor reports a disk as empty as soon as the disk has no files from that janitor's own share.
     ShareIsDisk = "share-is-disk", caught by Repair, seed 1;
     /// A client does not tell the shards that it is still writing.
     SilentWriters = "silent-writers", caught by Silence, seed 1;
-    /// A block of a living file is listed to be erased now and then.
+    /// A block of a live file is occasionally listed for erasure.
     EraseLive = "erase-live", caught by Blocks, seed 1;
-    /// Stores with the new program do what is new before the log of the group says so.
+    /// Upgraded stores use new behaviour before the group's log enables it.
     EarlyEffects = "early-effects", caught by Daemons, seed 2;
-    /// Old programs open directories that are closed to them.
+    /// Old releases open directories that they should refuse to open.
     OpenDirectories = "open-directories", caught by Daemons, seed 1;
-    /// A shard makes an ordinary file where a placeholder is asked for.
+    /// A shard creates an ordinary file when a placeholder is requested.
     PlaceholderStays = "placeholder-stays", caught by Rows, seed 1;
-    /// A removal does not say since when the past of its directory is whole.
+    /// Purging or collecting an entry does not record the instant from which the directory's history is
+    /// complete.
     WholeSinceStays = "whole-since-stays", caught by Past, seed 1;
-    /// Attributes are changed, and what they were is not kept.
+    /// Changing attributes does not keep their previous values.
     ForgetAttributes = "forget-attributes", caught by Edges, seed 1;
-    /// The collector takes what only a snapshot keeps.
+    /// The collector removes data that only a snapshot keeps.
     IgnorePin = "ignore-pin", caught by Kept, seed 1;
-    /// The collector takes the names through which the directory of a snapshot was reached.
+    /// The collector removes the names on the path to a snapshot's directory.
     ForgetWay = "forget-way", caught by Kept, seed 1;
-    /// An inode is collected although an older name of it is still there.
+    /// An inode is collected although one of its older names still exists.
     OwnerFirst = "owner-first", caught by Kept, seed 1;
-    /// Of the places where a directory was, only today's says how long its past is kept.
+    /// Only a directory's current location determines how long its history is kept. Former locations are
+    /// ignored.
     OnlyTodaysPlace = "only-todays-place", caught by Kept, seed 5;
-    /// A name that has lost old versions says that it was not there.
+    /// A name whose old versions were collected is reported as not having existed then.
     ThinnedIsAbsent = "thinned-is-absent", caught by Edges, seed 3;
-    /// An order to collect says that the snapshots were read later than they were.
+    /// A collection order claims that the snapshots were read later than they really were.
     LateOrder = "late-order", caught by Kept, seed 1;
-    /// The collector looks at a directory long after something in it is due.
+    /// The collector visits a directory long after something in it is due.
     LateLooks = "late-looks", caught by Looks, seed 4;
-    /// A shard alone collects a removed directory that still has dead entries.
+    /// A shard collects a removed directory without the coordinator, although the directory still has dead
+    /// entries.
     CollectFilled = "collect-filled", caught by Tree, seed 1;
-    /// Blocks of what is dead are erased before the metadata has let go of them.
+    /// The blocks of a dead file are erased while the metadata still refers to them.
     BlocksFirst = "blocks-first", caught by Blocks, seed 2;
-    /// What a replica says of the leader gets lost on its way to the client.
+    /// A replica's leader hint is lost on its way to the client.
     LostHint = "lost-hint", caught by Routing, seed 1;
-    /// Replicas that do not lead pass no request on.
+    /// Followers do not forward requests to the leader.
     NoPassingOn = "no-passing-on", caught by Cuts, seed 2;
-    /// Clients give a write the numbers of the one before.
+    /// Clients reuse the sequence numbers of the previous write.
     ReusedSequence = "reused-sequence", caught by Answers, seed 1;
-    /// The registry says that a user was removed, and has not logged it.
+    /// The registry acknowledges the removal of a user without logging it.
     UserStays = "user-stays", caught by Access, seed 1;
     /// The registry does not tell the ports which users were removed.
     PassesStay = "passes-stay", caught by Access, seed 1;
-    /// The registry lets a host in, and does not log that the number of its invitation was used.
+    /// The registry admits a host without logging that its invitation number was used.
     NumberStays = "number-stays", caught by Access, seed 1;
-    /// The registry does not remember its answers, so it runs a write again when that is repeated.
+    /// The registry does not remember its replies, so it executes a retried write again.
     RegistryForgetsAnswers = "registry-forgets-answers", caught by Retries, seed 1;
-    /// Services do not look at the role of a user.
+    /// Services ignore the user's role.
     IgnoreRoles = "ignore-roles", caught by Access, seed 1;
-    /// A shard whose disk is almost full also refuses what needs no room.
+    /// A shard whose disk is almost full also rejects writes that need no space.
     FullRefusesAll = "full-refuses-all", caught by FullDisk, seed 10;
-    /// A shard keeps its counts of spans when disks with blocks get another failure domain.
+    /// A shard keeps its span counts when disks that hold blocks move to another failure domain.
     CountsStay = "counts-stay", caught by Tree, seed 1;
-    /// The leader of a shard that is counting its spans again reports that it has none.
+    /// The leader of a shard that is recounting its spans reports that it has no spans.
     UncountedIsSafe = "uncounted-is-safe", caught by Safety, seed 1;
     /// A store keeps its ballast when another program has filled its disk.
     KeepBallast = "keep-ballast", caught by Daemons, seed 1;
-    /// A file is purged although it has loans.
+    /// A file is purged although other files borrow from it.
     PurgeIgnoresLoans = "purge-ignores-loans", caught by Loans, seed 1 of Loans;
     /// A writer publishes its file before the shards of its lenders have made the loans.
     LinkBeforeLend = "link-before-lend", caught by Loans, seed 1 of Loans;
     /// The loans of a purged file are returned while other files still borrow from it.
     ReturnEarly = "return-early", caught by Loans, seed 2 of Loans;
-    /// The janitor forgets a loan that it has not returned.
+    /// The janitor forgets a loan without returning it.
     ReturnLost = "return-lost", caught by Loans, seed 2 of Loans;
     /// A piece begins one byte too early in its source.
     PieceOffByOne = "piece-off-by-one", caught by Contents, seed 1 of Loans;
-    /// A restripe gives a published file pieces.
+    /// A restripe adds borrowed pieces to a published file.
     SwapBringsPieces = "swap-brings-pieces", caught by Loans, seed 3 of Loans;
-    /// A shard alone removes a directory whose name a transaction has locked.
+    /// A shard-local rmdir removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", caught by Tree, seed 4;
-    /// A shard alone changes directories that a transaction has locked.
+    /// Shard-local operations change directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", caught by Tree, seed 1;
-    /// A directory is said to have entries when all of them are locked, and may be gone already.
+    /// A directory is reported as not empty when all its entries are locked and may already be gone.
     LockedIsNotEmpty = "locked-is-not-empty", caught by Edges, seed 1;
-    /// A shard alone removes a directory that still belongs to another one.
+    /// A shard-local rmdir removes a directory that is still owned by another parent.
     RemoveNotOwned = "remove-not-owned", caught by Answers, seed 1;
-    /// A directory that a shard alone has removed is not owned by its death.
+    /// After a shard-local rmdir, the dead entry does not own the removed directory.
     RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
-    /// A shard alone removes a directory with entries.
+    /// A shard-local rmdir removes a directory that has entries.
     RemoveFilled = "remove-filled", caught by Tree, seed 1;
-    /// The names of a file that a shard alone has moved change an instant apart.
+    /// A shard-local move changes the old name and the new name of a file one instant apart.
     MoveApart = "move-apart", caught by Tree, seed 1;
-    /// The coordinator runs other transactions on a directory that it undeletes.
+    /// The coordinator runs other transactions on a directory while it undeletes that directory.
     UndeleteShares = "undelete-shares", caught by Edges, seed 1;
-    /// A move that finds a loop does not see that its new parent is gone.
+    /// A move that finds a loop does not notice that its new parent is gone.
     OneLook = "one-look", caught by Edges, seed 1;
-    /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a
-    /// shard for.
+    /// After a timeout, or a rejection that was not logged, clients send the coordinator a request that they
+    /// have already sent to a shard.
     AskBoth = "ask-both", caught by Edges, seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
     EarlyCommands = "early-commands", caught by Answers, seed 1;
-    /// Followers time leases too, and a new leader goes on with these timers.
+    /// Followers also run lease timers, and a new leader keeps using these timers.
     OldTimers = "old-timers", caught by Leases, seed 1 of Leases;
-    /// A shard grants a hold, and lets others pass it.
+    /// A shard grants a write delegation but lets other clients bypass it.
     HoldNotKept = "hold-not-kept", caught by Holds, seed 2 of Holds;
     /// A shard applies a queue whose lease has ended.
     LateQueue = "late-queue", caught by Holds, seed 2 of Holds;
-    /// A shard goes on with a queue after it has refused one of its operations.
+    /// A shard continues to apply a queue after it has rejected one of the queue's operations.
     QueueGoesOn = "queue-goes-on", caught by Holds, seed 2 of Holds;
-    /// A holder gives files their names after an earlier change of its queue has failed.
+    /// A delegation holder links files to their names after an earlier change in its queue has failed.
     ReplayGoesOn = "replay-goes-on", caught by Holds, seed 2 of Holds;
-    /// A holder sends a late rename without its condition.
+    /// A delegation holder sends a late rename without its precondition.
     LateRenameWins = "late-rename-wins", caught by Holds, seed 2 of Holds;
-    /// A holder answers from memory without looking at its clock.
+    /// A delegation holder answers from memory without checking whether the delegation has expired.
     HoldsForEver = "holds-for-ever", caught by Holds, seed 2 of Holds;
-    /// A holder answers a sync before its queue is durable.
+    /// A delegation holder acknowledges a sync before its queue is durable.
     SyncSkipsQueue = "sync-skips-queue", caught by Holds, seed 2 of Holds;
-    /// A leader recalls shared holds, and proposes the write at once.
+    /// A leader recalls read delegations but proposes the write without waiting for the recall.
     WriteSkipsRecall = "write-skips-recall", caught by Readers, seed 1 of Readers;
-    /// A new leader does not wait for the readers of the one before.
+    /// A new leader does not wait for the read delegations that the previous leader granted.
     NewLeaderForgetsReaders = "new-leader-forgets-readers", caught by Readers, seed 4 of Readers;
-    /// A leader grants a directory whose change is proposed and not applied.
+    /// A leader grants a read delegation on a directory with a change that is proposed but not yet applied.
     GrantInFlight = "grant-in-flight", caught by Readers, seed 4 of Readers;
-    /// A change of attributes recalls nothing.
+    /// Changing attributes does not recall read delegations.
     AttributesWithoutRecall = "attributes-without-recall", caught by Readers, seed 6 of Readers;
-    /// A reader counts its trust from when the reply to a renewal has come.
+    /// A reader measures the lifetime of its lease from the arrival of the renewal reply.
     ReaderTrustsLonger = "reader-trusts-longer", caught by Readers, seed 3 of Readers;
     /// A reader keeps a reply although a recall has overtaken it.
     OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 1 of Readers;
-    /// A new leader counts the leases of readers from a lifetime after its election.
+    /// A new leader starts timing the readers' leases one lease lifetime after its election.
     LateInheritance = "late-inheritance", caught by Writers, seed 6 of Readers;
-    /// An anchor goes with its last living name.
+    /// An anchor is removed together with its last living name.
     AnchorGoesEarly = "anchor-goes-early", caught by Links, seed 1 of Links;
-    /// A mount gives a lock back before it publishes.
+    /// A mount releases a lock before it publishes the file.
     UnlockFirst = "unlock-first", caught by MountLocks, seed 1 of Locks;
     /// A mount grants a lock without moving the file to its newest version.
     NoRefresh = "no-refresh", caught by MountLocks, seed 1 of Locks;
     /// A mount locks the version that a program has opened, not the file.
     LocksByVersion = "locks-by-version", caught by MountLocks, seed 1 of Locks;
-    /// The publications of a mount do not carry the end of its lease.
+    /// A mount publishes files without attaching the expiry time of its lease.
     MountUnfenced = "mount-unfenced", caught by MountLocks, seed 2 of Locks;
-    /// The end of a lease is applied although a renewal came first.
+    /// A lease expiry is applied although a renewal came first.
     EndIgnoresRenewal = "end-ignores-renewal", caught by Leases, seed 1 of Leases;
-    /// A shard takes a publication after the end of its lease.
+    /// A shard accepts a publication after its lease has ended.
     LatePublication = "late-publication", caught by Leases, seed 1 of Leases;
     /// Clients lock the version of a file, not its identity.
     GuardsByVersion = "guards-by-version", caught by Leases, seed 1 of Leases;
-    /// A holder counts the lifetime from the reply to its renewal.
+    /// A lease holder measures the lifetime of the lease from the reply to its renewal.
     TrustFromReply = "trust-from-reply", caught by Leases, seed 1 of Leases;
-    /// A key that was removed begins again with the number 1.
+    /// The number of a key restarts at 1 after the key was removed.
     KeyNumberRestarts = "key-number-restarts", caught by Leases, seed 1 of Leases;
-    /// A key is put whatever number it has.
+    /// A key is written without checking its expected number.
     KeyIgnoresCondition = "key-ignores-condition", caught by Leases, seed 1 of Leases;
-    /// Reserved places that are given back are taken for empty, and are not listed to be erased.
+    /// Reserved block locations that are released are assumed to be empty and are not listed for erasure.
     ReservedIsEmpty = "reserved-is-empty", caught by Blocks, seed 1 of Leases;
     /// A host proves an object before the bucket has it.
     ProofBeforePut = "proof-before-put", caught by Tiers, seed 1 of Tiers;
-    /// The eden file of a repair also lists the copy of its span, which is erased if the repair is given up.
+    /// The pending file of a repair also lists the span's bucket copy, which is then erased if the repair is
+    /// abandoned.
     RepairTakesCopy = "repair-takes-copy", caught by Tiers, seed 3 of Tiers;
-    /// A copy that was dropped is not listed to be erased.
+    /// A dropped bucket copy is not listed for erasure.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
-    /// What a span had on disks before it spilled is not listed to be erased.
+    /// The blocks that a span had on disks before it spilled to the bucket are not listed for erasure.
     SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 6 of Tiers;
-    /// The eden file of a span that has joined its file still lists the blocks, as garbage.
+    /// After a span has joined its file, the span's pending file still lists the blocks as garbage.
     JoinKeepsBlocks = "join-keeps-blocks", caught by Blocks, seed 1 of Wide;
-    /// Totals are dated when they are sent, so old ones overwrite newer ones.
+    /// Totals are timestamped when they are sent, so old totals overwrite newer ones.
     OldTotalsWin = "old-totals-win", caught by Totals, seed 2;
-    /// An inode counts as propagated once its own directory has its report.
+    /// An inode counts as propagated as soon as its own directory has received its report.
     ToldAtParent = "told-at-parent", caught by Totals, seed 1;
     /// A file that is moved within a shard is not counted in its new directory.
     MoveLosesBytes = "move-loses-bytes", caught by Totals, seed 1;
-    /// The purge of a name that a file was moved away from takes the file.
+    /// Purging the name that a file was moved away from also removes the file.
     PurgeTakesMoved = "purge-takes-moved", caught by Needs, seed 1 of Needs;
-    /// The collector takes what only the retention of its directory keeps.
+    /// The collector removes data that only the directory's retention keeps.
     IgnoreRetention = "ignore-retention", caught by Needs, seed 1 of Needs;
     /// A purge ends the retention of names that a file had in other directories.
     PurgeCoversOldNames = "purge-covers-old-names", caught by Needs, seed 1 of Needs;
     /// A purge counts only those hard links that have a living name.
     OnlyLivingLinks = "only-living-links", caught by Needs, seed 1 of Needs;
-    /// A purged file that others borrow from does not stay without a name.
+    /// A purged file that other files borrow from is removed instead of being kept without a name.
     NoNamelessLenders = "no-nameless-lenders", caught by Needs, seed 1 of Needs;
     /// A purge sees only the snapshots of its own directory.
     OnlyOwnSnapshots = "only-own-snapshots", caught by Needs, seed 1 of Needs;
     /// A shard does not record that a program has a file open.
     ForgetUse = "forget-use", caught by Needs, seed 1 of Needs;
-    /// A purge does not see the old name of a file whose move has not ended.
+    /// A purge overlooks the old name of a file whose move has not finished.
     OverlookMoves = "overlook-moves", caught by Needs, seed 1 of Needs;
-    /// The collector takes former attributes that a snapshot has.
+    /// The collector removes former attributes that a snapshot needs.
     UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 2 of Needs;
-    /// The coordinator sends PurgeDeadEdge without a check for locked snapshots.
+    /// The coordinator sends `PurgeDeadEdge` without checking for locked snapshots.
     UncheckedPurgeDeadEdge = "unchecked-purge-dead-edge", caught by LockedSnapshots, seed 1 of Needs;
     /// A restore replays every group up to its last entry in the backup.
     CutAtLastEntry = "cut-at-last-entry", caught by Causes, seed 1 of Backups;
@@ -328,59 +332,62 @@ bugs! {
     LendWithoutClock = "lend-without-clock", caught by Causes, seed 9 of Backups;
     /// A leader also gives a backup the entries that are not committed yet.
     UncommittedEntries = "uncommitted-entries", caught by Backups, seed 3 of Backups;
-    /// Whoever thinks that it leads gives a backup its log without asking the others.
+    /// A replica that believes it is the leader serves its log to a backup without confirming this with the
+    /// other replicas.
     StaleLog = "stale-log", caught by Backups, seed 14 of Backups;
-    /// The horizon of garbage moves when a round begins.
+    /// The garbage horizon advances as soon as a backup round begins.
     HorizonBeforeManifest = "horizon-before-manifest", caught by Horizon, seed 1 of Backups;
-    /// The blocks that a swap has replaced do not say since when they are garbage.
+    /// A swap does not record when the blocks that it replaced became garbage.
     SwapWithoutExpiry = "swap-without-expiry", caught by Horizon, seed 1 of Backups;
-    /// A drained disk is called empty although its garbage waits for a backup.
+    /// A drained disk is reported as empty although its garbage is waiting for a backup.
     EmptyTooEarly = "empty-too-early", caught by Horizon, seed 22 of Backups;
     /// A manifest is written before its files.
     ManifestFirst = "manifest-first", caught by Places, seed 1 of Backups;
-    /// A janitor that was overtaken removes all files that its own manifest does not name.
+    /// A janitor that was superseded removes all files that its own manifest does not list.
     StaleJanitorDeletes = "stale-janitor-deletes", caught by Places, seed 1 of Backups;
-    /// A place replaces a file of a backup that it has already.
+    /// A backup destination overwrites a backup file that it already has.
     PutOverwrites = "put-overwrites", caught by Places, seed 1 of Backups;
-    /// Every restore leaves out the same number of ids.
+    /// Every restore skips the same number of ids.
     FixedSkip = "fixed-skip", caught by Ids, seed 4 of Backups;
-    /// A restore leaves out no numbers of areas.
+    /// A restore does not skip any area numbers.
     NoSkipForAreas = "no-skip-for-areas", caught by Ids, seed 1 of Backups;
     /// A restored cluster has the id of the old one.
     IdKept = "id-kept", caught by Fence, seed 1 of Backups;
     /// A janitor does not copy a purged file to the bucket, although others borrow from it.
     NamelessLenderLeftOut = "nameless-lender-left-out", caught by Offsite, seed 1 of Offsite;
-    /// A restripe does not wait for the round of the bucket.
+    /// A restripe does not wait for the bucket's backup round.
     RestripeWithinRound = "restripe-within-round", caught by Offsite, seed 2 of Offsite;
-    /// A janitor whose copies have failed takes a file whose attributes have changed since the last backup
-    /// for a new one.
+    /// A janitor whose copies have failed treats a file as new if its attributes have changed since the last
+    /// backup.
     ChangedFileIsNew = "changed-file-is-new", caught by Offsite, seed 1 of Offsite;
     /// A shard does not record when a file was restriped.
     RestripeWithoutTime = "restripe-without-time", caught by Offsite, seed 1 of Offsite;
-    /// The collector takes the versions that only `noncurrent` keeps.
+    /// The collector removes the versions that only `noncurrent` keeps.
     IgnoreNoncurrent = "ignore-noncurrent", caught by Versions, seed 1 of Versions;
-    /// The collector takes the versions of a removed directory, as if its former place had no `versioning`.
+    /// The collector removes the versions in a removed directory, as if its former location had no
+    /// `versioning`.
     RemovedLosesVersions = "removed-loses-versions", caught by Versions, seed 1 of Versions;
-    /// The latest version is dropped in one command, and the one below it comes back in another.
+    /// Dropping the latest version and restoring the previous version are two separate commands.
     DropThenUndelete = "drop-then-undelete", caught by Newest, seed 1 of Versions;
     /// Expiry unlinks a name without saying which file it expects there.
     ExpireAnyVersion = "expire-any-version", caught by Due, seed 1 of Versions;
     /// A shard drops a version that is locked.
     DropIgnoresLock = "drop-ignores-lock", caught by ObjectLocks, seed 1 of Versions;
-    /// The blocks that a span had before it was refitted are not listed to be erased.
+    /// The blocks that a span had before it was refitted are not listed for erasure.
     RefitForgetsBlocks = "refit-forgets-blocks", caught by Blocks, seed 1 of Drives;
-    /// One of its new blocks is listed with them.
+    /// A new block of a refitted span is listed for erasure together with the old blocks.
     RefitErasesNew = "refit-erases-new", caught by Blocks, seed 1 of Drives;
-    /// The gate lets the janitor forget garbage on a disk that works, and not erase it.
+    /// The gate lets the janitor forget garbage on a working disk instead of erasing it.
     GateForgetsGarbage = "gate-forgets-garbage", caught by Repair, seed 1 of Drives;
-    /// A span is exact once it was refitted, so it does not get its parity back.
+    /// A refitted span is marked as exact, so it never gets its parity back.
     RefitMakesExact = "refit-makes-exact", caught by Fitted, seed 1 of Drives;
-    /// A cluster in doubt thins its backups.
+    /// A cluster that is in doubt deletes old backups.
     ThinsInDoubt = "thins-in-doubt", caught by Places, seed 3 of Backups;
 }
 
 impl Bug {
-    /// The bug that destroys a version with this need. `None`: the workload `needs` does not have that need.
+    /// Returns the bug that destroys a version with this need, or `None` if the `needs` workload does not
+    /// have that need.
     pub fn against(need: Need) -> Option<Bug> {
         Some(match need {
             Need::Name => Bug::PurgeTakesMoved,
@@ -395,8 +402,8 @@ impl Bug {
         })
     }
 
-    /// Whether it is about what a shard does alone beside the coordinator. To find these, the coordinator is
-    /// slow, and clients set traps.
+    /// Returns whether the bug concerns shard-local directory operations that race with the coordinator. To
+    /// expose these bugs, the coordinator is slowed down and clients provoke races.
     pub(crate) fn is_of_directories(self) -> bool {
         (Bug::RemoveLockedName..=Bug::EarlyCommands).contains(&self)
     }
@@ -419,12 +426,12 @@ impl FromStr for Bug {
     }
 }
 
-/// The shard's machine with a bug around it, or without.
+/// The shard's state machine, optionally wrapped in a bug.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BuggyShard {
     pub machine: ShardMachine,
     pub bug: Option<Bug>,
-    /// What the program of the store can apply.
+    /// The highest feature level that the store's program can apply.
     pub program: u32,
 }
 
@@ -496,7 +503,7 @@ impl Machine for BuggyShard {
         if self.bug == Some(Bug::LockedIsNotEmpty) {
             outcome.reply = local::retell(tx, &command, outcome.reply)?;
         }
-        // Deterministic, as a machine must be: by what is in the command's time.
+        // A state machine must be deterministic, so the command's time decides when the bug triggers.
         if self.bug == Some(Bug::ForgetDeadMap)
             && time.0.is_multiple_of(8)
             && let Some((key, _)) = rows(tx, &[DEAD])?.into_iter().next()
@@ -507,8 +514,8 @@ impl Machine for BuggyShard {
     }
 }
 
-/// The command as the program of a release reads it. That must never get the state of a group with a higher
-/// level than its own, for it would do other things with it than the others.
+/// Returns the command as an older release would decode it. Fails if the group's state has a higher level
+/// than that release, which would then treat the state differently from the other replicas.
 fn as_old_program<T: Table + ?Sized>(
     tx: &Tx<'_, T>,
     command: &[u8],
@@ -520,9 +527,11 @@ fn as_old_program<T: Table + ?Sized>(
     Ok(as_known_at(level, command))
 }
 
-/// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a
-/// meaning. The holders of files and the collection of attributes came with 0.4.0. Fitted spans came with
-/// 0.5.0. Level 6 adds nothing to shards.
+/// Strips from a command everything that a release at `level` does not know.
+///
+/// Release 0.1.0 does not know `SetLevel` or the operations of level 2. Placeholders were added in 0.3.0,
+/// file holders and the collection of attributes in 0.4.0, and fitted spans in 0.5.0. Level 6 adds nothing to
+/// shards.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
@@ -545,12 +554,12 @@ fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     command.encode_to_vec()
 }
 
-/// `None` stands for an operation that the leader has refused.
+/// Returns the operations of a command, with `None` for each one that the leader has rejected.
 fn ops_of(command: &[u8]) -> impl Iterator<Item = Option<Op>> {
     pb::ShardCommand::decode(command).unwrap_or_default().ops.into_iter().map(|op| op.op?.op)
 }
 
-/// What a shard does alone with its directories, once all hosts can.
+/// Returns whether `op` is a shard-local directory operation. Shards use these once all hosts support them.
 fn is_local(op: &Op) -> bool {
     matches!(op, Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_))
 }
@@ -563,7 +572,7 @@ fn rows<T: Table + ?Sized>(tx: &Tx<'_, T>, prefix: &[u8]) -> Result<Vec<Row>, Ta
     tx.page(prefix, &prefix_end(prefix), ROWS_MAX)
 }
 
-/// Changes a row, if it is there. It is written only if it differs then.
+/// Applies `change` to a row if it exists. The row is written only if it has changed.
 fn edit<R: Message + Default + Clone + PartialEq, T: Table + ?Sized>(
     tx: &mut Tx<'_, T>,
     key: &[u8],
@@ -611,7 +620,7 @@ fn spoil_before<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Res
     }
 }
 
-/// Undoes a part of what an operation has done. `time` is that of its command.
+/// Undoes part of an operation's effect. `time` is the time of the operation's command.
 fn spoil_after<T: Table + ?Sized>(
     bug: Bug,
     tx: &mut Tx<'_, T>,
@@ -624,7 +633,7 @@ fn spoil_after<T: Table + ?Sized>(
         | (Bug::WholeSinceStays, Op::PurgeDeadEdge(pb::PurgeDeadEdge { directory, .. })) => {
             edit(tx, &directory_key(InodeId(*directory)), |row: &mut pb::DirectoryRow| row.whole_since = 0)?;
         }
-        // No name of the directory says any more that older versions of it were collected.
+        // Clear the mark that older versions were collected from every name in the directory.
         (Bug::ThinnedIsAbsent, Op::Collect(pb::Collect { directory, .. }))
         | (Bug::ThinnedIsAbsent, Op::PurgeDeadEdge(pb::PurgeDeadEdge { directory, .. })) => {
             for (key, _) in rows(tx, &id_key(LIVING, *directory))? {
@@ -648,7 +657,7 @@ fn spoil_after<T: Table + ?Sized>(
                 edit(tx, &file_key(InodeId(file)), |row: &mut pb::FileRow| row.uses.clear())?;
             }
         }
-        // The eden file of a swap lists what was replaced.
+        // The pending file of a swap lists the replaced blocks.
         (Bug::SwapForgetsBlocks, Op::SwapBlocks(swap)) => {
             let key = eden_key(InodeId(swap.eden));
             if row(tx, &key)?.is_some_and(|row: pb::EdenRow| row.expired && row.replacement.is_none()) {
@@ -694,7 +703,7 @@ fn spoil_after<T: Table + ?Sized>(
     Ok(())
 }
 
-/// What a swap means to replace becomes what is there, whatever that is.
+/// Makes a swap expect whichever blocks the span currently has, so that its precondition always holds.
 fn bless_swap<T: Table + ?Sized>(tx: &mut Tx<'_, T>, swap: &pb::SwapBlocks) -> Result<(), TableError> {
     let key = eden_key(InodeId(swap.eden));
     let Some(mut row) = row::<pb::EdenRow, _>(tx, &key)? else { return Ok(()) };
@@ -709,7 +718,7 @@ fn bless_swap<T: Table + ?Sized>(tx: &mut Tx<'_, T>, swap: &pb::SwapBlocks) -> R
     tx.put(key, row.encode_to_vec())
 }
 
-/// [`Bug::SwapUnproven`]: a leader that takes every proof of a swap for a good one.
+/// Implements [`Bug::SwapUnproven`]: the leader accepts every proof of a swap as valid.
 pub(crate) fn believe_swaps(view: &dyn Table, asked: pb::Write, command: &mut pb::ShardCommand) {
     for (asked, chosen) in asked.ops.into_iter().zip(&mut command.ops) {
         let Some(Op::SwapBlocks(swap)) = &asked.op else { continue };
@@ -722,7 +731,7 @@ pub(crate) fn believe_swaps(view: &dyn Table, asked: pb::Write, command: &mut pb
     }
 }
 
-/// [`Bug::EarlyCommands`]: a leader that logs what it should have refused.
+/// Implements [`Bug::EarlyCommands`]: the leader logs operations that it should have rejected.
 pub(crate) fn log_early(asked: pb::Write, command: &mut pb::ShardCommand) {
     for (asked, chosen) in asked.ops.into_iter().zip(&mut command.ops) {
         if asked.op.as_ref().is_some_and(is_local) {
@@ -731,7 +740,8 @@ pub(crate) fn log_early(asked: pb::Write, command: &mut pb::ShardCommand) {
     }
 }
 
-/// [`Bug::EraseLive`]: a block of a published file; [`Bug::BlocksFirst`]: of one that is dead, and not collected yet.
+/// Returns a block to erase too early. For [`Bug::EraseLive`] the block belongs to a published file, and for
+/// [`Bug::BlocksFirst`] to a dead file that has not been collected yet.
 pub(crate) fn early_garbage(view: &dyn Table, bug: Bug) -> Option<pb::GarbageBlock> {
     let spans = view.page(&[SPAN], &prefix_end(&[SPAN]), ROWS_MAX).ok()?;
     let dead = view.page(&[DEAD], &prefix_end(&[DEAD]), ROWS_MAX).ok()?;
@@ -753,7 +763,7 @@ pub(crate) fn early_garbage(view: &dyn Table, bug: Bug) -> Option<pb::GarbageBlo
     })
 }
 
-/// More than any table of a run has.
+/// A row limit larger than any table in a simulation run.
 const ROWS_MAX: usize = 1 << 20;
 
 /// Deletes the outcome of a step that is about to be repeated.
@@ -786,7 +796,7 @@ fn forget_step<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &Op) -> Result<(), Tab
     tx.delete(transaction_key(TransactionId(transaction), step))
 }
 
-/// The command without a part of what it should do.
+/// Returns the command with part of its work removed.
 fn by_half(command: &[u8], bug: Bug) -> Vec<u8> {
     let nothing = |inode| Some(Op::SetAttributes(pb::SetAttributes { inode, ..Default::default() }));
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();

@@ -1,14 +1,14 @@
-//! A disk: what is written is there at once, but stays only when it was synced.
+//! A simulated disk. Writes are visible immediately, but are only durable once synced.
 
 use std::collections::BTreeMap;
 
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-/// A disk writes a sector or does not.
+/// Sector size in bytes. A sector is written atomically.
 const SECTOR: usize = 512;
 
-/// Files by path. Names are durable at once; whoever makes one syncs its folder.
+/// Files by path. Names are durable immediately, because the code that creates a file syncs its directory.
 #[derive(Debug, Default)]
 pub(crate) struct VirtualDisk {
     files: BTreeMap<String, File>,
@@ -18,7 +18,8 @@ pub(crate) struct VirtualDisk {
 #[derive(Debug, Default)]
 struct File {
     bytes: Vec<u8>,
-    /// Sectors written since the last sync: what was there before, empty beyond the end.
+    /// Previous contents of the sectors written since the last sync. Empty for sectors past the old end of
+    /// the file.
     unsynced: BTreeMap<usize, Vec<u8>>,
     synced_length: usize,
 }
@@ -32,7 +33,7 @@ impl VirtualDisk {
         VirtualDisk { capacity_bytes, ..VirtualDisk::default() }
     }
 
-    /// Writes into a file, which is made when there is none, and lengthened with zeros.
+    /// Writes to a file, creating it and extending it with zeros as needed.
     pub fn write(&mut self, path: &str, at: u32, bytes: &[u8]) -> Result<(), NoSpace> {
         let length = self.files.get(path).map_or(0, |file| file.bytes.len());
         let end = at as usize + bytes.len();
@@ -77,7 +78,7 @@ impl VirtualDisk {
         self.files.clear();
     }
 
-    /// What a crash leaves: of each file all that was not synced, none of it, or any sectors.
+    /// Simulates a crash. Each file keeps all of its unsynced sectors, none of them, or a random subset.
     pub fn crash(&mut self, rng: &mut ChaCha8Rng) {
         for file in self.files.values_mut() {
             let keep = match rng.random_range(0..4) {

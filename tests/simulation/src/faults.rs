@@ -1,6 +1,6 @@
-//! What goes wrong: crashes of processes, machines and all at once, partitions of every shape, bad weather,
-//! slow and full disks, writes that fail, bits that flip, clocks that jump, processes that stand still; and
-//! what people do meanwhile: members changed, hosts drained, machines added.
+//! Fault injection: crashes of processes, machines and the whole cluster, all kinds of partitions, an
+//! unreliable network, slow and full disks, failed writes, bit flips, clock jumps and stalled processes. Also
+//! covers concurrent operator actions: changing members, draining hosts and adding machines.
 
 mod blocks;
 mod crashes;
@@ -25,34 +25,34 @@ use crate::world::{FAIR, Node, World, with_store};
 
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// Something goes wrong now, and something else later.
+    /// Injects a random fault and schedules the next one.
     Next,
     Restart(NodeId),
-    /// These hear each other again.
+    /// Heals the partition.
     Mend(Partition),
-    /// The partition comes or goes, so many times more.
+    /// Toggles the partition. The number counts the remaining toggles.
     Flap(Partition, u32),
     DiskHasRoom(NodeId, usize),
-    /// An empty disk comes for one that was lost.
+    /// Adds an empty disk to replace a lost one.
     NewDisk(NodeId),
     LogHasRoom(NodeId),
-    /// Another program gives back what it took of the disk of a store.
+    /// Another program frees the space that it used on a store's disk.
     StoreHasRoom(NodeId),
-    /// A machine's clock is what it was.
+    /// Restores a machine's clock to its previous skew.
     ClockBack(usize, i64),
     /// The spare machine comes up.
     Join,
-    /// One more store of shards gets the new program, or one gets the old one back.
+    /// Upgrades one more shard store to the new release, or rolls one back.
     Upgrade,
-    /// Of a group's three voters the first, who leads, stands still, the log of the second is damaged, and
-    /// the third, who missed something, is back.
+    /// A combined fault on a group's three voters: the first (the leader) stalls, the second has its log
+    /// damaged, and the third, which is behind, comes back.
     BadLuck(GroupId, [NodeId; 3]),
-    /// A host is drained no more.
+    /// Stops draining a host.
     Undrain(usize),
     Calm,
-    /// The next fault of a world with a bucket.
+    /// Injects the next fault specific to runs with a bucket.
     Tiers,
-    /// The next fault of a client with shared holds.
+    /// Injects the next fault for a client with read delegations.
     Readers,
 }
 
@@ -82,7 +82,8 @@ impl World {
                     host.disks[disk].full = false;
                 }
             }
-            // The old cluster may change a disk that it has formatted itself.
+            // Postpone the new disk, because the old cluster is allowed to modify a disk that it formatted
+            // itself.
             Fault::NewDisk(_) if self.disasters.do_old_hosts_run => {
                 self.kernel.fault_after(SECOND..2 * SECOND, fault);
             }
@@ -113,8 +114,9 @@ impl World {
         Ok(())
     }
 
-    /// How many times rarer faults are than usual. A backup needs a leader in every group at once, and a
-    /// shared hold one that stays, so most of their runs have fewer.
+    /// Returns the factor by which faults are rarer than usual. A backup needs a leader in every group at the
+    /// same time, and a read delegation needs a stable leader, so most runs of those workloads get fewer
+    /// faults.
     fn calm(&self) -> u64 {
         const CALM: [u64; 5] = [4, 4, 2, 4, 1];
         let needs_calm =
@@ -126,7 +128,7 @@ impl World {
         self.select(is).choose(&mut self.kernel.rng).copied().unwrap_or(NodeId(0))
     }
 
-    /// Machines with stores.
+    /// Returns the number of machines that run stores.
     fn machines(&self) -> usize {
         self.clocks.len()
     }
@@ -136,7 +138,7 @@ impl World {
         self.kernel.rng.random_range(0..machines)
     }
 
-    /// The stores of a machine.
+    /// Returns the stores on a machine.
     pub(crate) fn on_machine(&self, machine: usize) -> Vec<NodeId> {
         self.select(|node| with_store!(node, |host| host.me.machine) == Some(machine))
     }

@@ -1,8 +1,9 @@
-//! What the clients asked for and were told, in the terms of the checkers.
+//! The history of client requests and replies, in the form that the checkers use.
 //!
-//! Every operation becomes claims about edges (a name in a directory): it was born, it died, it was
-//! seen so, at an exact instant when the reply told one, else between two. An operation whose outcome
-//! its client never learned may have made its claims true, all of them or none.
+//! Every operation is recorded as claims about edges (names in directories): that an edge was created, died,
+//! or was observed in some state. A claim has an exact instant if the reply included one, and otherwise lies
+//! between two instants. If the client never learned the outcome of an operation, either all of its claims
+//! are true or none are.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +27,7 @@ impl fmt::Debug for Edge {
     }
 }
 
-/// A version of an edge that is dead, as it was listed.
+/// A dead version of an edge, as returned by a listing.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Death {
     pub edge: Edge,
@@ -54,7 +55,7 @@ impl fmt::Debug for Death {
     }
 }
 
-/// What an edge was seen to lead to.
+/// The observed target of an edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expect {
     Absent,
@@ -81,81 +82,83 @@ impl Expect {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Claim {
-    /// `target` unknown: the inode made by this operation.
+    /// The edge was created. If `target` is `None`, it points to the inode created by this operation.
     Born {
         edge: Edge,
         target: Option<InodeId>,
         at: Option<Time>,
     },
-    /// `target` unknown: whatever had the name.
+    /// The edge died. If `target` is `None`, the claim applies to whichever inode had the name.
     Died {
         edge: Edge,
         target: Option<InodeId>,
         at: Option<Time>,
         owned: bool,
     },
-    /// At the instant, or at some moment of the operation.
+    /// The edge was observed at instant `at`, or at some point during the operation if `at` is `None`.
     Saw {
         edge: Edge,
         expect: Expect,
         at: Option<Time>,
     },
-    /// It was listed.
+    /// The dead version appeared in a listing.
     Version(Death),
-    /// It is gone for good; with the operation that made what it owned.
+    /// The dead version was permanently removed. `maker` is the operation that created the inode that it
+    /// owned.
     Purged {
         death: Death,
         maker: Option<u32>,
-        /// The shard had the level at which a directory says since when its past is whole.
+        /// Whether the shard was at the level at which a directory records since when its history is
+        /// complete.
         noted: bool,
-        /// The collector took it, by snapshots that were read then.
+        /// Set if the collector did the purge: the instant at which it read the snapshots that it used.
         collected: Option<Time>,
     },
-    /// A policy on how long the past is kept. It takes effect at once, or a day later.
+    /// A retention policy was set. It takes effect either immediately or a day later.
     Policy {
         directory: InodeId,
         kept: pb::Kept,
         now: bool,
     },
-    /// A snapshot was made, …
+    /// A snapshot was created.
     Pinned {
         directory: InodeId,
         name: String,
         at: Time,
     },
-    /// … and deleted.
+    /// A snapshot was deleted.
     Unpinned {
         directory: InodeId,
         name: String,
     },
     /// The file is not collected for the next hour.
     Held(InodeId),
-    /// The inode was purged with the death that owned it.
+    /// The inode was purged along with the dead entry that owned it.
     PurgedInode(InodeId),
-    /// It was purged.
+    /// The dead version no longer existed because it had been purged.
     NoDeath(Death),
-    /// Its target lived, or died later.
+    /// The dead version did not own its target, because the target was still alive or died later.
     NotOwned(Death),
-    /// Something had died in the directory.
+    /// The directory contained a dead entry.
     HadDead(InodeId),
-    /// The mode became the operation's number.
+    /// The inode's mode was set to the operation's number.
     Set {
         inode: InodeId,
         at: Option<Time>,
-        /// The shard had the level at which the mode from before is kept.
+        /// Whether the shard was at the level at which the previous mode is retained.
         kept: bool,
     },
     Mode {
         inode: InodeId,
         mode: u32,
     },
-    /// What the mode was at an instant.
+    /// The inode had this mode at the given instant.
     ModeAt {
         inode: InodeId,
         mode: u32,
         at: Time,
     },
-    /// What the edge led to at that instant was purged.
+    /// The edge's target at that instant has been purged.
     Lost {
         edge: Edge,
         at: Time,
@@ -165,51 +168,51 @@ pub(crate) enum Claim {
         directory: InodeId,
         at: Time,
     },
-    /// One of the directories `into` was below one of those that were to be moved.
+    /// One of the directories in `into` was below one of the directories in `moved`.
     Loop {
         moved: Vec<InodeId>,
         into: Vec<InodeId>,
     },
-    /// The directory was not there.
+    /// The directory did not exist.
     Gone(InodeId),
     /// The directory had an entry.
     NotEmpty(InodeId),
-    /// One of them holds.
+    /// One or more of these claims holds.
     AnyOf(Vec<Claim>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Its client was told that it happened.
+    /// The client was told that the operation took effect.
     Acknowledged,
-    /// Its client was told that it did not.
+    /// The client was told that the operation did not take effect.
     Refused,
-    /// Its client was not told.
+    /// The client never learned the outcome.
     Unknown,
 }
 
-/// One operation of a client. Inodes it makes have its id as their user id.
+/// One operation of a client. The inodes that it creates have its id as their user id.
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
     pub id: u32,
     pub client: usize,
     pub what: String,
-    /// Virtual time.
+    /// Virtual time at which the operation started.
     pub invoked: u64,
     pub returned: Option<u64>,
-    /// The newest instant its client had seen when it asked.
+    /// The newest instant that the client had seen when it sent the request.
     pub seen: Time,
-    /// The newest instant its client had seen when it was told.
+    /// The newest instant that the client had seen when it received the reply.
     pub heard: Time,
     pub outcome: Outcome,
     pub claims: Vec<Claim>,
-    /// What it may bring about if its answer never comes.
+    /// The possible effects of the operation if its reply never arrives.
     pub possible: Vec<Claim>,
-    /// Size of the file it writes.
+    /// Size of the file that the operation writes.
     pub size: u32,
-    /// Directories it makes below the one whose birth it claims.
+    /// Number of directories that the operation creates below the one in its claim.
     pub below: usize,
-    /// The directory it tries to remove.
+    /// The directory that the operation tries to remove.
     pub removes: Option<InodeId>,
 }
 
@@ -230,13 +233,13 @@ impl fmt::Display for Operation {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub operations: Vec<Operation>,
-    /// The contents of the files that operations have composed of others.
+    /// The contents of files that were composed from other files, by operation id.
     pub composed: BTreeMap<u32, Vec<u8>>,
-    /// What a client found wrong while it ran.
+    /// Violations that clients found while running.
     pub failures: Vec<Violation>,
 }
 
-/// Ids begin here, so that no uid of genesis is one.
+/// The first operation id, chosen so that no uid used at genesis is also an operation id.
 const FIRST: u32 = 1000;
 
 impl History {
@@ -264,18 +267,19 @@ impl History {
         self.operations.get(id.checked_sub(FIRST)? as usize)
     }
 
-    /// The operation that [`History::begin`] has given this id.
+    /// Returns the operation to which [`History::begin`] assigned this id.
     pub fn begun(&mut self, id: u32) -> &mut Operation {
         &mut self.operations[(id - FIRST) as usize]
     }
 
-    /// The contents of the file that an operation writes.
+    /// Returns the contents of the file that an operation writes.
     pub fn contents(&self, seed: u64, id: u32) -> Option<Vec<u8>> {
         self.composed.get(&id).cloned().or_else(|| Some(contents(seed, id, self.get(id)?.size)))
     }
 
-    /// Goes back to a backup that was made during `round`. What was answered before stays, what began after
-    /// the cut has not happened, and the outcome of the rest is unknown again.
+    /// Rolls the history back to a backup that was made during `round`. Operations that completed before the
+    /// round are kept, those that began after the cut count as refused, and the outcome of the rest becomes
+    /// unknown again.
     pub fn cut(&mut self, round: Range<u64>, cut: Time) {
         let is_open = |operation: &&mut Operation| operation.returned.is_none_or(|at| at >= round.start);
         for operation in self.operations.iter_mut().filter(is_open) {
@@ -303,8 +307,8 @@ impl History {
     }
 }
 
-/// The contents of the file that operation `id` of a run writes: known from its name alone. A third of the
-/// files begin with zeros.
+/// Returns the contents of the file that operation `id` writes, derived only from the seed and the id. A
+/// third of the files start with zeros.
 pub(crate) fn contents(seed: u64, id: u32, size: u32) -> Vec<u8> {
     let mut state = (seed ^ (u64::from(id) << 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(size as usize + 8);

@@ -1,5 +1,5 @@
-//! What every part of the world shares: the virtual clock, the one source of chance, the event queue
-//! and the network.
+//! State shared by all parts of the simulation: the virtual clock, the single random number generator, the
+//! event queue and the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::trace::Trace;
 pub(crate) const MICROSECOND: u64 = 1_000;
 pub(crate) const MILLISECOND: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000_000_000;
-/// Wall time when a run begins: some day of 2026.
+/// Wall time at the start of a run, a day in 2026.
 const WALL_START: u64 = 1_780_000_000 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Which call of which service.
+/// The service and method that a message belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rpc {
     Shard,
@@ -47,38 +47,38 @@ pub(crate) enum Rpc {
     FetchBlock,
     EraseBlocks,
     CheckBlocks,
-    /// The files of backups.
+    /// Operations on backup files.
     Backup,
-    /// Whether a node can be reached. Every node that runs answers it.
+    /// A reachability check, which every running node answers.
     Probe,
 }
 
-/// Encoded messages on their way; a stream is several.
+/// A request or reply in flight. A stream has several encoded parts.
 #[derive(Debug, Clone)]
 pub(crate) struct Envelope {
     pub from: NodeId,
     pub to: NodeId,
-    /// Chosen by the caller; its reply carries the same.
+    /// Request id chosen by the caller and echoed in the reply.
     pub tag: u64,
     pub rpc: Rpc,
     pub reply: bool,
     pub parts: Vec<Bytes>,
 }
 
-/// What one store says to another, on the stream between them.
+/// A batch of messages on the stream from one store to another.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerEnvelope {
     pub from: NodeId,
     pub to: NodeId,
     pub from_store: StoreId,
     pub to_store: StoreId,
-    /// The stream it is on: what is on its way when a stream breaks never comes.
+    /// The stream that carries the batch. Batches in flight are lost when their stream breaks.
     stream: u64,
     pub batch: PeerBatch,
 }
 
 impl PeerEnvelope {
-    /// What it says, for people.
+    /// Returns a human-readable description of each message.
     pub fn says(&self) -> Vec<String> {
         use eggs_consensus_core::PeerMessage;
         let says = self.batch.messages.iter().map(|(group, message)| {
@@ -106,7 +106,7 @@ impl PeerEnvelope {
         says.collect()
     }
 
-    /// Of what it says, for the trace.
+    /// Returns a checksum of the messages, for the trace.
     pub fn fingerprint(&self) -> u32 {
         use eggs_consensus_core::PeerMessage;
         let mut hash = crc32fast::Hasher::new();
@@ -135,15 +135,16 @@ impl PeerEnvelope {
 pub(crate) enum Timer {
     /// A replica's next turn.
     Turn,
-    /// A tick: the node's own clock is there.
+    /// A Raft tick, with the reading of the node's own clock.
     RaftTick(Duration),
-    /// The coordinator's driver, the registry's health, an instant that a shard waits for.
+    /// A general tick, used for the coordinator's driver, the registry's health checks, and instants that a
+    /// shard waits for.
     Tick,
-    /// A daemon's.
+    /// A daemon's heartbeat.
     Heartbeat,
-    /// A call has waited long enough, or a client has slept enough.
+    /// A call has timed out, or a client's sleep has ended.
     Expired(u64),
-    /// A disk's next step of a write.
+    /// The next step of a disk write.
     Disk(u64),
 }
 
@@ -151,7 +152,7 @@ pub(crate) enum Timer {
 pub(crate) enum Event {
     Deliver(Envelope),
     Peer(PeerEnvelope),
-    /// For this life of the node only.
+    /// A timer that fires only if the node has not restarted since it was set.
     Timer {
         node: NodeId,
         life: u64,
@@ -160,28 +161,28 @@ pub(crate) enum Event {
     Fault(Fault),
 }
 
-/// How bad the network is, in parts of a thousand.
+/// Network fault rates, in parts per thousand.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Weather {
     pub lost: u32,
     pub duplicated: u32,
     pub slow: u32,
-    /// Streams between stores that break at a message.
+    /// Rate at which sending a message breaks a stream between stores.
     pub broken: u32,
 }
 
-/// The stream from one node's store to another's: in order while it lasts.
+/// The stream from one node's store to another's. Messages arrive in order until the stream breaks.
 #[derive(Debug, Clone, Copy, Default)]
 struct Link {
     stream: u64,
     last_arrival: u64,
-    /// Not connected until then.
+    /// Time until which the link is disconnected.
     down_until: u64,
-    /// Since when what is sent does not arrive.
+    /// Time since which sent messages have not been arriving.
     silent_since: Option<u64>,
 }
 
-/// How long a stream that is cut looks as if it were none (keep-alive).
+/// Keep-alive timeout: how long a partitioned stream still appears connected to the sender.
 const KEEP_ALIVE: u64 = SECOND;
 
 pub(crate) struct Kernel {
@@ -190,13 +191,13 @@ pub(crate) struct Kernel {
     pub rng: ChaCha8Rng,
     pub trace: Trace,
     pub weather: Weather,
-    /// Pairs that do not hear each other (in that direction).
+    /// Sender and receiver pairs between which all messages are dropped.
     pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// Pairs whose stores do not hear each other, while everything else goes through.
+    /// Sender and receiver pairs between which only store-to-store messages are dropped.
     pub peers_cut: BTreeSet<(NodeId, NodeId)>,
-    /// Nodes whose disk takes long, until when.
+    /// Nodes with a slow disk, and the time until which it stays slow.
     pub slow_disks: BTreeMap<NodeId, u64>,
-    /// What the consensus of the whole cluster was seen to do.
+    /// Observations of consensus across the whole cluster.
     pub oracle: Oracle,
     links: BTreeMap<(NodeId, NodeId), Link>,
     queue: BTreeMap<(u64, u64), Event>,
@@ -246,12 +247,12 @@ impl Kernel {
         self.at(self.now + delay, Event::Timer { node, life, timer });
     }
 
-    /// When the next event is.
+    /// Returns the time of the next event.
     pub fn next_at(&self) -> Option<u64> {
         self.queue.first_key_value().map(|((when, _), _)| *when)
     }
 
-    /// The next event; the clock moves to it.
+    /// Pops the next event and advances the clock to it.
     pub fn next(&mut self) -> Option<Event> {
         let ((when, _), event) = self.queue.pop_first()?;
         self.now = self.now.max(when);
@@ -262,12 +263,12 @@ impl Kernel {
         permille > 0 && self.rng.random_range(0..1000) < permille
     }
 
-    /// Nothing happens for a long time; what was due meanwhile is late.
+    /// Advances the clock without running any events. Events that were due in the meantime fire late.
     pub fn jump(&mut self, duration: u64) {
         self.now += duration;
     }
 
-    /// Hands a message to the network: it comes late, twice, never, or out of order.
+    /// Sends a message over the network, which may delay, duplicate, drop or reorder it.
     pub fn send(&mut self, envelope: Envelope) {
         if self.cut.contains(&(envelope.from, envelope.to)) || self.chance(self.weather.lost) {
             self.note(format_args!(
@@ -284,7 +285,8 @@ impl Kernel {
         self.at(self.now + delay, Event::Deliver(envelope));
     }
 
-    /// Hands a batch to the stream between two stores. False: there is none, the sender knows at once.
+    /// Sends a batch on the stream between two stores. Returns false if the sender can tell immediately that
+    /// the stream is down.
     pub fn send_peer(
         &mut self,
         (from, from_store): (NodeId, StoreId),
@@ -316,12 +318,12 @@ impl Kernel {
         true
     }
 
-    /// Whether the stream it came on is still there.
+    /// Returns whether the stream on which the envelope was sent is still connected.
     pub fn connected(&self, envelope: &PeerEnvelope) -> bool {
         self.links.get(&(envelope.from, envelope.to)).is_some_and(|link| link.stream == envelope.stream)
     }
 
-    /// The node is gone: its streams break.
+    /// Breaks all streams to and from a node that has gone down.
     pub fn break_links(&mut self, node: NodeId) {
         for ((from, to), link) in &mut self.links {
             if *from == node || *to == node {
@@ -339,7 +341,7 @@ impl Kernel {
     }
 }
 
-/// Wall clock of a node whose clock is off by `skew` nanoseconds.
+/// Returns the wall clock time of a node whose clock is off by `skew` nanoseconds.
 pub(crate) fn wall(now: u64, skew: i64) -> Time {
     Time((WALL_START + now).saturating_add_signed(skew))
 }

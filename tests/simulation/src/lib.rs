@@ -1,14 +1,20 @@
-//! A whole cluster in one deterministic thread: every core, under faults, from one seed.
+//! Deterministic simulation of a whole cluster in one thread. It runs every core crate under injected faults,
+//! driven by a single seed.
 //!
-//! Reading order: [`kernel`] (virtual clock, event queue, network), [`store`], [`log_files`] and [`disk`]
-//! (what a crash leaves), `nodes/` (each daemon's shell in plain calls), `client/` (workload, and the
-//! janitor), [`world`] (the loop), [`faults`] (never more than the code of every span bears: [`redundancy`])
-//! and [`settling`] (how it comes to rest), `check/` (what must hold; `check/edges.rs` says how a history is
-//! checked), [`bug`] (bugs planted to see the checkers find them, each with its [`Check`]).
+//! Suggested reading order:
+//! - [`kernel`]: the virtual clock, event queue and network.
+//! - [`store`], [`log_files`] and [`disk`]: the state that survives a crash.
+//! - `nodes/`: each daemon's shell, written as plain calls.
+//! - `client/`: the workload and the janitor.
+//! - [`world`]: the main loop.
+//! - [`faults`]: fault injection, limited by [`redundancy`] to what each span's erasure code tolerates.
+//! - [`settling`]: how the cluster is brought to rest.
+//! - `check/`: the invariants. `check/edges.rs` explains how a history is checked.
+//! - [`bug`]: bugs planted to verify the checkers, each with the [`Check`] that must find it.
 //!
-//! One seed makes one run: the same seed and options give the same events in the same order, which the
-//! hash of the trace says. All chance comes from one generator, all time from one clock; nothing here
-//! reads the machine's clock, environment or entropy.
+//! The same seed and options always produce the same events in the same order, which the trace hash confirms.
+//! All randomness comes from one generator and all time from one clock. Nothing in the simulation reads the
+//! machine's clock, environment or entropy.
 
 mod bug;
 mod check;
@@ -39,44 +45,44 @@ use history::Outcome;
 use trace::Trace;
 use world::World;
 
-/// What the clients of a run do. Each kind has runs of its own, so a change of one does not move the seeds of
-/// the others.
+/// The operations that the clients of a run perform. Each kind has separate runs, so changing one kind does
+/// not change what a seed does for the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum WorkloadKind {
-    /// Names, whole files and the past
+    /// Names, whole files and history
     #[default]
     Names,
-    /// The same with files that borrow from others
+    /// Like `names`, plus files that share the bytes of other files
     Loans,
     /// Hard links
     Links,
     /// Leases, locks and keys
     Leases,
-    /// The locks of mounts
+    /// Locks taken through mounts
     Locks,
-    /// Held directories and their queues
+    /// Write delegations of directories, and their queues
     Holds,
-    /// Shared holds, beside changes of every kind
+    /// Read delegations, with concurrent changes of every kind
     Readers,
-    /// Names and loans, with spans that move between the disks and a bucket
+    /// Like `loans`, with spans that move between the disks and a bucket
     Tiers,
-    /// Files that something needs, beside purges, garbage collection and restripes
+    /// Files that are still needed, with concurrent purges, garbage collection and restripes
     Needs,
-    /// Names and loans while backups are made, and restores from them; a third of the seeds has a bucket
+    /// Like `loans`, with backups and restores; a third of the seeds have a bucket
     Backups,
-    /// Files, loans and restripes while a bucket gets backups with all contents
+    /// Files, shared references and restripes during backups with all contents to a bucket
     Offsite,
-    /// Versions of S3 keys and their locks, beside expiry, purges and garbage collection
+    /// Versions of S3 keys and their locks, with concurrent expiry, purges and garbage collection
     Versions,
-    /// Files whose layouts follow the drives, while those are lost, drained and added
+    /// Files whose layouts adapt as drives are lost, drained and added
     Drives,
     /// Names, and files whose writers have several spans in progress
     Wide,
 }
 
 impl WorkloadKind {
-    /// Whether many faults of this run replace a leader without its knowledge, and janitors keep asking one
-    /// replica. Among the usual faults, a whole round of a backup almost never meets such a leader.
+    /// Returns whether this run often replaces a leader without its knowledge, while janitors keep querying
+    /// the same replica. With the usual faults, a whole backup round almost never runs into a stale leader.
     pub(crate) fn seeks_stale_leaders(self, seed: u64) -> bool {
         self == WorkloadKind::Backups && seed.is_multiple_of(7)
     }
@@ -93,7 +99,7 @@ impl WorkloadKind {
         matches!(self, WorkloadKind::Backups | WorkloadKind::Offsite)
     }
 
-    /// Its clients do not record names in the history.
+    /// Returns whether the workload does its own checking instead of recording names in the history.
     fn has_own_checks(self) -> bool {
         matches!(
             self,
@@ -112,31 +118,31 @@ impl fmt::Display for WorkloadKind {
     }
 }
 
-/// What to run.
+/// Options for a simulation run.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// Put a bug in on purpose, to see it caught
+    /// Plant a bug, to verify that the checkers catch it
     #[arg(long, value_name = "NAME")]
     pub bug: Option<Bug>,
-    /// What the clients do; a bug chooses that itself
+    /// Client workload; --bug selects its own
     #[arg(long, value_enum, default_value_t, conflicts_with = "bug")]
     pub workload: WorkloadKind,
-    /// Operations of all clients together; those that only look count too
+    /// Total number of operations across all clients, including reads
     #[arg(long, default_value_t = Options::default().operations)]
     pub operations: usize,
-    /// Clients
+    /// Number of clients
     #[arg(long, default_value_t = Options::default().clients)]
     pub clients: usize,
-    /// Metadata shards: 2 (the root's is 1) to 256
+    /// Number of metadata shards: 2 to 256 (the root is on shard 1)
     #[arg(long, default_value_t = Options::default().shards)]
     pub shards: usize,
-    /// Replicas of every group: 1, 3 or 5; else the seed decides
+    /// Replicas per group: 1, 3 or 5; chosen by the seed if omitted
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
     pub replicas: Option<u32>,
-    /// Whether leaders answer reads on a lease; else the seed decides
+    /// Whether leaders serve reads on a lease; chosen by the seed if omitted
     #[arg(long)]
     pub lease: Option<bool>,
-    /// Crashes, partitions, loss, damage.
+    /// Whether to inject crashes, partitions, data loss and corruption.
     #[arg(long = "no-faults", action = clap::ArgAction::SetFalse, help = "Nothing goes wrong")]
     pub faults: bool,
     /// Print every event, and then all operations
@@ -160,58 +166,58 @@ impl Default for Options {
     }
 }
 
-/// A run in which all was as it should be.
+/// Statistics of a run that passed all checks.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     pub seed: u64,
-    /// Of everything that happened, in order.
+    /// Hash of all events, in order.
     pub trace_hash: u64,
     pub events: u64,
-    /// Virtual time until all was quiet.
+    /// Virtual time until the cluster had settled.
     pub virtual_ms: u64,
-    /// Of every group.
+    /// Number of replicas per group.
     pub replicas: u32,
-    /// Leaders answered reads on a lease.
+    /// Whether leaders served reads on a lease.
     pub lease: bool,
     pub acknowledged: usize,
     pub refused: usize,
-    /// Their clients were never told.
+    /// Operations whose outcome the client never learned.
     pub unknown: usize,
-    /// Acknowledged, refused and unknown by the operation's first word.
+    /// Counts of acknowledged, refused and unknown operations, keyed by the first word of the description.
     pub kinds: BTreeMap<String, [usize; 3]>,
     pub crashes: u64,
     pub disks_lost: u64,
-    /// Spans the janitor repaired while faults went on.
+    /// Spans that the janitor repaired while faults were being injected.
     pub repaired: u64,
-    /// Dead entries that the collector took.
+    /// Dead entries that the collector removed.
     pub collected: u64,
     pub blocks_erased: u64,
-    /// Of blocks.
+    /// Bits flipped in blocks.
     pub bits_flipped: u64,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// The cuts of backups that were checked, and the rounds that have failed, by kind.
+    /// Counts of checked backup cuts and failed backup rounds, by kind.
     pub backups: BTreeMap<&'static str, u64>,
-    /// Answers from memory, recalls and what else has happened to shared holds, by kind.
+    /// Counts of read delegation events, such as cache hits and recalls, by kind.
     pub shared_holds: BTreeMap<&'static str, u64>,
-    /// Terms that had a leader, of all groups.
+    /// Terms that had a leader, across all groups.
     pub elections: usize,
     pub snapshots_sent: u64,
     pub membership_changes: usize,
-    /// Stores that were damaged, or whose disk was replaced, and came back as others.
+    /// Stores that came back with a new identity after being damaged or having their disk replaced.
     pub put_aside: usize,
     /// Logs that were opened although an earlier version had left gaps between their files.
     pub logs_with_gaps: u64,
-    /// Reads on a lease (or of a group of one), and reads that asked the others.
+    /// Reads served locally (on a lease or by a group of one), and reads confirmed with the other replicas.
     pub reads: [u64; 2],
-    /// Files compared byte for byte in the end.
+    /// Files compared byte for byte at the end.
     pub files: usize,
     /// Versions of edges, living and dead.
     pub versions: usize,
-    /// Histories of one edge or mode that were searched for an order, how many operations are in them, and
-    /// how many searches were given up.
+    /// Three counts: the histories of one edge or mode that were searched for a valid order, the operations
+    /// in them, and the searches that were abandoned.
     pub searched: [usize; 3],
-    /// How long a group took to answer whose leader died asleep; 0: not tried.
+    /// Time that a sleeping group took to respond after its leader died, or 0 if this was not tested.
     pub wake_ms: u64,
 }
 
@@ -255,7 +261,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Many runs together.
+/// Statistics summed over many runs.
 #[derive(Debug, Clone, Default)]
 pub struct Totals {
     runs: u64,
@@ -363,11 +369,11 @@ impl fmt::Display for Totals {
     }
 }
 
-/// A run in which something was wrong.
+/// A run that failed a check.
 #[derive(Debug, Clone)]
 pub struct Failure {
     pub seed: u64,
-    /// What the checks have found; at least one.
+    /// The violations that the checks found. Never empty.
     pub wrong: Vec<Violation>,
     /// The last events.
     pub trace: Vec<String>,
@@ -376,7 +382,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The first thing that `check` has found.
+    /// Returns the first violation found by `check`.
     pub fn found_by(&self, check: Check) -> Option<&Violation> {
         self.wrong.iter().find(|violation| violation.check == check)
     }
@@ -391,13 +397,14 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Events a failure shows.
+/// Number of trailing events shown for a failure.
 const TRACE_TAIL: usize = 40;
 
-/// Runs one seed to its end and checks everything. A panic of a core is a failure like any other.
+/// Runs one seed to completion and applies all checks. A panic in a core crate is reported like any other
+/// failure.
 ///
 /// # Errors
-/// What was found wrong.
+/// Returns the violations that were found.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Failure> {
     let options = &Options { workload: options.bug.map_or(options.workload, Bug::workload), ..*options };
     let trace = Trace::new(options.print);

@@ -1,15 +1,15 @@
-//! Opens the files of a store's log. The rules that ship decide whether they are whole.
+//! Opens the files of a store's log, using the production rules to decide whether the log is complete.
 
 use eggs_consensus_core::memory::MemoryLog;
 use eggs_consensus_core::{LogStore, StorageError, log_loss};
 
 use crate::bug::Bug;
 
-/// `recycles`: from now on, purged files are kept for reuse. Returns whether there were gaps between the
-/// files.
+/// Opens the log and returns whether there were gaps between its files. If `recycles` is set, purged files
+/// are kept for reuse from now on.
 ///
 /// # Errors
-/// Damage if the log has lost a file.
+/// Returns a damage error if the log has lost a file.
 pub(crate) fn open(log: &MemoryLog, recycles: bool, bug: Option<Bug>) -> Result<bool, StorageError> {
     let mut files = log.files();
     let may_have_gaps = match bug {

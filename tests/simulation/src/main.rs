@@ -1,4 +1,5 @@
-//! `eggs-simulation --seed 7` replays a run, `--seeds 1..200` looks for trouble, `--bug NAME` plants some.
+//! The `eggs-simulation` binary. `--seed 7` replays a run, `--seeds 1..200` searches for failures, and `--bug
+//! NAME` plants a bug.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -10,7 +11,7 @@ use std::time::Instant;
 use clap::Parser;
 use eggs_simulation::{Failure, Options, Report, Totals, run};
 
-/// With the system's allocator, a sixth of the time goes into it.
+/// The simulation uses mimalloc because the system allocator takes a sixth of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -25,7 +26,7 @@ struct Args {
     seeds: Option<(u64, u64)>,
     #[command(flatten)]
     options: Options,
-    /// Seeds run at once; as many as there are cores
+    /// Number of seeds to run in parallel; defaults to the number of cores
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -40,7 +41,7 @@ fn range(text: &str) -> Result<(u64, u64), String> {
     }
 }
 
-/// Runs the seeds on every core and hands on what they came to, in their order.
+/// Runs the seeds in parallel and passes the results to `each` in seed order.
 fn run_all(
     (first, last): (u64, u64),
     options: &Options,
@@ -74,7 +75,7 @@ fn run_all(
     });
 }
 
-/// Beyond so many seeds only every hundredth is told of.
+/// Maximum number of seeds for which every report is printed. Larger ranges print every hundredth.
 const TOLD_MAX: u64 = 500;
 
 fn main() -> ExitCode {
@@ -82,7 +83,7 @@ fn main() -> ExitCode {
     let clients = args.options.clients.max(1);
     let shards = args.options.shards.clamp(2, 256);
     let options = Options { clients, shards, ..args.options };
-    // A panic is a failure like any other, told once.
+    // Silence the panic hook, because a panic is already reported as a failure.
     std::panic::set_hook(Box::new(|_| {}));
     let (first, last) = args.seeds.or(args.seed.map(|seed| (seed, seed))).unwrap_or((1, 1));
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -130,7 +131,7 @@ fn main() -> ExitCode {
         None if caught.is_empty() => println!("{all} seeds, nothing wrong"),
         None => println!("{} of {all} seeds fail: {caught:?}", caught.len()),
     }
-    // A bug planted must be found, else none.
+    // A planted bug must be caught. Without one, no seed may fail.
     if caught.is_empty() == options.bug.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -11,8 +11,8 @@ use crate::old::{self, Release};
 use crate::test::listing::TestId;
 use crate::test::{LongTests, Suite, UPGRADES};
 
-/// Simulation seeds that the regular tests do not run. A bug in loans can lose data, so that workload gets
-/// many seeds.
+/// Simulation seeds that the regular tests do not run. A bug in shared references can lose data, so the
+/// `loans` workload gets many seeds.
 const SEEDS: [(&str, &str); 14] = [
     ("names", "9..25"),
     ("loans", "9..35"),

@@ -1,4 +1,4 @@
-//! The other stores: when each was last heard from, whether it restarted, and how far its clock is off.
+//! Tracks the other stores: when each last sent a heartbeat, whether it restarted, and its clock offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,23 +10,23 @@ use crate::peer::{Now, PeerBatch, PeerMessage};
 
 /// A peer that was sent nothing for this long gets a heartbeat.
 const HEARTBEAT_TICKS: u64 = 3;
-/// A peer that has heard nothing from this store for this long has missed three heartbeats.
+/// A peer that has received nothing from this store for this long has missed three heartbeats.
 const DEAF_AFTER: Duration = Duration::from_secs(1);
-/// A longer round trip says too little about the clocks.
+/// Longest round trip that is used to measure the clock offset. Longer ones are too imprecise.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// Limit for stores that share no group with this one and yet speak to it, because they are making it a
-/// member.
+/// Maximum number of tracked stores that share no group with this one. Such stores send messages because they
+/// are adding this store to a group.
 const STRANGERS_MAX: usize = 64;
 /// After this many ticks, a new measurement replaces the best one, even if its round trip was longer.
 const OFFSET_TICKS: u64 = 100;
 
-/// What a heartbeat says about its sender.
+/// The change in a peer's status that its heartbeat reveals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heard {
     AsEver,
-    /// It was silent before, or did not hear this store.
+    /// The peer was silent before, or was not receiving this store's messages.
     Back,
-    /// It leads nothing that it led before.
+    /// The peer has restarted, so it no longer leads any of the groups it led.
     Restarted,
 }
 
@@ -35,18 +35,19 @@ struct Peer {
     boot: u64,
     heard_at: u64,
     silent: bool,
-    /// Its heartbeats arrive, and say that ours do not.
+    /// Whether the peer's heartbeats arrive, but report that ours do not reach it.
     deaf: bool,
-    /// Shares no group with this store but has spoken to it, so it needs our heartbeats.
+    /// Whether the peer shares no group with this store. Such a peer has contacted us, so it needs our
+    /// heartbeats.
     stranger: bool,
     leaving: bool,
     told_at: u64,
-    /// When its last heartbeat was sent (by its clock) and when it arrived (by ours).
+    /// The send time (by the peer's clock) and arrival time (by ours) of the peer's last heartbeat.
     echo: Option<(u64, Duration)>,
     offset: Option<Offset>,
 }
 
-/// How far a peer's wall clock is ahead of ours, and how well that is known.
+/// A measurement of how far a peer's wall clock is ahead of ours. The round trip bounds its error.
 #[derive(Debug, Clone, Copy)]
 struct Offset {
     nanos: i64,
@@ -54,7 +55,7 @@ struct Offset {
     at: u64,
 }
 
-/// All peers, and the messages for them.
+/// The state of all peers, and the outgoing messages queued for them.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     boot: u64,
@@ -78,11 +79,11 @@ impl Peers {
         !self.outbox.is_empty()
     }
 
-    /// Makes these stores the peers.
+    /// Replaces the set of peers with `stores`.
     pub(crate) fn set(&mut self, stores: &BTreeSet<StoreId>, tick: u64) {
         self.peers.retain(|store, peer| peer.stranger || stores.contains(store));
         for &store in stores {
-            // A new peer gets time to speak before it counts as silent.
+            // Give a new peer time to send a heartbeat before it counts as silent.
             let peer = self.peers.entry(store).or_insert_with(|| Peer { heard_at: tick, ..Peer::default() });
             peer.stranger = false;
         }
@@ -92,7 +93,7 @@ impl Peers {
         self.outbox.entry(to).or_default().push((group, message));
     }
 
-    /// Takes in a heartbeat.
+    /// Processes a received heartbeat.
     pub(crate) fn heard(
         &mut self,
         from: StoreId,
@@ -145,25 +146,25 @@ impl Peers {
         self.peers.iter().filter(|(_, peer)| peer.silent).map(|(&store, _)| store)
     }
 
-    /// Whether a store can be counted on: messages pass in both directions, and it is not starting, lagging
-    /// or about to stop. A leader accepts no writes while it hands a group over, so it must not try that with
-    /// a store that does not hear it.
+    /// Returns whether a store is fit to take over a group: messages pass in both directions, and it is not
+    /// starting, lagging or about to stop. A leader accepts no writes during a leadership transfer, so it
+    /// must not attempt one with a store that does not receive its messages.
     pub(crate) fn is_staying(&self, store: StoreId) -> bool {
         self.peers.get(&store).is_none_or(|peer| !peer.silent && !peer.deaf && !peer.leaving)
     }
 
-    /// From now on, heartbeats say that this store is about to stop.
+    /// Makes all future heartbeats announce that this store is about to stop.
     pub(crate) fn leave(&mut self) {
         self.leaving = true;
     }
 
-    /// While groups start, heartbeats say what they say before a stop, so that no store hands a group over to
-    /// this one.
+    /// Sets whether groups are still starting. While they are, heartbeats carry the `leaving` flag, so that
+    /// no store transfers leadership to this one.
     pub(crate) fn set_starting(&mut self, starting: bool) {
         self.starting = starting;
     }
 
-    /// They say the same while much of the log is not applied.
+    /// Sets whether much of the log is unapplied. While it is, heartbeats carry the `leaving` flag.
     pub(crate) fn set_lagging(&mut self, lagging: bool) {
         self.lagging = lagging;
     }
@@ -172,8 +173,8 @@ impl Peers {
         self.leaving
     }
 
-    /// How far our wall clock is ahead of the others', by their median, in nanoseconds; 0 if too little is
-    /// known.
+    /// Returns how far our wall clock is ahead of the median of all clocks, in nanoseconds, or 0 if there are
+    /// too few measurements.
     pub(crate) fn own_offset(&self) -> i64 {
         let mut offsets: Vec<i64> = self
             .peers
@@ -190,12 +191,12 @@ impl Peers {
         median.saturating_neg()
     }
 
-    /// Whether our clock is good enough to lead.
+    /// Returns whether our clock is accurate enough for this store to lead.
     pub(crate) fn clock_is_good(&self) -> bool {
         u128::from(self.own_offset().unsigned_abs()) <= CLOCK_OFFSET_MAX.as_nanos()
     }
 
-    /// Whether a store's clock is good enough to lead.
+    /// Returns whether the clock of `store` is accurate enough for it to lead.
     pub(crate) fn may_lead(&self, store: StoreId) -> bool {
         let ahead_of_us =
             self.peers.get(&store).and_then(|peer| peer.offset).map_or(0, |offset| offset.nanos);
@@ -203,13 +204,13 @@ impl Peers {
         u128::from(ahead.unsigned_abs()) <= CLOCK_OFFSET_MAX.as_nanos()
     }
 
-    /// Ticks until the next heartbeat must be sent.
+    /// Returns the number of ticks until the next heartbeat must be sent.
     pub(crate) fn heartbeat_in(&self, tick: u64) -> u64 {
         let due = self.peers.values().map(|peer| (peer.told_at + HEARTBEAT_TICKS).saturating_sub(tick));
         due.min().unwrap_or(HEARTBEAT_TICKS)
     }
 
-    /// The next heartbeats are due a tick sooner.
+    /// Makes the next heartbeats due one tick sooner.
     pub(crate) fn hasten_heartbeats(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.told_at = peer.told_at.saturating_sub(1));
     }
@@ -247,8 +248,8 @@ impl Peer {
         pb::PeerHeartbeat { boot, sent_at, wall: now.wall.0, echo_sent_at, echo_age, leaving }
     }
 
-    /// Measures the offset as NTP does: half of the round trip is the way here. Of the recent measurements,
-    /// the one with the shortest round trip counts.
+    /// Measures the clock offset as NTP does, taking half of the round trip as the one-way delay. Keeps the
+    /// recent measurement with the shortest round trip.
     fn measure(&mut self, heartbeat: &pb::PeerHeartbeat, tick: u64, now: Now) {
         let since = nanos(now.monotonic).checked_sub(heartbeat.echo_sent_at);
         let Some(round_trip) = since.and_then(|since| since.checked_sub(heartbeat.echo_age)) else { return };

@@ -1,13 +1,13 @@
-//! Groups that wait for their turn.
+//! A FIFO queue of groups.
 
 use crate::storage::GroupId;
 
-/// Groups in the order in which they began to wait, each once. A store has a few hundred at most.
+/// A FIFO queue of groups without duplicates. A store has a few hundred groups at most.
 #[derive(Debug, Default)]
 pub(crate) struct Queue(Vec<GroupId>);
 
 impl Queue {
-    /// A group that waits already keeps its place.
+    /// Appends a group. A group that is already queued keeps its position.
     pub(crate) fn insert(&mut self, id: GroupId) {
         if !self.0.contains(&id) {
             self.0.push(id);

@@ -1,7 +1,8 @@
-//! Reads that wait to be confirmed.
+//! Reads that are waiting for leadership confirmation.
 //!
-//! A read runs on the state as it is. If it looked at groups that were not confirmed, they are confirmed
-//! afterwards, and it runs again. Only a run that saw nothing but confirmed groups is answered (CS-3).
+//! A read runs on the current state. If it accessed groups whose leadership was not confirmed, those groups
+//! are confirmed afterwards and the read runs again. A result is returned only from a run that accessed
+//! confirmed groups alone (CS-3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,27 +10,28 @@ use crate::{Grant, GroupId, ProposeError, ReadTicket};
 
 /// The store whose groups are read.
 pub trait Readable<R> {
-    /// Asks whether this store still leads a group, as [`Replicas::read`](crate::Replicas::read) does.
+    /// Checks that this store still leads a group, as [`Replicas::read`](crate::Replicas::read) does.
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError>;
 
-    /// Runs a read. Returns the groups led here that it looked at.
+    /// Runs a read. Returns the groups it accessed that this store leads.
     fn run(&mut self, read: &mut R) -> BTreeSet<GroupId>;
 
-    /// Runs several reads on the same state, perhaps at the same time. Returns their groups in their order.
+    /// Runs several reads on the same state, possibly concurrently. Returns the groups that each read
+    /// accessed, in the order of `reads`.
     fn run_all(&mut self, reads: Vec<&mut R>) -> Vec<BTreeSet<GroupId>> {
         reads.into_iter().map(|read| self.run(read)).collect()
     }
 }
 
-/// A read that waits no longer.
+/// A read that has completed or failed.
 #[derive(Debug)]
 pub struct Ended<R> {
     pub read: R,
-    /// Whether the result of its last run is the answer.
+    /// `Ok` if the result of the read's last run can be returned to the client.
     pub result: Result<(), Unconfirmed>,
 }
 
-/// Why a read has no answer.
+/// The reason why a read could not be confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unconfirmed {
     Busy,
@@ -37,7 +39,7 @@ pub enum Unconfirmed {
     NotLeader(GroupId),
 }
 
-/// A read, and the groups that it may look at.
+/// A pending read, and the groups that have been confirmed for it.
 #[derive(Debug)]
 pub struct Waiting<R> {
     read: R,
@@ -57,7 +59,7 @@ impl<R> Waiting<R> {
     }
 }
 
-/// All reads that wait.
+/// All reads that are waiting for confirmation.
 #[derive(Debug)]
 pub struct Reads<R> {
     waiting: BTreeMap<u64, Waiting<R>>,
@@ -80,8 +82,8 @@ impl<R> Reads<R> {
         self.waiting.len()
     }
 
-    /// Asks for the confirmations that a read needs, first those of `groups`, and runs it once none is
-    /// missing. Returns it if it waits for nothing.
+    /// Requests the confirmations that a read needs, starting with `groups`, and runs the read once it has
+    /// all of them. Returns the read if it has ended, or `None` if it has to wait.
     pub fn go_on(
         &mut self,
         waiting: Waiting<R>,
@@ -91,7 +93,7 @@ impl<R> Reads<R> {
         self.go_on_together(vec![(waiting, groups)], store).pop()
     }
 
-    /// As [`Reads::go_on`], for several reads that the store may run at the same time.
+    /// Like [`Reads::go_on`], but for several reads, which the store may run concurrently.
     pub fn go_on_together(
         &mut self,
         reads: Vec<(Waiting<R>, Vec<GroupId>)>,
@@ -105,14 +107,16 @@ impl<R> Reads<R> {
         let seen = store.run_all(ready.iter_mut().map(|waiting| &mut waiting.read).collect());
         for (waiting, seen) in ready.into_iter().zip(seen) {
             let further = seen.difference(&waiting.confirmed).copied().collect();
-            // Nothing has happened since it ran, so what is granted now was right then.
+            // The state has not changed since the read ran, so a confirmation granted now also covers that
+            // run.
             let confirmed = self.confirm(waiting, further, store, &mut ended);
             ended.extend(confirmed.map(|waiting| waiting.end(Ok(()))));
         }
         ended
     }
 
-    /// Returns the read if all `groups` are confirmed at once. Otherwise it waits, or is added to `ended`.
+    /// Returns the read if all `groups` can be confirmed immediately. Otherwise the read is queued or, on
+    /// failure, added to `ended`.
     fn confirm(
         &mut self,
         mut waiting: Waiting<R>,
@@ -140,7 +144,7 @@ impl<R> Reads<R> {
         None
     }
 
-    /// Keeps a read until all tickets are confirmed. There is one for each group.
+    /// Queues a read until all its tickets are confirmed. There is one ticket per group.
     fn wait(&mut self, mut waiting: Waiting<R>, tickets: Vec<(GroupId, ReadTicket)>) {
         let id = self.next;
         self.next += 1;
@@ -152,7 +156,8 @@ impl<R> Reads<R> {
         self.waiting.insert(id, waiting);
     }
 
-    /// Removes and returns the reads that have all their confirmations. They [go on](Reads::go_on).
+    /// Removes and returns the reads that have all their confirmations. The caller must
+    /// [resume](Reads::go_on) them.
     pub fn confirmed(&mut self, tickets: &[ReadTicket]) -> Vec<Waiting<R>> {
         let mut ready = Vec::new();
         for ticket in tickets {
@@ -175,7 +180,7 @@ impl<R> Reads<R> {
         let ids = tickets.iter().flat_map(|ticket| self.by_ticket.remove(ticket).unwrap_or_default());
         let lost: Vec<Waiting<R>> = ids.filter_map(|id| self.waiting.remove(&id)).collect();
         for waiting in &lost {
-            // Its other tickets may still be confirmed, but no longer matter to it.
+            // The read's other tickets may still be confirmed, so detach the read from them.
             for ticket in &waiting.tickets {
                 if let Some(ids) = self.by_ticket.get_mut(ticket) {
                     ids.retain(|id| self.waiting.contains_key(id));
@@ -186,14 +191,14 @@ impl<R> Reads<R> {
             }
         }
         let end = |waiting: Waiting<R>| {
-            // One of the groups gives the hint.
+            // Report one of the groups, so that the caller can give a leader hint.
             let why = waiting.asked.first().map_or(Unconfirmed::Busy, |&group| Unconfirmed::NotLeader(group));
             waiting.end(Err(why))
         };
         lost.into_iter().map(end).collect()
     }
 
-    /// Removes and returns all of them.
+    /// Removes and returns all waiting reads.
     pub fn take_all(&mut self) -> Vec<R> {
         self.by_ticket.clear();
         std::mem::take(&mut self.waiting).into_values().map(|waiting| waiting.read).collect()
@@ -204,13 +209,13 @@ impl<R> Reads<R> {
 mod tests {
     use super::*;
 
-    /// A store that leads some groups. Each confirmation of group 2 takes a while.
+    /// A mock store that leads some groups. Confirmations of group 2 are always deferred.
     struct Store {
         led: BTreeSet<GroupId>,
         tickets: u64,
     }
 
-    /// Looks at these groups, one more with each run.
+    /// A mock read that accesses one more of `groups` on each run.
     #[derive(Debug, PartialEq)]
     struct Read {
         groups: Vec<GroupId>,
@@ -252,7 +257,7 @@ mod tests {
                 .go_on(read(&[1, 2]), vec![GroupId(1)], &mut store)
                 .is_some_and(|ended| ended.read.runs == 1)
         );
-        // It looks at the other group at once, and waits for that.
+        // This read accesses group 2 on its first run, so it has to wait for confirmation.
         let both = Waiting::new(Read { groups: vec![GroupId(2)], runs: 0 });
         assert!(reads.go_on(both, vec![GroupId(1)], &mut store).is_none());
         assert_eq!(reads.len(), 1);

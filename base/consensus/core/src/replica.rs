@@ -1,4 +1,5 @@
-//! One group on this store: its raft node, how far its state is, and which proposals and reads wait.
+//! One group's replica on this store: its raft node, its applied position, and its pending proposals and
+//! reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,15 +22,15 @@ use crate::replicas::{
 use crate::storage::{AppliedRow, GroupCommit, GroupId, LogChange, LogStore, SnapshotMeta, StorageError};
 use crate::wanted::MembershipChange;
 
-/// A follower that lacks at most this many entries counts as caught up: they are on their way to it.
+/// A follower that lacks at most this many entries counts as caught up, because those entries are in flight.
 const CAUGHT_UP_ENTRIES: u64 = 256;
-/// A replica that should not lead stands for election after all when no other was elected for this long.
+/// A replica that should not lead campaigns anyway if no leader has been elected for this long.
 const LAST_RESORT_TICKS: usize = 10 * ELECTION_TICKS;
-/// Checks in a row without an answer after which a learner counts as lost.
+/// Number of consecutive checks without a reply after which a learner counts as lost.
 const LOST_LOOKS: u32 = 30;
-/// Bytes of the log that are searched at once.
+/// Bytes of the log that are scanned in one batch.
 const SCANNED_BYTES: u64 = 1 << 20;
-/// Read rounds of one group in flight; further reads wait for the next round.
+/// Maximum number of read rounds in flight per group. Further reads wait for the next round.
 const READ_ROUNDS_MAX: usize = 16;
 /// When the disk is almost full, a new snapshot is worth taking if the log has more bytes than this, and more
 /// than `1 / REMOVING_SHARE` of the last snapshot.
@@ -48,50 +49,52 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) job: Option<u64>,
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log_bytes: u64,
-    /// Whether `log_bytes` comes from the samples of a start, which may have missed the large entries.
+    /// Whether `log_bytes` was estimated by sampling at startup, which may have missed large entries.
     pub(crate) is_log_estimated: bool,
-    /// The bytes of the log when the last snapshot failed. The next try waits for more.
+    /// The log size in bytes when the last snapshot failed. The next attempt waits until the log has grown.
     pub(crate) failed_at: Option<u64>,
-    /// When a reader last made this replica begin a snapshot.
+    /// The time at which a reader last made this replica begin a snapshot.
     pub(crate) snapshot_wanted_at: Option<Duration>,
-    /// A reader has met damage in the snapshot, so a new one is taken even if nothing was applied since.
+    /// Whether a reader found the snapshot damaged. If so, a new one is taken even if nothing was applied
+    /// since.
     pub(crate) is_snapshot_damaged: bool,
-    /// (index, term, proposal), in rising order.
+    /// Pending proposals as (index, term, proposal), in ascending order.
     pub(crate) waiting: VecDeque<(u64, u64, ProposalId)>,
     /// Proposals whose place in the log was taken by another entry.
     lost: Vec<ProposalId>,
-    /// What the next write does to the log as a whole.
+    /// A change to the log as a whole, to be made by the next write.
     pub(crate) change: Option<LogChange>,
-    /// Term and index that the log must reach before this replica has a say in elections (CO-8).
+    /// Term and index that the log must reach before this replica may take part in elections (CO-8).
     pub(crate) floor: (u64, u64),
     /// The role that was last reported.
     pub(crate) role: Role,
     pub(crate) reads: Reads,
-    /// (term, until): before then, reads need no round.
+    /// The read lease as (term, expiry). Until it expires, reads need no confirmation round.
     lease: (u64, Duration),
-    /// The term in which a handover of leadership began. The new leader does not wait for a lease to end,
-    /// so no lease counts in this term.
+    /// The term in which a leadership transfer began. The new leader does not wait for a lease to expire, so
+    /// leases are invalid in this term.
     lease_barred: u64,
     /// The state is being built from a snapshot; raft gets no messages meanwhile.
     pub(crate) restoring: bool,
-    /// The learners that do not answer this leader, and in how many checks in a row.
+    /// The learners that do not reply to this leader, each with its number of consecutive failed checks.
     unheard: BTreeMap<StoreId, u32>,
-    /// Set while the state is that of a snapshot that raft has not yet taken over.
+    /// Set while the state comes from a snapshot that raft has not yet accepted.
     pub(crate) restored: Option<AppliedRow>,
     pub(crate) asleep: bool,
     idle_ticks: u64,
-    /// The leader sleeps at (term, index, hash). This replica will too, once it has come that far.
+    /// The (term, index, hash) at which the leader went to sleep. This replica also sleeps once it reaches
+    /// that point.
     pub(crate) sleep_offer: Option<(u64, u64, StateHash)>,
 }
 
 /// Reads that wait to be confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Not yet passed to raft.
+    /// The round that has not been passed to raft yet.
     asked: Option<ReadTicket>,
-    /// (ticket, when the round began).
+    /// Rounds in flight, as (ticket, start time).
     issued: VecDeque<(ReadTicket, Duration)>,
-    /// Confirmed at this index, which is not applied yet.
+    /// Confirmed rounds, each with the index that must be applied before its reads can run.
     confirmed: Vec<(u64, ReadTicket)>,
 }
 
@@ -152,19 +155,19 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         &self.applied.membership
     }
 
-    /// Whether this is the only voter, so that nothing needs another's agreement.
+    /// Returns whether this replica is the only voter, and so forms a quorum by itself.
     pub(crate) fn is_alone(&self) -> bool {
         self.membership().voters == [self.me]
     }
 
-    /// Whether it may vote and stand for election: it has state, and its log has everything that an earlier
-    /// log here acknowledged (CO-8).
+    /// Returns whether this replica may vote and campaign: it has state, and its log contains everything that
+    /// an earlier log on this store acknowledged (CO-8).
     pub(crate) fn has_a_say(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.applied.index > 0 && (log.last_term(), log.last_index()) >= self.floor
     }
 
-    /// Whether the group has no other members.
+    /// Returns whether the group has no other members.
     pub(crate) fn is_single(&self) -> bool {
         self.is_alone() && self.membership().learners.is_empty()
     }
@@ -173,13 +176,13 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// Whether it leads and has applied all entries of earlier terms, so that its state has everything that
-    /// was committed.
+    /// Returns whether this replica is the leader and has applied all entries of earlier terms, so that its
+    /// state includes everything that was committed.
     pub(crate) fn leads(&self) -> bool {
         self.is_raft_leader() && self.applied.term == self.node.raft.term && self.is_member()
     }
 
-    /// Whether it leads and has reported that it does.
+    /// Returns whether this replica is the leader and has already reported that role.
     pub(crate) fn leads_as_told(&self) -> bool {
         self.leads() && self.role == Role::Leader { term: self.node.raft.term }
     }
@@ -188,8 +191,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.membership().contains(self.me)
     }
 
-    /// Whether the others can do without this replica, which was removed: another one leads, or a quorum of
-    /// them knows of the removal. Before that, they might be unable to elect a leader without its vote.
+    /// Returns whether the group no longer needs this removed replica: another replica leads, or a quorum
+    /// knows of the removal. Until then, the others might be unable to elect a leader without its vote.
     pub(crate) fn is_known_to_be_gone(&self) -> bool {
         let members = self.membership();
         let raft = &self.node.raft;
@@ -209,7 +212,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         (leader != 0).then_some(StoreId(leader))
     }
 
-    /// Whether raft needs a snapshot for a follower and there is none; true once per request.
+    /// Returns whether raft needs a snapshot for a follower and none exists. Returns true once per request.
     pub(crate) fn store_wants_snapshot(&self) -> bool {
         self.node.store().take_snapshot_asked()
     }
@@ -218,26 +221,27 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.node.raft.raft_log.last_index()
     }
 
-    /// Whether the log has at least `bytes_min` bytes and is large compared with the last snapshot. It may be
-    /// `times` smaller than usual. `sending`: that snapshot is being sent.
+    /// Returns whether the log has at least `bytes_min` bytes and is large compared with the last snapshot.
+    /// The usual size ratio is divided by `times`. `sending` is true while that snapshot is being sent.
     pub(crate) fn outgrown(&self, bytes_min: u64, times: u64, sending: bool) -> bool {
         let snapshot_bytes = self.snapshot.as_ref().map_or(0, |meta| meta.bytes);
         let enough = bytes_min.max(snapshot_bytes.saturating_mul(SNAPSHOT_LOG_FACTOR) / times.max(1));
-        // A snapshot on its way to a follower is replaced only when the log gets far too long.
+        // A snapshot that is being sent to a follower is replaced only when the log gets far too long.
         let enough = if sending { enough.saturating_mul(4) } else { enough };
         self.log_bytes > enough.max(self.failed_at.map_or(0, |at| at + SNAPSHOT_LOG_BYTES_MIN))
     }
 
-    /// Whether most committed entries of the log are not applied, so that a snapshot would leave most of it.
+    /// Returns whether most committed entries are unapplied, so that a snapshot would free little of the log.
     pub(crate) fn is_mostly_unapplied(&self) -> bool {
         let applied = self.applied.index;
         let unapplied = self.node.raft.raft_log.committed.saturating_sub(applied);
         unapplied > applied.saturating_sub(self.node.store().before())
     }
 
-    /// Whether the log since the last snapshot may have removed much of what the snapshot holds. Removing a
-    /// file takes some dozen bytes of log; the file takes up to some thousand bytes of the snapshot. After a
-    /// snapshot that found no room, the log since then counts: what is left may fit now.
+    /// Returns whether the log since the last snapshot may have deleted much of that snapshot's data.
+    /// Deleting a file takes a few dozen bytes of log, while the file takes up to a few thousand bytes of the
+    /// snapshot. After a snapshot failed for lack of space, only the log written since then counts, because
+    /// the remaining data may fit now.
     pub(crate) fn may_have_shrunk(&self) -> bool {
         let snapshot_bytes = self.snapshot.as_ref().map_or(0, |meta| meta.bytes);
         let since = self.log_bytes.saturating_sub(self.failed_at.unwrap_or(0));
@@ -246,17 +250,16 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             && self.snapshot.as_ref().is_none_or(|meta| meta.index < self.applied.index)
     }
 
-    /// A new snapshot of at most this size gives back more space than it takes: that of the last one, and of
-    /// the log.
+    /// Returns the largest size at which a new snapshot still frees more space than it takes. A new snapshot
+    /// frees the previous snapshot and the log.
     pub(crate) fn freeing_bytes(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |meta| meta.bytes) + self.log_bytes / 2
     }
 
     // ---- time ----
 
-    /// Sets the election timeout. Raft draws it at random, and two voters that draw the same split the votes.
-    /// Here each voter has its own place in the order, which changes from group to group and from term to
-    /// term.
+    /// Sets the election timeout. Raft picks it at random, and two voters that pick the same value split the
+    /// vote. Instead, each voter gets its own slot in an order that varies by group and by term.
     pub(crate) fn set_timeout(&mut self) {
         let voters = &self.applied.membership.voters;
         let count = voters.len().max(1);
@@ -268,17 +271,18 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.node.raft.set_randomized_election_timeout(drawn);
     }
 
-    /// One tick of a replica that is awake. `may_lead`: this store's clock is good, and it is not about to
-    /// stop.
+    /// Advances an awake replica by one tick. `may_lead` means that this store's clock is accurate and that
+    /// the store is not about to stop.
     pub(crate) fn tick(&mut self, may_lead: bool) {
         self.idle_ticks += 1;
-        // If no other replica is elected for long, this may be the only log that has everything. Then it
-        // stands for election, in order to hand leadership over.
+        // If no other replica is elected for a long time, this one may have the only complete log. In that
+        // case it campaigns, so that it can then transfer leadership.
         let raft = &self.node.raft;
         let needed = raft.election_elapsed >= LAST_RESORT_TICKS + raft.randomized_election_timeout();
         let stands = (may_lead || needed) && self.has_a_say();
         if !stands && !self.is_raft_leader() {
-            // It does not stand, but its time passes, so that it does not hold on to a leader that is gone.
+            // This replica does not campaign, but its election timer still runs, so that it does not keep
+            // following a dead leader.
             self.node.raft.election_elapsed += 1;
             return;
         }
@@ -286,14 +290,14 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.set_timeout();
     }
 
-    /// Passes a message of another store to raft.
+    /// Passes a message from another store to raft.
     pub(crate) fn step(&mut self, message: eraftpb::Message) {
         let led = self.is_raft_leader();
-        // Fails only if raft does not know the sender, yet or any more. Such a message means nothing.
+        // `step` fails only if the sender is not a known member. Such a message can be ignored.
         let _ = self.node.step(message);
         if !led && self.is_raft_leader() {
-            // Raft ends a leadership if no quorum has answered within an election timeout. Where answers take
-            // longer, no store could lead, so the votes count as the first answers.
+            // Raft makes a leader step down if no quorum replies within an election timeout. If replies take
+            // longer than that, no store could lead, so count the votes as the first replies.
             for (_, progress) in self.node.raft.mut_prs().iter_mut() {
                 progress.recent_active = true;
             }
@@ -301,10 +305,10 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.set_timeout();
     }
 
-    /// Whether a request for a pre-vote shows only that its sender does not hear the leader that this replica
-    /// follows: it knows of no later term or entry. If that woke this follower while its leader sleeps, it
-    /// would miss the heartbeats and depose the leader. A leader that is gone is noticed by the silence of
-    /// its store.
+    /// Returns whether a pre-vote request only shows that its sender is cut off from the current leader: the
+    /// sender knows of no later term or entry. If such a request woke this follower while its leader sleeps,
+    /// the follower would get no heartbeats and depose the leader. A dead leader is detected by its store
+    /// going silent instead.
     pub(crate) fn is_cut_off_candidate(&self, request: &eraftpb::Message) -> bool {
         let raft = &self.node.raft;
         self.leader().is_some_and(|leader| leader != self.me && leader.0 != request.from)
@@ -312,15 +316,15 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             && (request.log_term, request.index) <= (raft.raft_log.last_term(), self.last_index())
     }
 
-    /// Stands for election at once, because no store leads and this one should.
+    /// Starts an election immediately, because there is no leader and this store should lead.
     pub(crate) fn campaign(&mut self) -> Result<(), StorageError> {
         self.node.campaign().map_err(raft_failed)?;
         self.set_timeout();
         Ok(())
     }
 
-    /// Steps down, because this leader no longer hears a quorum. The others may still hear it; its candidacy
-    /// tells them that it has given up.
+    /// Steps down, because this leader has lost contact with a quorum. The others may still receive its
+    /// messages, so it campaigns to let them know that it has stepped down.
     pub(crate) fn give_up(&mut self) {
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, 0);
@@ -331,8 +335,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.set_timeout();
     }
 
-    /// The leader has fallen silent or is known to be gone. The silence so far counts towards the election
-    /// timeout.
+    /// Records that the leader has gone silent or is known to be gone. The silence so far counts towards the
+    /// election timeout.
     pub(crate) fn leader_is_gone(&mut self) {
         let elapsed = &mut self.node.raft.election_elapsed;
         *elapsed = (*elapsed).max(ELECTION_TICKS);
@@ -346,15 +350,15 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     // ---- sleep ----
 
-    /// Puts the group to sleep if this leader is idle and its followers have everything. Silent followers do
-    /// not count, unless the quorum needs them. Returns what to tell the followers.
+    /// Puts the group to sleep if this leader is idle and its followers are up to date. Silent followers are
+    /// ignored, unless the quorum needs them. Returns the (term, index, hash) to send to the followers.
     pub(crate) fn sleep(&mut self, peers: &Peers) -> Option<(u64, u64, StateHash)> {
         let last = self.last_index();
         let quiet = self.idle_ticks >= SLEEP_AFTER_TICKS
             && self.leads()
             && self.waiting.is_empty()
             && self.reads.is_empty()
-            // Messages it still has to send would wake the followers again.
+            // Unsent messages would wake the followers again.
             && !self.node.has_ready()
             && self.node.raft.lead_transferee.is_none()
             && self.applied.index == last
@@ -379,8 +383,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         Some((self.node.raft.term, last, self.applied.hash))
     }
 
-    /// Whether this follower will sleep once it has applied what is committed. Its leader sends no heartbeats
-    /// meanwhile.
+    /// Returns whether this follower will sleep once it has applied all committed entries. The leader sends
+    /// no heartbeats in the meantime.
     pub(crate) fn is_falling_asleep(&self) -> bool {
         let raft = &self.node.raft;
         let last = self.last_index();
@@ -389,8 +393,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             && raft.raft_log.committed == last
     }
 
-    /// Puts this follower to sleep if its leader sleeps and it has come as far. `Err`: it has the same
-    /// entries as the leader and another state.
+    /// Puts this follower to sleep if its leader is asleep and the follower has caught up. Returns `Err` if
+    /// the follower has the same entries as the leader but a different state hash.
     pub(crate) fn follow_to_sleep(&mut self) -> Result<(), ()> {
         let Some((term, index, hash)) = self.sleep_offer else { return Ok(()) };
         let raft = &self.node.raft;
@@ -436,7 +440,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         }
     }
 
-    /// Raft confirms that this store was leader when the round began.
+    /// Handles raft's confirmation that this store was leader when a read round began.
     pub(crate) fn read_confirmed(&mut self, index: u64, context: &[u8], lease: bool) {
         let Ok(ticket) = context.try_into().map(u64::from_be_bytes) else { return };
         let Some(at) = self.reads.issued.iter().position(|(issued, _)| issued.0 == ticket) else { return };
@@ -460,7 +464,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     // ---- role ----
 
-    /// The current role, which may differ from the one that was last reported.
+    /// Returns the current role, which may differ from the one that was last reported.
     pub(crate) fn role_now(&self) -> Role {
         if self.leads() {
             Role::Leader { term: self.node.raft.term }
@@ -469,8 +473,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         }
     }
 
-    /// Removes and returns the proposals that this replica can no longer answer: another entry took their
-    /// place, or it no longer leads their term.
+    /// Removes and returns the proposals that this replica can no longer complete, because another entry
+    /// replaced them or because it is no longer the leader of their term.
     pub(crate) fn take_dropped(&mut self) -> Vec<ProposalId> {
         let term = if self.is_raft_leader() { self.node.raft.term } else { 0 };
         let mut dropped = std::mem::take(&mut self.lost);
@@ -493,7 +497,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.node.transfer_leader(to.0);
     }
 
-    /// Whether a store has nearly all of the log, and certainly the latest change of the members.
+    /// Returns whether a store has nearly all of the log, including the latest membership change.
     pub(crate) fn is_caught_up(&self, store: StoreId) -> bool {
         let last = self.last_index();
         let member_since = self.membership().index;
@@ -504,7 +508,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         })
     }
 
-    /// Checks which learners answer. Called at intervals.
+    /// Checks which learners are replying. Called periodically.
     pub(crate) fn listen_to_learners(&mut self, peers: &Peers) {
         let progress = self.node.raft.prs();
         let unheard = |&&store: &&StoreId| {
@@ -525,8 +529,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.unheard.get(&store).is_some_and(|&looks| looks >= LOST_LOOKS)
     }
 
-    /// Whether entries after `known` may make this replica a member. `known` is the index of members that
-    /// were decided without it.
+    /// Returns whether entries after `known` may make this replica a member. `known` is the index of a
+    /// membership that excludes this replica.
     pub(crate) fn may_be_added_after(&self, known: u64) -> bool {
         let log = &self.node.raft.raft_log;
         let mut from = (self.applied.index.max(known) + 1).max(log.first_index());
@@ -536,7 +540,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             match log.slice(from, end, SCANNED_BYTES, context) {
                 Ok(entries) if entries.iter().any(|entry| adds(entry, self.me)) => return true,
                 Ok(entries) if !entries.is_empty() => from += entries.len() as u64,
-                // These entries cannot be read, so they may.
+                // The entries cannot be read, so assume that they add this replica.
                 _ => return true,
             }
         }
@@ -566,12 +570,12 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     // ---- log ----
 
-    /// Proposes a change of the members. Returns false if raft accepts none now.
+    /// Proposes a membership change. Returns false if raft cannot accept one now.
     pub(crate) fn propose_change(&mut self, change: MembershipChange) -> bool {
         self.node.propose_conf_change(Vec::new(), change.to_conf()).is_ok()
     }
 
-    /// The next committed entries that are not applied: as many as fit `bytes_max`, and at least one.
+    /// Returns the next committed but unapplied entries: as many as fit in `bytes_max`, and at least one.
     pub(crate) fn unapplied(&self, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
         let log = self.node.store();
         let context = raft::GetEntriesContext::empty(false);
@@ -579,7 +583,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         log.take_failure().map_or_else(|| entries.map_err(raft_failed), Err)
     }
 
-    /// Makes a run of the next entries the replica's own. Returns what the state store must get.
+    /// Records a run of executed entries as applied. Returns the commit to write to the state store.
     pub(crate) fn take_run(
         &mut self,
         run: CommandRun<M::Effect>,
@@ -593,7 +597,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         Ok(GroupCommit { group: self.id, batch: run.batch, applied: self.applied.clone() })
     }
 
-    /// Applies the next entry, which changes the members.
+    /// Applies the next entry, which must be a membership change.
     pub(crate) fn change_members(&mut self, entry: &Entry) -> Result<GroupCommit, StorageError> {
         if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
             return Err(StorageError::new(format!("entry {} is of no kind we write", entry.index)));
@@ -623,7 +627,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
                 return None;
             }
             if index < entry.index || term != entry.term {
-                // Another entry took its place.
+                // Another entry replaced this proposal in the log.
                 self.waiting.pop_front();
                 self.lost.push(proposal);
                 continue;
@@ -639,7 +643,7 @@ pub(crate) fn raft_failed(error: raft::Error) -> StorageError {
     StorageError::new(format!("raft: {error}"))
 }
 
-/// Whether an entry makes a store a member.
+/// Returns whether an entry makes a store a member.
 fn adds(entry: &Entry, store: StoreId) -> bool {
     entry.get_entry_type() == EntryType::EntryConfChangeV2
         && ConfChangeV2::parse_from_bytes(&entry.data).is_ok_and(|change| {

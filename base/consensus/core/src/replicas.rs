@@ -26,14 +26,15 @@ use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError}
 use crate::transfers::Transfers;
 use crate::wanted::Wanted;
 
-/// The unit of their time.
+/// The length of one tick, the unit of all replica timers.
 pub const TICK: Duration = Duration::from_millis(100);
-/// A follower that has not heard from its leader for this long, and up to as long again, stands for election.
+/// Minimum election timeout. A follower campaigns if its leader is silent for between one and two times this
+/// long.
 pub(crate) const ELECTION_TICKS: usize = 6;
 const HEARTBEAT_TICKS: usize = 2;
-/// How long after the start of a confirmed round a leader may answer reads without another round: followers
-/// elect no other leader before then. One tick less than the election timeout, because ticks are counted, not
-/// measured, and a tenth less for clocks that run fast.
+/// The time after the start of a confirmed round during which a leader may serve reads without another round.
+/// Followers elect no other leader before it ends. The lease is one tick shorter than the election timeout,
+/// because ticks are counted rather than measured, and a further tenth shorter to allow for fast clocks.
 pub(crate) const LEASE: Duration =
     TICK.saturating_mul(ELECTION_TICKS as u32 - 1).saturating_mul(9).checked_div(10).unwrap();
 /// A leader that was idle for this long puts its group to sleep.
@@ -48,22 +49,22 @@ const APPENDS_IN_FLIGHT: usize = 64;
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Proposals of one group that are not applied yet; further ones are refused as busy.
 const PROPOSALS_PER_GROUP_MAX: usize = 4096;
-/// A group's log is not cut by a snapshot before it has this many bytes …
+/// Minimum size of a group's log before a snapshot truncates it.
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 4 << 20;
-/// (or this many, if the logs of all groups together are too long) …
+/// Lower minimum log size, used when the logs of all groups together are too long.
 const SHORT_LOG_BYTES: u64 = 64 << 10;
-/// … nor before it is this many times as large as the last snapshot, so that snapshots cost a fraction of
-/// what the log costs.
+/// A log is not truncated before it is this many times as large as the last snapshot, so that snapshots cost
+/// only a fraction of what the log costs.
 pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 2;
 
 /// Options for opening the replicas of a store.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplicasOptions {
     pub store: StoreId,
-    /// Different at each start, so that other stores notice a restart.
+    /// A value that differs at each start, so that other stores can detect a restart.
     pub seed: u64,
-    /// Whether a leader may answer reads without asking the others while it holds a lease. All stores of a
-    /// group must agree on this.
+    /// Whether a leader may serve reads without contacting the followers while it holds a lease. All stores
+    /// of a group must agree on this.
     pub lease: bool,
     /// Bytes of snapshots sent per second, to all stores together.
     pub snapshot_bytes_per_second: u64,
@@ -77,12 +78,12 @@ pub struct ProposalId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadTicket(pub u64);
 
-/// When a read may look at the state.
+/// The point at which a read may access the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grant {
-    /// Now, at the state as it is.
+    /// The read may access the current state immediately.
     Now,
-    /// When the ticket is confirmed, at the state as it is then.
+    /// The read must wait until the ticket is confirmed, and then uses the state at that time.
     Later(ReadTicket),
 }
 
@@ -90,13 +91,13 @@ pub enum Grant {
 #[derive(Debug, Clone)]
 pub struct Proposal {
     pub time: Time,
-    /// 0 if the command need not run exactly once.
+    /// The client session, or 0 if the command does not need exactly-once execution.
     pub session: SessionId,
     pub sequence: u64,
     pub command: Bytes,
 }
 
-/// Why a proposal was refused. It will not be applied.
+/// The reason why a proposal was refused. A refused proposal is never applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error("no such group on this host")]
@@ -119,7 +120,7 @@ pub struct Answer<E> {
 /// The role of this store's replica in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It leads, and has applied all entries of earlier terms.
+    /// The replica is the leader and has applied all entries of earlier terms.
     Leader {
         term: u64,
     },
@@ -134,11 +135,12 @@ pub enum Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Turn<E> {
     pub answers: Vec<Answer<E>>,
-    /// Leadership was lost: it is unknown here whether these proposals will be applied.
+    /// Proposals that were pending when leadership was lost. This store cannot tell whether they will be
+    /// applied.
     pub dropped: Vec<ProposalId>,
-    /// These reads may look now: the state is recent enough.
+    /// Reads that may run now, because the state is recent enough.
     pub confirmed: Vec<ReadTicket>,
-    /// Leadership was lost before these reads were confirmed.
+    /// Reads that were still unconfirmed when leadership was lost.
     pub lost: Vec<ReadTicket>,
     /// Roles that changed since the last turn.
     pub roles: Vec<(GroupId, Role)>,
@@ -164,12 +166,13 @@ pub struct GroupError {
     pub error: StorageError,
 }
 
-/// How far a follower is, as its leader knows.
+/// A follower's replication progress, as known to its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     pub store: StoreId,
     pub matched_index: u64,
-    /// Bytes of a snapshot that were sent, and how many it has; both 0 if none is on its way.
+    /// Bytes sent so far of the snapshot in transfer. Both this and `snapshot_total` are 0 if no snapshot is
+    /// being sent.
     pub snapshot_sent: u64,
     pub snapshot_total: u64,
 }
@@ -185,11 +188,11 @@ pub struct GroupStatus {
     pub applied_index: u64,
     pub committed_index: u64,
     pub snapshot_index: u64,
-    /// Bytes of log since the last snapshot, about.
+    /// Approximate size in bytes of the log since the last snapshot.
     pub log_bytes: u64,
     pub state_hash: StateHash,
     pub membership: Membership,
-    /// How far the other members are; empty unless this replica leads.
+    /// Replication progress of the other members. Empty unless this replica leads.
     pub progress: Vec<Progress>,
     pub asleep: bool,
 }
@@ -213,14 +216,14 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) wanted: BTreeMap<GroupId, Wanted>,
     pub(crate) peers: Peers,
     pub(crate) transfers: Transfers,
-    /// Groups that need a new snapshot, usually because their log has outgrown the last one. First come,
-    /// first served: the log of all groups is freed from its beginning.
+    /// Groups that need a new snapshot, usually because their log has outgrown the last one. They are served
+    /// in FIFO order, because the log that all groups share is freed from its beginning.
     pub(crate) outgrown: Queue,
-    /// Groups whose state is being replaced by that of a snapshot.
+    /// Groups whose state is being restored from a snapshot.
     pub(crate) restoring: BTreeMap<GroupId, Restore>,
     /// Groups whose rows are being deleted.
     pub(crate) discarding: BTreeMap<GroupId, Restoring>,
-    /// Snapshots that are not durable yet: the index of each.
+    /// The index of each snapshot that is not durable yet.
     pub(crate) taking: BTreeMap<GroupId, u64>,
     pub(crate) jobs: Jobs<M, S::Table>,
     pub(crate) starting: Starting,
@@ -239,7 +242,7 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) told: Told,
 }
 
-/// What the next [`Turn`] will report.
+/// Events that the next [`Turn`] will report.
 #[derive(Default)]
 pub(crate) struct Told {
     pub(crate) dropped: Vec<ProposalId>,
@@ -255,10 +258,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P> fmt::Debug for Replicas<M, L, S,
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Opens the groups in the log whose rows are checked, with that state or a rebuilt one (CO-4). The first
-    /// turns start the others, and apply the entries that the states lack.
+    /// Opens the groups in the log whose rows have been checked, using the stored state or a rebuilt one
+    /// (CO-4). The first turns start the remaining groups and apply any missing entries.
     ///
-    /// `machine_of` returns the machine of a group, or `None` if this host takes no part in such groups.
+    /// `machine_of` returns the state machine of a group, or `None` if this host takes no part in such
+    /// groups.
     pub fn open(
         options: ReplicasOptions,
         machine_of: impl Fn(GroupId) -> Option<M> + Send + 'static,
@@ -319,13 +323,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Groups whose state was rebuilt, at opening or because it differed from the leader's.
+    /// Returns the groups whose state was rebuilt, either on opening or because it differed from the
+    /// leader's.
     pub fn rebuilt(&self) -> &[GroupId] {
         &self.rebuilt
     }
 
-    /// Founds those groups that have this store among their first voters and that it knows nothing of, with
-    /// one write of the log.
+    /// Bootstraps the groups that list this store as an initial voter and that are unknown to it, in a single
+    /// log write.
     pub fn found(&mut self, groups: &[(GroupId, Vec<StoreId>)]) -> Result<(), GroupError> {
         let me = self.options.store;
         let mut founded = Vec::new();
@@ -353,13 +358,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Sets the members that a group should have, and those it is known to have. The group's leader makes the
-    /// changes; a replica that was removed without noticing is removed here.
+    /// Sets the desired and the known membership of a group. The group's leader makes the changes. If the
+    /// local replica was removed from the group without noticing, this call deletes it.
     pub fn want(&mut self, id: GroupId, wanted: Wanted) -> Result<(), GroupError> {
         let me = self.options.store;
         let removed = self.replicas.get(&id).is_some_and(|replica| {
-            // The others removed this replica: they have later members than it knows of, or it knows of its
-            // removal itself.
+            // The group removed this replica if the known membership is newer than the replica's own, or if
+            // the replica has seen its removal itself.
             let known_later = wanted.known.index > replica.membership().index;
             (known_later || (!replica.is_member() && wanted.known.index == replica.membership().index))
                 && !wanted.known.contains(me)
@@ -379,16 +384,16 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    // ---- looking ----
+    // ---- queries ----
 
-    /// The state of a group that this host leads, at least as recent as its last confirmed read. `None` if
-    /// this host does not lead it, or has not yet applied what earlier leaders committed.
+    /// Returns the state of a group that this host leads, at least as recent as its last confirmed read.
+    /// Returns `None` if this host does not lead it, or has not yet applied what earlier leaders committed.
     pub fn view(&self, id: GroupId) -> Option<&S::Table> {
         self.replicas.get(&id)?.leads().then(|| self.state.table(id))
     }
 
-    /// The state of a group as far as it is applied here, whether or not this host leads it. `None` also if
-    /// the replica waits for its first snapshot.
+    /// Returns the locally applied state of a group, whether or not this host leads it. Returns `None` if
+    /// there is no replica, or if it is waiting for its first snapshot.
     pub fn local_view(&self, id: GroupId) -> Option<&S::Table> {
         let replica = self.replicas.get(&id)?;
         (replica.applied.index > 0).then(|| self.state.table(id))
@@ -403,7 +408,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.replicas.get(&id).map_or(Role::Removed, Replica::role_now)
     }
 
-    /// Whether the next turn has something to do, or must look whether the snapshot store has done something.
+    /// Returns whether the next turn has work to do, or needs to poll the snapshot store.
     pub fn has_work(&self) -> bool {
         self.has_own_work()
             || !self.taking.is_empty()
@@ -411,7 +416,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             || self.transfers.has_work()
     }
 
-    /// Whether the only work is that of the snapshot store.
+    /// Returns whether the only outstanding work is in the snapshot store.
     pub fn awaits_snapshots(&self) -> bool {
         !self.has_own_work()
             && self.next_to_take().is_none()
@@ -464,12 +469,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.replicas.keys().copied()
     }
 
-    /// How far the wall clock here is ahead of the others', in nanoseconds.
+    /// Returns how far the local wall clock is ahead of the other stores' clocks, in nanoseconds.
     pub fn clock_offset(&self) -> i64 {
         self.peers.own_offset()
     }
 
-    /// The stores that share a group with this one, and from which nothing arrives.
+    /// Returns the stores that share a group with this one and have gone silent.
     pub fn unheard(&self) -> Vec<StoreId> {
         self.peers.silent().collect()
     }
@@ -495,13 +500,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         &self.log
     }
 
-    // ---- asking ----
+    // ---- requests ----
 
     /// Proposes a command. A later turn returns the answer.
     pub fn propose(&mut self, id: GroupId, proposal: Proposal) -> Result<ProposalId, ProposeError> {
         let replica = self.replicas.get(&id).ok_or(ProposeError::UnknownGroup)?;
-        // A wrong clock would drag the others' times along. So this host first hands leadership over, if
-        // another store can take it.
+        // A wrong clock would skew the timestamps of the other stores. This host therefore transfers
+        // leadership first, if another store can take it.
         let off = !self.clock_is_good && !self.peers.clock_is_good();
         if !replica.leads() || (off && self.successor(replica).is_some()) {
             return Err(ProposeError::NotLeader);
@@ -525,14 +530,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(proposal)
     }
 
-    /// Asks to read the state of a group so that the read misses nothing that was answered before (ReadIndex
-    /// and leases: Ongaro 2014, 6.4).
+    /// Requests a linearizable read of a group's state, which sees every write that was acknowledged before
+    /// (ReadIndex and leases: Ongaro 2014, 6.4).
     pub fn read(&mut self, id: GroupId, now: Now) -> Result<Grant, ProposeError> {
         let replica = self.replicas.get_mut(&id).ok_or(ProposeError::UnknownGroup)?;
         if !replica.leads() {
             return Err(ProposeError::NotLeader);
         }
-        // Followers may show entries that a job is still applying here.
+        // Followers may already expose entries that a job is still applying here.
         let is_leased = self.options.lease && replica.lease_holds(now.monotonic) && !self.jobs.is_behind(id);
         if replica.is_alone() || is_leased {
             return Ok(Grant::Now);
@@ -562,27 +567,26 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Requests snapshots because the logs of all groups together are too long, although none of them may be
-    /// too long by itself: one for every group whose log is large compared with its last snapshot. The logs
-    /// are `times` as long as they should be; the higher that is, the smaller a log that is worth a snapshot.
-    /// Returns the number of groups.
+    /// Requests a snapshot for every group whose log is large compared with its last snapshot. Used when the
+    /// logs of all groups together are too long, even if no single log is. `times` is the factor by which the
+    /// logs exceed their limit: the higher it is, the smaller the logs that get a snapshot. Returns the
+    /// number of groups.
     pub fn shorten_logs(&mut self, times: u64) -> u64 {
         self.request_snapshots(|replica, sending| replica.outgrown(SHORT_LOG_BYTES, times, sending))
     }
 
-    /// Requests snapshots because the disk is almost full: one for every group whose log may have removed
-    /// much of what its last snapshot still holds. Returns the number of groups.
+    /// Requests a snapshot for every group whose log may have deleted much of the data in its last snapshot.
+    /// Used when the disk is almost full. Returns the number of groups.
     pub fn renew_snapshots(&mut self) -> u64 {
         self.request_snapshots(|replica, sending| !sending && replica.may_have_shrunk())
     }
 
-    /// The disk may have room, so snapshots that could not be written for lack of space need not wait any
-    /// longer.
+    /// Retries the snapshots that failed for lack of space. Called when the disk may have free space again.
     pub fn retry_snapshots(&mut self) {
         self.request_snapshots(|replica, _| replica.failed_at.is_some());
     }
 
-    /// What is needed of the store's files.
+    /// Returns how much of the store's files is still needed.
     pub fn needs(&self) -> Needs {
         let all = || self.replicas.values();
         Needs {
@@ -595,7 +599,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// `of` also gets whether the group's snapshot is being sent.
+    /// Requests a snapshot for each replica that `of` selects. The second argument of `of` is whether the
+    /// group's snapshot is being sent.
     fn request_snapshots(&mut self, of: impl Fn(&Replica<M, L>, bool) -> bool) -> u64 {
         let replicas = self.replicas.values().filter(|replica| !self.is_taking(replica.id));
         let wanted = replicas.filter(|replica| of(replica, self.transfers.is_sending(replica.id)));
@@ -604,12 +609,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         wanted.len() as u64
     }
 
-    /// Why the last snapshot could not be taken; returned once.
+    /// Takes the error of the last failed snapshot. Each error is returned once.
     pub fn take_snapshot_failure(&mut self) -> Option<GroupError> {
         self.snapshot_failed.take()
     }
 
-    /// How many times a log was cut behind a snapshot, which leaves disk space to give back.
+    /// Returns how many times a log was truncated after a snapshot. Each truncation leaves disk space to
+    /// reclaim.
     pub fn truncations(&self) -> u64 {
         self.truncations
     }
@@ -628,7 +634,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.write_removal(id, hard, floor)
     }
 
-    /// Drops what is pending for a group, because it is opened again or removed.
+    /// Drops all pending work of a group that is being reopened or removed.
     pub(crate) fn forget(&mut self, id: GroupId) {
         self.dirty.remove(&id);
         self.awake.remove(&id);
@@ -653,7 +659,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             max_inflight_msgs: APPENDS_IN_FLIGHT,
             max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
             max_committed_size_per_ready: APPLY_BYTES_PER_TURN,
-            // Followers learn what is committed with the next entries or the next heartbeat.
+            // Followers learn the commit index from the next append or heartbeat.
             skip_bcast_commit: true,
             check_quorum: true,
             pre_vote: true,

@@ -1,8 +1,8 @@
-//! Replaces or deletes the state of a group, a step per turn, so that the other groups of the store go on
+//! Replaces or deletes the state of a group, one step per turn, so that the store's other groups keep running
 //! (CO-14).
 //!
-//! Every step stores an applied row of index 0, and only the last one that of the snapshot. No log continues
-//! a state of index 0, so after a crash the work begins again.
+//! Every step stores an applied row with index 0, and only the last step stores the snapshot's applied row. A
+//! state with index 0 cannot be continued from any log, so after a crash the work starts over.
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::table::after;
@@ -15,22 +15,23 @@ use crate::storage::{
     AppliedRow, GroupCommit, GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError,
 };
 
-/// Deletes the rows of a group, and then stores those of a snapshot, if there is one.
+/// An incremental job that deletes the rows of a group and then stores the rows of a snapshot, if there is
+/// one.
 pub(crate) struct Restoring {
-    /// The old rows before this key are deleted; `None` if all are.
+    /// The key up to which the old rows have been deleted, or `None` once all are deleted.
     deleted: Option<Vec<u8>>,
     snapshot: Option<SnapshotMeta>,
-    /// Where the next page of the snapshot begins.
+    /// The offset of the next snapshot page.
     at: u64,
     hash: StateHash,
 }
 
-/// A replica that takes in no messages until it has a new state.
+/// The restore in progress for one replica, which accepts no messages until it has its new state.
 pub(crate) struct Restore {
     /// `None` until the first step.
     restoring: Option<Restoring>,
-    /// The message that announced the leader's snapshot, for raft. Without one, the replica is opened again
-    /// from its own.
+    /// The message that announced the leader's snapshot, to be passed to raft. If `None`, the replica is
+    /// reopened from its own snapshot.
     announcement: Option<eraftpb::Message>,
 }
 
@@ -83,7 +84,7 @@ impl Restoring {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Begins to replace the state of a replica by that of its newest snapshot.
+    /// Begins to restore the state of a replica from its newest snapshot.
     pub(crate) fn restore(&mut self, id: GroupId, announcement: Option<eraftpb::Message>) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         replica.restoring = true;
@@ -91,14 +92,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.restoring.insert(id, Restore { restoring: None, announcement });
     }
 
-    /// One step for one of the replicas that get a new state.
+    /// Runs one step of a replica's restore.
     pub(crate) fn step_restore(&mut self, id: GroupId) -> Result<(), StorageError> {
         let (Some(replica), Some(restore)) = (self.replicas.get_mut(&id), self.restoring.get_mut(&id)) else {
             self.restoring.remove(&id);
             return Ok(());
         };
         if replica.node.has_ready() {
-            // Raft hands out what was committed before.
+            // Let raft first hand out the entries that were committed earlier.
             self.dirty.insert(id);
             return Ok(());
         }
@@ -134,7 +135,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.discarding.entry(id).or_insert_with(|| Restoring::new(None));
     }
 
-    /// One step for one of those groups.
+    /// Runs one step of deleting a discarded group's rows.
     pub(crate) fn step_discard(&mut self, id: GroupId) -> Result<(), StorageError> {
         if let Some(discarding) = self.discarding.get_mut(&id)
             && !self.state.is_congested(id)
@@ -145,8 +146,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Rebuilds a state that differs from the leader's, from snapshot and log. If the result differs again,
-    /// this build and the leader's do not agree, and the host stops.
+    /// Rebuilds a state that differs from the leader's, from snapshot and log. If the result still differs,
+    /// this build and the leader's build disagree, and the host stops.
     pub(crate) fn heal(&mut self, id: GroupId) -> Result<(), StorageError> {
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
         let index = std::mem::take(&mut replica.applied.index);

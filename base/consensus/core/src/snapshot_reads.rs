@@ -1,8 +1,9 @@
-//! Answers `ReadLog` for a snapshot: the rows of the durable one, a part at a time.
+//! Serves `ReadLog` requests for a snapshot by returning the rows of the durable snapshot, one part at a
+//! time.
 //!
-//! The store keeps nothing for a reader. The position in a reply says where the next part begins, and its tag
-//! shows whether it is of the snapshot that this store has now. So no request makes the store read at an
-//! offset that it has not given out.
+//! The store keeps no state per reader. The position in a reply says where the next part begins, and its tag
+//! shows whether it belongs to the store's current snapshot. A request therefore cannot make the store read
+//! at an offset that it did not hand out.
 
 use std::time::Duration;
 
@@ -15,26 +16,26 @@ use crate::log_reads::REPLY_BYTES;
 use crate::replicas::{GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
 
-/// After a snapshot has failed, readers cause another try at most this often.
+/// Minimum interval between snapshot attempts that readers trigger after a snapshot has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
-/// A part with this many bytes ends with its page. Other requests wait while it is read, which takes about a
-/// millisecond.
+/// Once a part has this many bytes, it ends with the current page. Other requests wait while a part is read,
+/// which takes about a millisecond.
 const PART_BYTES: usize = 256 << 10;
-/// Bytes of a row in a reply besides its key and value, at most.
+/// Upper bound on the encoding overhead of a row in a reply, in bytes.
 const ROW_BYTES: usize = 16;
 
-/// Where a part of a snapshot begins.
+/// The position at which a part of a snapshot begins.
 #[derive(Debug, Clone, Copy, Default)]
 struct Position {
     page: u64,
-    /// Within the page.
+    /// Index of the row within the page.
     row: u64,
-    /// Within the row's value.
+    /// Byte offset within the row's value.
     offset: u64,
 }
 
 impl Position {
-    /// Its three numbers, little-endian, and a hash of them and of `snapshot`.
+    /// Encodes the three fields in little-endian order, followed by a hash of them and of `snapshot`.
     fn encode(self, snapshot: &[u8]) -> Bytes {
         let numbers = [self.page, self.row, self.offset].map(u64::to_le_bytes).concat();
         let mut tag = StateHash::default();
@@ -42,7 +43,7 @@ impl Position {
         [&numbers[..], &tag.to_bytes()[..]].concat().into()
     }
 
-    /// `None` unless the bytes are a position in `snapshot`.
+    /// Decodes a position. Returns `None` unless the bytes encode a position in `snapshot`.
     fn decode(bytes: &[u8], snapshot: &[u8]) -> Option<Position> {
         let &[page, row, offset, ..] = bytes.as_chunks::<8>().0 else { return None };
         let [page, row, offset] = [page, row, offset].map(u64::from_le_bytes);
@@ -52,7 +53,7 @@ impl Position {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// `None`: the reader must wait for a new snapshot.
+    /// Returns the part of the snapshot at `cursor`, or `None` if the reader must wait for a new snapshot.
     pub(crate) fn snapshot_part(
         &mut self,
         id: GroupId,
@@ -70,11 +71,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(None) };
         match read {
             Ok(Some(part)) => return Ok(Some(part)),
-            // No snapshot can have an entry that is not applied.
+            // A new snapshot would not help, because the requested index is not applied yet.
             Ok(None) if cursor.index_min > replica.applied.index => return Ok(None),
             Ok(None) => {}
-            // The state has all that the file had. If the host stopped, the same reader would stop it again
-            // after each start.
+            // The state still holds all the data of the damaged file, so take a new snapshot. If the host
+            // stopped instead, the same reader would stop it again after each restart.
             Err(error) if error.is_damage() => {
                 replica.is_snapshot_damaged = true;
                 self.snapshot_failed = Some(GroupError { group: id, error });
@@ -103,7 +104,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         meta: &SnapshotMeta,
         position: &[u8],
     ) -> Result<pb::SnapshotPart, StorageError> {
-        // Two snapshots of one index may have other pages. The seed is another one after each start.
+        // Two snapshots at the same index may be paged differently, so include the seed, which changes at
+        // each start.
         let name = [self.options.store.0, self.options.seed, id.0.into(), meta.index, meta.term];
         let name = name.map(u64::to_le_bytes).concat();
         let known = Position::decode(position, &name);
@@ -119,7 +121,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(part)
     }
 
-    /// Adds at most about [`REPLY_BYTES`] of rows from `at` on. Returns where the next ones begin.
+    /// Appends up to about [`REPLY_BYTES`] of rows, starting at `at`. Returns the position of the next row.
     fn read_rows(
         &self,
         id: GroupId,

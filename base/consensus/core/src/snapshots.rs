@@ -1,5 +1,5 @@
-//! The host's work on snapshots, which their store does elsewhere: it takes those of its own groups, and
-//! installs those of other stores.
+//! The host's side of snapshot handling: taking snapshots of its own groups and installing snapshots from
+//! other stores. The snapshot store does the actual work in the background.
 
 use eggs_machine::Machine;
 use raft::Storage;
@@ -9,7 +9,7 @@ use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore,
 use crate::taking::Taking;
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// One step of installing a snapshot that was fetched, as the group's own.
+    /// Runs one step of installing a fetched snapshot as the group's own.
     pub(crate) fn step_install(&mut self) -> Result<(), GroupError> {
         let replicas = &self.replicas;
         let unfit = |group, (index, _): (u64, u64)| {
@@ -25,7 +25,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         };
         let me = self.options.store;
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
-        // One that is being taken here would come too late.
+        // Cancel any snapshot that is being taken locally, because this one supersedes it.
         self.snapshots.give_up(id);
         replica.node.mut_store().set_snapshot(meta.clone());
         replica.snapshot = Some(meta.clone());
@@ -43,10 +43,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Cuts the logs behind the snapshots that have become durable, and begins the next one.
+    /// Truncates the logs up to the snapshots that have become durable, and begins the next snapshot.
     pub(crate) fn step_snapshots(&mut self) -> Result<(), GroupError> {
         for (id, taken) in self.snapshots.taken() {
-            // If the replica was removed or opened again meanwhile, the snapshot does not concern it.
+            // Ignore the snapshot if the replica was removed or reopened in the meantime.
             let awaited = match (&taken, self.taking.get(&id)) {
                 (Ok(meta), Some(&index)) => meta.index == index,
                 (Err(_), index) => index.is_some(),
@@ -83,8 +83,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         next.filter(|_| self.snapshots.takes_more())
     }
 
-    /// A snapshot that cannot be written leaves the log as it is, and is tried again later. Only a wrong
-    /// state stops the host.
+    /// Handles the result of a snapshot step. If a snapshot cannot be written, the log stays as it is and the
+    /// snapshot is retried later. Only an error in the state stops the host.
     fn tolerate(&mut self, id: GroupId, result: Result<(), StorageError>) -> Result<(), GroupError> {
         match result {
             Err(error) if !error.is_of_state() => {
@@ -99,7 +99,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Returns false if the last snapshot is as new as the state.
+    /// Begins a snapshot. Returns false if the last snapshot is already as new as the state.
     fn begin_snapshot(&mut self, id: GroupId) -> Result<bool, StorageError> {
         self.outgrown.remove(id);
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(false) };
@@ -114,13 +114,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(true)
     }
 
-    /// Cuts the log behind a snapshot that is durable. The store keeps the entries that readers lack (CO-15).
+    /// Truncates the log up to a durable snapshot. The log store keeps the entries that readers still need
+    /// (CO-15).
     fn cut_log(&mut self, id: GroupId, meta: SnapshotMeta) -> Result<(), StorageError> {
         let (Some(start), Some(replica)) = (self.log_start(id), self.replicas.get_mut(&id)) else {
             return Ok(());
         };
         if replica.snapshot.as_ref().is_some_and(|newer| newer.index >= meta.index) {
-            // One of another store was installed meanwhile.
+            // A snapshot from another store was installed in the meantime.
             return Ok(());
         }
         self.truncations += 1;
@@ -143,7 +144,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         replica.node.mut_store().set_snapshot(meta.clone());
         replica.snapshot = Some(meta);
         if replica.is_raft_leader() && !replica.is_single() {
-            // A follower that waits for the snapshot answers, and then gets it.
+            // Ping the followers. A follower that is waiting for the snapshot replies, and is then sent it.
             replica.node.ping();
             self.dirty.insert(id);
         }

@@ -1,75 +1,77 @@
 //! Decides when a store's disk is full, how much ballast the store holds, and what it frees in which order
 //! (CO-13, ADR 0039).
 //!
-//! Every way to free space needs space first. So a store owns that space, as a file that it removes when the
-//! disk is full.
+//! Every way of freeing space needs some space first. A store therefore reserves that space in a ballast
+//! file, which it removes when the disk is full.
 
-/// A store adds data only while this much is free besides its ballast, because some writes are always on
-/// their way. All other amounts follow from this one.
+/// A store adds data only while this much space is free in addition to its ballast, because some writes are
+/// always in flight. All other thresholds derive from this one.
 const SPARE_BYTES: u64 = 64 << 20;
-/// The ballast is a quarter of what is spare and stored, for the log of removals and for new snapshots, but
-/// at most this much.
+/// Maximum size of the ballast. Below this limit, the ballast is a quarter of the spare and stored bytes, to
+/// leave space for logging removals and for new snapshots.
 const BALLAST_BYTES_MAX: u64 = 2 << 30;
-/// The state's file is replaced when it is this many times as long as the keys and values in it.
+/// The state file is replaced when it is this many times as large as the keys and values in it.
 pub const STATE_FACTOR: u64 = 8;
-/// A new file is up to this many times as long as they are.
+/// A newly copied state file is up to this many times as large as the keys and values in it.
 pub const COPY_FACTOR: u64 = 4;
-/// Freeing goes on for this many looks after the disk was tight. Snapshots and the log make room before the
-/// copy of the state is due, and that copy frees the most.
+/// Freeing continues for this many checks after the disk was last tight. Snapshots and the log rewrite free
+/// space before the state copy is due, and that copy frees the most.
 const LOOKS_AFTER_TIGHT: u8 = 10;
 
-/// A store's file system, in bytes.
+/// Space usage of a store's file system, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Disk {
     pub capacity: u64,
-    /// Includes the ballast that the store holds.
+    /// Free space, counting the store's ballast as free.
     pub free: u64,
-    /// The store's files, without the ballast.
+    /// Size of the store's files, excluding the ballast.
     pub stored: u64,
 }
 
 impl Disk {
-    /// Less on the small file systems that stores of earlier versions may have.
+    /// Returns the spare space to keep. The amount is lower on the small file systems that stores of earlier
+    /// versions may have.
     fn spare(self) -> u64 {
         SPARE_BYTES.min(self.capacity / 8).max(8)
     }
 
-    /// What only the log may use.
+    /// Returns the space that only the log may use.
     fn last_bytes(self) -> u64 {
         self.spare() / 8
     }
 
-    /// What the store holds unless the disk is full. It grows in steps, so that its file has few extents.
+    /// Returns the size of the ballast that the store holds unless the disk is full. The size grows in steps,
+    /// so that the file has few extents.
     pub fn ballast(self) -> u64 {
         BALLAST_BYTES_MAX.min((self.spare() + self.stored) / 4 / self.last_bytes() * self.last_bytes())
     }
 
-    /// Whether the store must do without ballast, and refuse what adds data. It takes a little more room to
-    /// end that.
+    /// Returns whether the store must release its ballast and refuse writes that add data. Leaving the full
+    /// state takes a little more free space than entering it.
     pub fn is_full(self, was_full: bool) -> bool {
         self.free < self.ballast() + self.spare() + if was_full { self.last_bytes() } else { 0 }
     }
 
-    /// Whether the store frees all it can. This begins before the disk is full, because it may be full for
-    /// another store on it.
+    /// Returns whether the store should free all the space it can. Freeing begins before the disk is full,
+    /// because the disk may already be full for another store that shares it.
     pub fn is_tight(self) -> bool {
         self.free < self.ballast() + 2 * self.spare()
     }
 
-    /// Whether `bytes` of state or snapshots may be written. They leave half of the ballast's space to what
-    /// `frees` space.
+    /// Returns whether `bytes` of state or snapshots may be written. Ordinary writes must leave half of the
+    /// ballast's space for writes that free space, for which `frees` is true.
     pub fn has_room(self, bytes: u64, frees: bool) -> bool {
         self.free >= bytes.saturating_add(if frees { self.last_bytes() } else { self.ballast() / 2 })
     }
 }
 
-/// What the replicas of a store need, whatever their files take.
+/// The space that the replicas of a store need, regardless of the actual size of their files.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Needs {
     pub snapshot_bytes: u64,
-    /// Of the entries after the snapshots.
+    /// Size of the log entries after the snapshots.
     pub log_bytes: u64,
-    /// Whether a log may have removed much of what its snapshot holds.
+    /// Whether some group's log may have deleted much of the data in its snapshot.
     pub has_shrunk: bool,
     pub is_taking_snapshots: bool,
     pub truncations: u64,
@@ -86,7 +88,8 @@ pub enum Remedy {
     RewriteLog,
     /// Replace the state by a copy of its rows.
     CopyState,
-    /// Remove the state, and open the store again. It answers nothing meanwhile, so this is the last resort.
+    /// Remove the state and reopen the store. The store serves no requests in the meantime, so this is the
+    /// last resort.
     RebuildState,
 }
 
@@ -94,28 +97,29 @@ pub enum Remedy {
 #[derive(Debug, Default)]
 pub struct Freeing {
     looks_left: u8,
-    /// The least that was free since snapshots were last retried.
+    /// The lowest free space seen since snapshots were last retried.
     least_free: Option<u64>,
     /// [`Needs::truncations`] at the last rewrite of the log, and at the last copy of the state.
     rewritten_at: Option<u64>,
     copied_at: Option<u64>,
-    /// The bytes of rows at the last rebuild, while the disk is tight.
+    /// Size of the rows in bytes at the last rebuild. Cleared once the disk is no longer tight.
     rebuilt_with: Option<u64>,
 }
 
 impl Freeing {
-    /// Whether there may be a next step although nothing is written.
+    /// Returns whether another step may become due even if nothing is written.
     pub fn goes_on(&self) -> bool {
         self.looks_left > 0
     }
 
-    /// The replicas were opened again, and count from 0.
+    /// Resets the recorded truncation counts. Called when the replicas are reopened and count from 0 again.
     pub fn forget_truncations(&mut self) {
         (self.rewritten_at, self.copied_at) = (None, None);
     }
 
-    /// The next step, once the log is not being rewritten. `log` and `state` are the bytes of their files.
-    /// Snapshots make the log unneeded, and both show how much of the state is needed.
+    /// Returns the next step. Must not be called while the log is being rewritten. `log` and `state` are the
+    /// sizes of their files in bytes. Snapshots make the log obsolete, and snapshots and log together show
+    /// how much of the state file is needed.
     pub fn next(&mut self, disk: Disk, needs: Needs, log: u64, state: u64) -> Option<Remedy> {
         if needs.is_taking_snapshots {
             return None;
@@ -134,7 +138,8 @@ impl Freeing {
         } else if !self.goes_on() {
             None
         } else if is_long && fits && std::mem::replace(&mut self.copied_at, now) != now {
-            // This comes first, because the next two steps are due again and again while anything is written.
+            // Copy the state first, because the next two steps keep becoming due as long as anything is
+            // written.
             Some(Remedy::CopyState)
         } else if log > 2 * needs.log_bytes + disk.last_bytes()
             && disk.free > held + needs.log_bytes + disk.last_bytes() / 8
@@ -148,7 +153,7 @@ impl Freeing {
             && disk.free < disk.ballast() + disk.spare() * 3 / 2
             && self.rebuilt_with.is_none_or(|before| rows < before / 2)
         {
-            // With so little, this store refuses, or a small one on the same disk does.
+            // Free space is so low that this store refuses writes, or a smaller store on the same disk does.
             self.rebuilt_with = Some(rows);
             Some(Remedy::RebuildState)
         } else {

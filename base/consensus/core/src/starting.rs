@@ -1,8 +1,9 @@
-//! Brings the groups of a store into service, a few at a time, and those first that callers wait for (CO-18).
+//! Brings the groups of a store into service, a few at a time, beginning with the groups that callers are
+//! waiting for (CO-18).
 //!
 //! The state store checks the rows of a group. If they are wrong or too old, they are rebuilt from the
-//! snapshot. Then the replica is opened, and applies its log. Until it is opened, it has no part in its
-//! group.
+//! snapshot. Then the replica is opened and applies its log. A replica takes no part in its group until it is
+//! opened.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,10 +13,10 @@ use crate::replicas::{GroupError, Replicas};
 use crate::restoring::Restoring;
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
-/// Groups begin while those under way have fewer bytes of snapshots and logs than this, so small ones do not
-/// wait for each other.
+/// More groups are started while the snapshots and logs of the starting groups total less than this, so that
+/// small groups do not wait for each other.
 const SMALL_BYTES: u64 = 16 << 20;
-/// Wanted groups begin until this many times the usual number are under way.
+/// Groups that callers are waiting for may start with this many times the usual concurrency.
 const WANTED_FACTOR: usize = 2;
 
 enum Stage {
@@ -32,12 +33,12 @@ struct Waiting {
     is_wanted: bool,
 }
 
-/// The groups that do not serve yet.
+/// The groups that are not in service yet.
 pub(crate) struct Starting {
-    /// The wanted ones come first.
+    /// Groups that have not begun to start. Groups that callers are waiting for come first.
     waiting: VecDeque<Waiting>,
     under_way: BTreeMap<GroupId, (Waiting, Stage)>,
-    /// How many large groups are under way at once.
+    /// How many large groups may start concurrently.
     at_once: usize,
 }
 
@@ -61,12 +62,12 @@ impl Starting {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Sets how many large groups may start at once.
+    /// Sets how many large groups may start concurrently.
     pub fn start_at_once(&mut self, groups: usize) {
         self.starting.at_once = groups.max(1);
     }
 
-    /// How many groups do not serve yet.
+    /// Returns the number of groups that are not in service yet.
     pub fn starting(&self) -> usize {
         self.starting.len()
     }
@@ -76,7 +77,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         under_way.contains_key(&id) || waiting.iter().any(|group| group.id == id)
     }
 
-    /// A caller waits for a group, so it starts before those that no caller waits for.
+    /// Marks a group as awaited by a caller, so that it starts before the other groups.
     pub fn start_first(&mut self, id: GroupId) {
         if let Some((group, _)) = self.starting.under_way.get_mut(&id) {
             group.is_wanted = true;
@@ -89,12 +90,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Opens a group that the log knows, or has it wait for its turn if its rows are not checked yet.
+    /// Opens a group that exists in the log, or queues it if its rows are not checked yet.
     pub(crate) fn start(&mut self, id: GroupId) -> Result<(), StorageError> {
         if self.state.is_checked(id) {
             return self.open_group(id, false);
         }
-        // Damage of the log is found now, before any group has a vote.
+        // This detects damage in the log now, before any group can vote.
         let bytes = self.stored_bytes(id)?;
         self.starting.waiting.push_back(Waiting { id, bytes, is_wanted: false });
         self.peers.set_starting(true);
@@ -110,7 +111,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.starting.may_begin() || self.starting.under_way.iter().any(can_go_on)
     }
 
-    /// One step for each group that can make one, but at most one page of a snapshot (CO-14).
+    /// Advances each starting group that can make progress by one step, restoring at most one snapshot page
+    /// in total (CO-14).
     pub(crate) fn step_starting(&mut self) -> Result<(), GroupError> {
         if self.starting.len() == 0 {
             return Ok(());
@@ -138,7 +140,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// `None`: the group serves.
+    /// Advances a starting group. Returns its next stage, or `None` once it is in service.
     fn next_stage(
         &mut self,
         id: GroupId,
@@ -167,7 +169,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(self.replicas.get(&id).map(|replica| Stage::CatchingUp(replica.node.raft.raft_log.committed)))
     }
 
-    /// A replica that is the only voter must also lead, which takes all of its log.
+    /// Returns whether a replica has applied its log up to `index`. A sole voter must also have become
+    /// leader, which requires applying its whole log.
     fn has_caught_up(&self, id: GroupId, index: u64) -> bool {
         self.replicas.get(&id).is_none_or(|replica| {
             let leads_soon = replica.is_alone() && replica.is_raft_leader() && !replica.leads_as_told();

@@ -13,8 +13,8 @@ use crate::taking::Taking;
 
 pub use eggs_proto::GroupId;
 
-/// Storage failed or holds something impossible. The host stops and answers nothing, unless only a snapshot
-/// could not be written.
+/// A storage failure, or invalid stored data. The host stops and serves no more requests, unless the error is
+/// only a failure to write a snapshot.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{what}")]
 pub struct StorageError {
@@ -30,18 +30,18 @@ enum Kind {
 }
 
 impl StorageError {
-    /// An error of the log or the snapshots, which are the truth.
+    /// Creates an error in the log or the snapshots, which are the source of truth.
     pub fn new(what: impl Into<String>) -> Self {
         StorageError { what: what.into(), kind: Kind::Truth }
     }
 
-    /// The log or the snapshots have lost something that was promised to others: the store must not take part
-    /// any more (CO-8).
+    /// Creates an error for a log or snapshot that has lost data acknowledged to other stores. The store must
+    /// no longer take part in its groups (CO-8).
     pub fn damaged(what: impl Into<String>) -> Self {
         StorageError { what: what.into(), kind: Kind::Lost }
     }
 
-    /// An error of the state, which can be rebuilt from log and snapshots.
+    /// Creates an error in the state, which can be rebuilt from the log and snapshots.
     pub fn of_state(what: impl Into<String>) -> Self {
         StorageError { what: what.into(), kind: Kind::State }
     }
@@ -69,22 +69,23 @@ impl From<TableError> for StorageError {
     }
 }
 
-/// What is durable of a group's log: entries `first..=last` (none when `last < first`).
+/// The durable state of a group's log, which holds entries `first..=last` (no entries if `last < first`).
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LogState {
     pub hard: HardState,
     pub first: u64,
     pub last: u64,
-    /// The voters that the group was founded with here; empty if it came here as a snapshot.
+    /// The initial voters if the group was bootstrapped on this store. Empty if the group arrived as a
+    /// snapshot.
     pub founding: Vec<StoreId>,
-    /// The replica was removed. What it promised in elections still holds.
+    /// Whether the replica was removed. Its votes in past elections remain binding.
     pub removed: bool,
-    /// Term and index up to which an earlier log of this replica may have acknowledged entries. Until this
-    /// log is as far, the replica has no say in elections (CO-8).
+    /// Term and index up to which an earlier log of this replica may have acknowledged entries. The replica
+    /// takes no part in elections until this log has reached that point (CO-8).
     pub floor: (u64, u64),
 }
 
-/// What one turn writes to a group's log. The entries replace all those from their first index on.
+/// One turn's write to a group's log. The entries replace all existing entries from their first index on.
 #[derive(Debug, Clone)]
 pub struct LogWrite {
     pub group: GroupId,
@@ -94,8 +95,8 @@ pub struct LogWrite {
 }
 
 impl LogWrite {
-    /// Whether the entries only extend a log that ends at index `last` and has a hard state of `term`. That
-    /// log is valid with them, also without the rest of the write.
+    /// Returns whether the entries only extend a log that ends at index `last` and whose hard state has term
+    /// `term`. Such a log stays valid if only the entries of the write are persisted.
     pub fn only_appends(&self, last: u64, term: u64) -> bool {
         self.change.is_none() && self.entries.iter().all(|entry| entry.index > last && entry.term <= term)
     }
@@ -104,7 +105,8 @@ impl LogWrite {
 /// A change of the log as a whole, made before the hard state and entries of the same write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogChange {
-    /// The log begins, with these voters. Before, the group had no log, or that of a removed replica.
+    /// Creates the log with these voters. Previously the group had either no log or the log of a removed
+    /// replica.
     Found(Vec<StoreId>),
     /// Removes all entries and the founding voters: the log continues after a snapshot, or its replica waits
     /// for one. The replica no longer counts as removed.
@@ -115,7 +117,7 @@ pub enum LogChange {
 
 /// The durable raft logs of all groups of a store.
 pub trait LogStore: Send + Sync + 'static {
-    /// All groups that anything was ever written for, also removed ones, in order.
+    /// Returns, in order, all groups for which anything was ever written, including removed groups.
     fn groups(&self) -> Result<Vec<GroupId>, StorageError>;
 
     /// `None` if nothing was ever written for this group.
@@ -130,7 +132,7 @@ pub trait LogStore: Send + Sync + 'static {
         max_bytes: u64,
     ) -> Result<Vec<Entry>, StorageError>;
 
-    /// As [`LogStore::entries`], for a range that is worth several threads.
+    /// Like [`LogStore::entries`], for a range that is large enough to read with several threads.
     fn many_entries(
         &self,
         group: GroupId,
@@ -141,15 +143,16 @@ pub trait LogStore: Send + Sync + 'static {
         self.entries(group, low, high, max_bytes)
     }
 
-    /// Writes everything with one fsync. It is durable when this returns. A crash or a failure leaves all of
-    /// it, or nothing but the entries of some writes that [only append](LogWrite::only_appends).
+    /// Writes everything with one fsync, and returns once it is durable. After a crash or failure, either
+    /// everything is persisted, or only the entries of some writes that
+    /// [only append](LogWrite::only_appends).
     fn write(&self, writes: Vec<LogWrite>) -> Result<(), StorageError>;
 
     /// Entries below `first` are no longer needed. Their removal need not be durable.
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError>;
 }
 
-/// How far the state of a group is. It changes together with the rows (CO-2).
+/// The log position up to which a group's state is applied. Updated atomically with the rows (CO-2).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AppliedRow {
     pub index: u64,
@@ -159,7 +162,7 @@ pub struct AppliedRow {
 }
 
 impl AppliedRow {
-    /// An encoded [`pb::AppliedRow`].
+    /// Encodes the row as a [`pb::AppliedRow`].
     pub fn to_bytes(&self) -> Vec<u8> {
         let row = pb::AppliedRow {
             index: self.index,
@@ -170,7 +173,7 @@ impl AppliedRow {
         row.encode_to_vec()
     }
 
-    /// `None` if the bytes are not such a row.
+    /// Decodes a row. Returns `None` if the bytes are invalid.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let row = pb::AppliedRow::decode_slice(bytes).ok()?;
         let hash = <[u8; 16]>::try_from(&row.hash[..]).ok()?;
@@ -187,19 +190,20 @@ pub struct GroupCommit {
     pub applied: AppliedRow,
 }
 
-/// The state of all groups. It can be rebuilt, so it need not be durable. But what the store holds of a group
-/// must be some earlier state of it, together with the applied row of that state.
+/// The state of all groups. The state can be rebuilt, so it need not be durable. However, whatever the store
+/// holds for a group must be a consistent earlier state, together with that state's applied row.
 pub trait StateStore {
-    /// A clone keeps the rows that the table has now.
+    /// The rows of one group. A clone is a snapshot of the table's current rows.
     type Table: Table + Clone + Send + 'static;
 
-    /// Begins to check the rows of a group. Calling it again does no harm.
+    /// Begins to check the rows of a group. This call is idempotent.
     fn check(&mut self, group: GroupId) -> Result<(), StorageError>;
 
-    /// Whether the check of a group has ended. Nothing else may be asked of a group before.
+    /// Returns whether the check of a group has finished. No other method may be called for the group before
+    /// then.
     fn is_checked(&self, group: GroupId) -> bool;
 
-    /// Whether so many changes of a group wait to be stored that further ones should wait, too.
+    /// Returns whether a group has so many unwritten changes that further changes should be held back.
     fn is_congested(&self, _group: GroupId) -> bool {
         false
     }
@@ -209,13 +213,14 @@ pub trait StateStore {
     /// `None` if there is no state of this group.
     fn applied(&self, group: GroupId) -> Result<Option<AppliedRow>, StorageError>;
 
-    /// Whether the check has compared the rows of a group with its applied row. If not, the host does.
+    /// Returns whether the check has verified the rows of a group against its applied row. If not, the host
+    /// verifies them.
     fn is_verified(&self, group: GroupId) -> bool;
 
     /// Makes all changes. After a crash, either all changes of a group are there or none (CO-2).
     fn commit(&mut self, commits: Vec<GroupCommit>) -> Result<(), StorageError>;
 
-    /// How many rows one commit should delete when all rows of a group go (CO-14).
+    /// Returns how many rows one commit should delete when all rows of a group are being deleted (CO-14).
     fn deletions_per_step(&self) -> usize {
         ROWS_PER_CHANGE
     }
@@ -244,26 +249,27 @@ pub struct Piece {
 pub trait SnapshotStore {
     fn latest(&self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError>;
 
-    /// A page of rows of the newest snapshot, in order, and where the next page begins (`None` after the
-    /// last); the first is at 0. Fails if any byte of the page is wrong.
+    /// Returns a page of rows of the newest snapshot, in order, and the offset of the next page (`None` after
+    /// the last page). The first page is at offset 0. Fails if any byte of the page is corrupt.
     fn page(&self, group: GroupId, at: u64) -> Result<(Vec<Row>, Option<u64>), StorageError>;
 
     /// Whether another snapshot can be begun while others are being taken.
     fn takes_more(&self) -> bool;
 
-    /// Begins to store a snapshot, in place of an unfinished one of its group. Once it is durable, it
-    /// replaces the one before. With up to `freeing_bytes` of keys and values it frees space, so it is worth
-    /// taking even on a full disk.
+    /// Begins to store a snapshot, superseding any unfinished snapshot of the same group. Once durable, it
+    /// replaces the previous snapshot. A snapshot with at most `freeing_bytes` of keys and values frees
+    /// space, so it is worth taking even on a full disk.
     fn take(&mut self, taking: Taking, freeing_bytes: u64) -> Result<(), StorageError>;
 
-    /// Makes the snapshot of a group fail, unless it is in place already.
+    /// Cancels the snapshot that is being taken of a group, unless it is already in place. The snapshot is
+    /// reported as failed.
     fn give_up(&mut self, group: GroupId);
 
     /// The snapshots that have ended since the last call: durable and in place, or failed.
     fn taken(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)>;
 
-    /// At most `max` stored bytes of the newest snapshot, from `offset` on; `None` if the newest is not that
-    /// of (index, term).
+    /// Returns at most `max` stored bytes of the newest snapshot, starting at `offset`. Returns `None` if the
+    /// newest snapshot is not at the given (index, term).
     fn piece(
         &self,
         group: GroupId,
@@ -286,13 +292,15 @@ pub trait SnapshotStore {
         bytes: &[u8],
     ) -> Result<(), StorageError>;
 
-    /// Verifies every byte that was received of (index, term), makes it durable as the group's newest
-    /// snapshot, and returns what it is. `None`: the work continues elsewhere, call again; only one can be
-    /// installed at a time. An error of the state: the bytes are not such a snapshot; they were deleted and
-    /// can be fetched again.
+    /// Verifies all received bytes of the snapshot at (index, term), makes it durable as the group's newest
+    /// snapshot, and returns its metadata. Only one snapshot can be installed at a time.
+    ///
+    /// Returns `None` if the work continues in the background, in which case the caller must call again. A
+    /// state error means that the bytes are not a valid snapshot. They have been deleted and can be fetched
+    /// again.
     fn install(&mut self, group: GroupId, at: (u64, u64)) -> Result<Option<SnapshotMeta>, StorageError>;
 
-    /// Removes everything of a group.
+    /// Removes all data of a group.
     fn remove(&mut self, group: GroupId) -> Result<(), StorageError>;
 }
 

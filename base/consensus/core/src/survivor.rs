@@ -1,9 +1,8 @@
-//! What one store has of a group that has lost its majority for good, and how the group continues with that
-//! alone.
+//! Recovery of a group that has permanently lost its majority, from the copy on a single surviving store.
 //!
-//! The group itself cannot decide it: the others might only be out of reach. So an operator decides, while
-//! the store is stopped. Its log gets entries that remove the lost members, and everything in it counts as
-//! decided. Entries that only the lost members had are gone.
+//! The group cannot make this decision itself, because the other members might only be unreachable. An
+//! operator makes it while the store is stopped. Entries that remove the lost members are appended to the
+//! store's log, and the whole log is treated as committed. Entries that only the lost members had are lost.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +16,15 @@ use crate::open::{FOUNDED, is_diverged};
 use crate::storage::{GroupId, LogChange, LogState, LogStore, LogWrite, SnapshotStore, StorageError};
 use crate::wanted::MembershipChange;
 
-/// Bytes of entries read at once.
+/// Bytes of entries read in one batch.
 const READ_BYTES: u64 = 4 << 20;
 
-/// A replica, as its log has it.
+/// A surviving replica, as recorded in its log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Survivor {
     pub group: GroupId,
-    /// As the last entry leaves it. Without voters, the replica waits for its first snapshot.
+    /// The membership after the last entry. If it has no voters, the replica is waiting for its first
+    /// snapshot.
     pub membership: Membership,
     /// Term and index of the last entry.
     pub term: u64,
@@ -35,24 +35,26 @@ pub struct Survivor {
     restarts: bool,
 }
 
-/// What becomes of a group when some members are lost for good.
+/// The situation of a group after some of its members are permanently lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
-    /// Enough voters are left, so it needs no help.
+    /// Enough voters are left, so the group needs no recovery.
     Lives,
     /// This store has the only copy that is left.
     Alone,
-    /// Too few voters are left, but these others are. One of them may have more than this one.
+    /// Too few voters are left, but these other stores are among them. One of them may have a longer log than
+    /// this store.
     Others(Vec<StoreId>),
-    /// This store has no vote in it, or has not caught up since it was added.
+    /// This store is not a voter of the group, or has not caught up since it was added.
     NoVote,
 }
 
 impl Survivor {
-    /// `None`: the log has no such group, or it was removed here.
+    /// Reads a replica from its log. Returns `None` if the log has no such group, or if the replica was
+    /// removed.
     ///
     /// # Errors
-    /// When log or snapshot cannot be read.
+    /// Fails if the log or the snapshot cannot be read.
     pub fn read(
         log: &impl LogStore,
         snapshots: &impl SnapshotStore,
@@ -81,11 +83,12 @@ impl Survivor {
         Ok(Some(Survivor { group, membership, term, index, hard, floor, restarts }))
     }
 
-    /// `me` is the store whose log it is.
+    /// Determines the group's situation if the stores in `lost` are gone. `me` is the store that this log
+    /// belongs to.
     pub fn fate(&self, me: StoreId, lost: &BTreeSet<StoreId>) -> Fate {
         let voters = &self.membership.voters;
         let left: Vec<StoreId> = voters.iter().copied().filter(|voter| !lost.contains(voter)).collect();
-        // CO-8: it may have promised or acknowledged what it does not have.
+        // CO-8: a replica below its floor may have promised or acknowledged entries that it no longer has.
         let has_a_say = (self.term, self.index) >= self.floor;
         if left.len() >= self.membership.quorum() {
             Fate::Lives
@@ -98,7 +101,8 @@ impl Survivor {
         }
     }
 
-    /// What makes the group continue without its lost members, beginning with `command`.
+    /// Builds the log write that removes the lost members. `command` becomes the group's first command after
+    /// that.
     fn without(
         &self,
         me: StoreId,
@@ -129,14 +133,15 @@ impl Survivor {
     }
 }
 
-/// Lets each of these groups continue without its lost members if `me` has the only copy that is left
-/// ([`Fate::Alone`]): all of them or none, durably. The first command of each is the one that `command`
-/// returns.
+/// Removes the lost members from each of these groups for which `me` has the only remaining copy
+/// ([`Fate::Alone`]). The change is durable and atomic across all groups. `command` returns the first command
+/// for each group.
 ///
-/// The lost stores must never be started again with what they had, because they would go on as the old group.
+/// The lost stores must never be started again with their old data, because they would continue as the old
+/// group.
 ///
 /// # Errors
-/// When the log cannot be written.
+/// Fails if the log cannot be written.
 pub fn go_on_alone(
     log: &impl LogStore,
     me: StoreId,

@@ -16,7 +16,7 @@ pub struct Taking {
     group: GroupId,
     meta: SnapshotMeta,
     table: Box<dyn Table + Send>,
-    /// The rows before this key were read; `None` if all were.
+    /// The key at which reading continues, or `None` once all rows have been read.
     cursor: Option<Vec<u8>>,
     hash: StateHash,
 }
@@ -28,7 +28,7 @@ impl fmt::Debug for Taking {
 }
 
 impl Taking {
-    /// `table` has the rows as of `applied`, and does not change.
+    /// Begins a snapshot. `table` must hold the rows as of `applied`, and must not change.
     pub fn new(group: GroupId, applied: AppliedRow, table: Box<dyn Table + Send>) -> Self {
         let AppliedRow { index, term, hash, membership } = applied;
         let meta = SnapshotMeta { index, term, hash, bytes: 0, membership };
@@ -39,15 +39,15 @@ impl Taking {
         self.group
     }
 
-    /// What the snapshot is, once all its rows were read.
+    /// Returns the snapshot's metadata once all its rows have been read.
     pub fn whole(&self) -> Option<&SnapshotMeta> {
         self.cursor.is_none().then_some(&self.meta)
     }
 
-    /// The next rows. The last page may be empty.
+    /// Returns the next page of rows. The last page may be empty.
     ///
     /// # Errors
-    /// Of the state: it cannot be read, or does not hold what was applied to it (CO-3).
+    /// Returns a state error if the state cannot be read, or does not match what was applied to it (CO-3).
     pub fn next_page(&mut self) -> Result<Vec<Row>, StorageError> {
         let Some(cursor) = &self.cursor else { return Ok(Vec::new()) };
         let rows = self.table.page(cursor, &[], PAGE_ROWS)?;

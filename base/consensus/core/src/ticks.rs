@@ -1,6 +1,6 @@
-//! When ticks pass: one after the other, or several at once while the host is idle.
+//! Schedules ticks: one at a time, or several in a batch while the host is idle.
 //!
-//! The driver supplies the time. It may begin anywhere, but never goes back.
+//! The driver supplies the time, which may start at any value but must be monotonic.
 
 use std::time::Duration;
 
@@ -9,26 +9,26 @@ use crate::replicas::TICK;
 /// The ticks of a [`Replicas`](crate::Replicas), for the code that drives it.
 #[derive(Debug, Clone, Copy)]
 pub struct Ticks {
-    /// When the next tick is due …
+    /// The time at which the next tick is due.
     next: Duration,
-    /// … and how many ticks pass with it: one, or more while the host is idle.
+    /// The number of ticks that will have passed at `next`: one, or more while the host is idle.
     left: u64,
 }
 
 impl Ticks {
-    /// The first tick is due after a whole [`TICK`].
+    /// Creates a schedule whose first tick is due after a whole [`TICK`].
     pub fn new(now: Duration) -> Ticks {
         Ticks { next: now + TICK, left: 1 }
     }
 
-    /// When the host should tick next.
+    /// Returns when the host should tick next.
     pub fn next(&self) -> Duration {
         self.next
     }
 
-    /// Takes the number of ticks that may pass at once
-    /// ([`Replicas::rest_ticks`](crate::Replicas::rest_ticks)). An idle period that has begun continues,
-    /// unless that is one.
+    /// Sets the number of ticks that may pass in one batch
+    /// ([`Replicas::rest_ticks`](crate::Replicas::rest_ticks)). An idle period that has already begun
+    /// continues, unless `ticks` is 1.
     pub fn plan(&mut self, ticks: u64) {
         match (self.left, ticks) {
             (1, 2..) => {
@@ -44,10 +44,10 @@ impl Ticks {
         }
     }
 
-    /// Returns the ticks that have passed in an idle period. Pass them to the host
-    /// ([`Replicas::pass`](crate::Replicas::pass)) before anything that came in meanwhile, because that is
-    /// newer. Otherwise a store that just spoke would seem silent, and a leader's lease would end too early.
-    /// The last tick is left to [`Replicas::tick`](crate::Replicas::tick).
+    /// Returns the number of ticks that have passed in an idle period. Give them to the host
+    /// ([`Replicas::pass`](crate::Replicas::pass)) before any messages that arrived in the meantime, because
+    /// those messages are newer. Otherwise a store that just sent a message would seem silent, and a leader's
+    /// lease would end too early. The last tick is left to [`Replicas::tick`](crate::Replicas::tick).
     pub fn gone_by(&mut self, now: Duration) -> u64 {
         let left = self.next.saturating_sub(now).as_nanos().div_ceil(TICK.as_nanos());
         let left = u64::try_from(left).unwrap_or(u64::MAX).clamp(1, self.left);

@@ -1,4 +1,5 @@
-//! Snapshots on their way between stores. The follower fetches them in pieces, as fast as the sender allows.
+//! Snapshot transfers between stores. The follower fetches a snapshot in pieces, as fast as the sender
+//! allows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,22 +14,22 @@ use crate::storage::{Piece, SnapshotMeta, SnapshotStore, StorageError};
 
 /// Bytes of one piece. It is small because heartbeats wait behind it.
 const PIECE_BYTES: usize = 256 << 10;
-/// Snapshots that are fetched at once; further ones wait.
+/// Maximum number of snapshots that are fetched concurrently. Further ones wait.
 const FETCHES_MAX: usize = 8;
-/// A piece that does not come is requested again after this many ticks …
+/// A piece that has not arrived after this many ticks is requested again.
 const ASK_AGAIN_TICKS: u64 = 20;
-/// … and a transfer is given up after this many ticks without news.
+/// A transfer is abandoned after this many ticks without progress.
 const GIVE_UP_TICKS: u64 = 100;
 
 /// A snapshot that this store fetches from another.
 struct Fetch {
     from: StoreId,
     at: (u64, u64),
-    /// Raft gets this once the snapshot is here.
+    /// The announcement, which is passed to raft once the snapshot has arrived.
     message: eraftpb::Message,
     offset: u64,
     total: u64,
-    /// 0 if nothing was requested yet.
+    /// The tick of the last request, or 0 if nothing was requested yet.
     asked_at: u64,
     heard_at: u64,
     complete: bool,
@@ -86,7 +87,7 @@ impl Transfers {
         self.installing.is_some()
     }
 
-    /// The leader says that this group needs its snapshot, so it will be fetched.
+    /// Schedules the fetch of a snapshot that the group's leader has announced.
     pub(crate) fn fetch(&mut self, group: GroupId, from: StoreId, message: eraftpb::Message, tick: u64) {
         let metadata = message.get_snapshot().get_metadata();
         let at = (metadata.index, metadata.term);
@@ -136,7 +137,7 @@ impl Transfers {
         Ok(())
     }
 
-    /// Takes in a piece.
+    /// Stores a received piece, and requests the next one.
     pub(crate) fn piece(
         &mut self,
         group: GroupId,
@@ -169,8 +170,8 @@ impl Transfers {
         Ok(())
     }
 
-    /// One step of making a fetched snapshot durable. Returns the group's new snapshot, and the message that
-    /// announced it. `unfit`: whether a group no longer needs its snapshot.
+    /// Runs one step of making a fetched snapshot durable. Returns the group's new snapshot, and the message
+    /// that announced it. `unfit` returns whether a group no longer needs its snapshot.
     pub(crate) fn install(
         &mut self,
         snapshots: &mut impl SnapshotStore,
@@ -205,8 +206,8 @@ impl Transfers {
             Err(error) => {
                 self.installing = None;
                 self.fetches.remove(&group);
-                // The bytes are not a snapshot, or the disk is full. The leader announces it again after a
-                // while.
+                // The bytes are not a valid snapshot, or the disk is full. The leader announces the snapshot
+                // again after a while.
                 Err(GroupError { group, error })
             }
         }
@@ -214,7 +215,7 @@ impl Transfers {
 
     // ---- sending ----
 
-    /// Raft has sent the message that makes the follower fetch the snapshot.
+    /// Records that raft has sent the message that makes the follower fetch the snapshot.
     pub(crate) fn announced(&mut self, group: GroupId, to: StoreId, tick: u64) {
         self.sendings.insert((group, to), Sending { sent: 0, total: 0, heard_at: tick });
     }
@@ -223,7 +224,7 @@ impl Transfers {
         self.sendings.range((group, StoreId(0))..=(group, StoreId(u64::MAX))).next().is_some()
     }
 
-    /// How many bytes were sent, and how many there are.
+    /// Returns the number of bytes sent and the total size of the snapshot.
     pub(crate) fn sent(&self, group: GroupId, to: StoreId) -> (u64, u64) {
         self.sendings.get(&(group, to)).map_or((0, 0), |sending| (sending.sent, sending.total))
     }
@@ -233,7 +234,7 @@ impl Transfers {
         self.sendings.retain(|&(group, to), _| still(group, to));
     }
 
-    /// Removes and returns the transfers without news for long.
+    /// Removes and returns the outgoing transfers that have timed out.
     pub(crate) fn given_up(&mut self, tick: u64) -> Vec<(GroupId, StoreId)> {
         let old = |sending: &Sending| tick.saturating_sub(sending.heard_at) >= GIVE_UP_TICKS;
         let given_up: Vec<_> =
@@ -242,7 +243,7 @@ impl Transfers {
         given_up
     }
 
-    /// A follower requests a piece. It is sent when the rate allows.
+    /// Queues a follower's request for a piece. The piece is sent when the rate limit allows.
     pub(crate) fn wanted(&mut self, to: StoreId, group: GroupId, at: (u64, u64), offset: u64, tick: u64) {
         if let Some(sending) = self.sendings.get_mut(&(group, to)) {
             sending.heard_at = tick;
@@ -255,7 +256,7 @@ impl Transfers {
         self.budget = self.bytes_per_tick;
     }
 
-    /// Sends what the rate allows. Returns the transfers whose snapshot is gone.
+    /// Sends as many pieces as the rate limit allows. Returns the transfers whose snapshot no longer exists.
     pub(crate) fn serve(
         &mut self,
         snapshots: &impl SnapshotStore,

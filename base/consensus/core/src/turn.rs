@@ -23,14 +23,15 @@ const ENTRY_OVERHEAD_BYTES: u64 = 48;
 
 type Appended = Vec<(GroupId, Vec<Entry>)>;
 
-/// A turn between its halves: what it has to write, and what is sent and applied after that.
+/// A turn whose first half has run. Holds the pending log writes, and the messages and entries that wait for
+/// them.
 #[must_use = "a turn that was begun has to be ended"]
 pub struct BegunTurn {
     dirty: BTreeSet<GroupId>,
     writes: Vec<LogWrite>,
-    /// The entries of each group that the log has got, once it was written.
+    /// The result of the log write, once it is done: the entries appended for each group.
     written: Option<Result<Appended, GroupError>>,
-    /// Each with the messages that must wait for the write.
+    /// Each group's `Ready`, with the messages that must wait for the write.
     readies: Vec<(GroupId, Ready, Vec<eraftpb::Message>)>,
     committed: Vec<(GroupId, Vec<Entry>)>,
     members_change: bool,
@@ -41,8 +42,8 @@ impl BegunTurn {
         !self.writes.is_empty()
     }
 
-    /// Writes the log of the replicas ahead of [`Replicas::end_turn`], which reports a failure. They can be
-    /// read meanwhile.
+    /// Performs the log write ahead of [`Replicas::end_turn`], which reports any failure. The replicas can be
+    /// read in the meantime.
     pub fn write(&mut self, log: &impl LogStore) {
         self.written.get_or_insert_with(|| write_log(log, std::mem::take(&mut self.writes)));
     }
@@ -55,7 +56,8 @@ impl fmt::Debug for BegunTurn {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// A whole turn: [`Replicas::begin_turn`] and [`Replicas::end_turn`], if no answers are sent in between.
+    /// Runs a whole turn, [`Replicas::begin_turn`] followed by [`Replicas::end_turn`], for callers that send
+    /// no answers in between.
     pub fn turn(
         &mut self,
         now: Now,
@@ -71,9 +73,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(turn)
     }
 
-    /// Sends what need not be durable here first. Then applies what was committed before, in the groups that
-    /// this store leads, so that its callers do not wait for the write of newer entries. Until
-    /// [`Replicas::end_turn`], the host accepts only reads.
+    /// Runs the first half of a turn. Sends the messages that need not wait for the local log write. Then
+    /// applies the entries that are already committed in the groups this store leads, so that their callers
+    /// do not wait for the write of newer entries. Until [`Replicas::end_turn`], the host accepts only reads.
     pub fn begin_turn(
         &mut self,
         now: Now,
@@ -107,7 +109,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let BegunTurn { dirty, writes, written, readies, mut committed, members_change: _ } = begun;
         let written = written.unwrap_or_else(|| write_log(&*self.log, writes))?;
         self.go_on_after_write(written, readies, &mut committed)?;
-        // The others need not wait until the entries are applied here.
+        // Send now, so that the other stores do not wait for the entries to be applied here.
         self.peers.flush(self.ticks, now, send);
         let answers = self.apply_rest(&dirty, committed)?;
         self.after_turn(dirty)?;
@@ -136,7 +138,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let mut members_change = false;
         let share = APPLY_BYTES_PER_TURN / dirty.len().max(1) as u64;
         for &id in &dirty {
-            // A group that starts reads these entries from the disk.
+            // A starting group reads these entries from disk, so limit its share.
             let share = if self.is_starting(id) { share.min(BACKLOG_BYTES) } else { share };
             let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.node.has_ready()) else {
                 continue;
@@ -147,7 +149,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             for state in ready.take_read_states() {
                 replica.read_confirmed(state.index, &state.request_ctx, self.options.lease);
             }
-            // A leader's entries are sent while its own disk works.
+            // A leader sends its entries in parallel with its own disk write.
             for message in ready.take_messages() {
                 post(&mut self.peers, &mut self.transfers, self.ticks, id, message);
             }
@@ -164,7 +166,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             // After a restart, raft finds out again what is committed: a new commit index alone is not worth
             // a write.
             if ready.must_sync() || !entries.is_empty() || change.is_some() {
-                // A log that begins again repeats what it has promised.
+                // A write that restarts the log must repeat the hard state.
                 let hard = hard.or_else(|| change.as_ref().map(|_| replica.node.store().hard().clone()));
                 writes.push(LogWrite { group: id, hard, entries, change });
             }
@@ -190,7 +192,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(BegunTurn { dirty, writes, written: None, readies, committed, members_change })
     }
 
-    /// Does what had to wait until the write was durable (CO-1).
+    /// Does the work that had to wait until the write was durable (CO-1).
     fn go_on_after_write(
         &mut self,
         written: Appended,
@@ -204,7 +206,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 restored.map_err(|error| GroupError { group: *id, error })?;
             }
         }
-        // Only after `restored`, which clears the log that these entries follow.
+        // This must come after `restored`, which clears the log that these entries follow.
         self.appended(written);
         let mut decided_now = Vec::new();
         for (id, ready, late) in readies {
@@ -244,7 +246,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn after_turn(&mut self, dirty: BTreeSet<GroupId>) -> Result<(), GroupError> {
         let mut diverged = Vec::new();
         for id in dirty {
-            // Raft would hand out the whole log of a group that starts, long before it can be applied.
+            // Otherwise raft would hand out the whole log of a starting group long before it can be applied.
             let awaits_job = self.jobs.is_behind(id) && self.is_starting(id);
             let Some(replica) = self.replicas.get_mut(&id) else { continue };
             reading_failed(id, replica)?;
@@ -263,7 +265,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                     self.unsettled.insert(id);
                 }
                 if replica.leader().is_none() {
-                    // A leader can learn from a late acknowledgement, in its sleep, that it leads no more.
+                    // A sleeping leader can learn from a late acknowledgement that it was deposed, so wake
+                    // the replica.
                     replica.busy();
                 }
                 self.awake.insert(id);
@@ -290,7 +293,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 }
 
-/// Fails if raft asked for entries that could not be read: what it has said since is wrong.
+/// Fails if raft asked for entries that could not be read, because raft's output since then is invalid.
 fn reading_failed<M: Machine, L: LogStore>(id: GroupId, replica: &Replica<M, L>) -> Result<(), GroupError> {
     replica.node.store().take_failure().map_or(Ok(()), |error| Err(GroupError { group: id, error }))
 }

@@ -1,9 +1,9 @@
-//! Where the replicas of each group are, and which of them leads: what the cluster map says, and what the
-//! replicas themselves have said since.
+//! Tracks the addresses of each group's replicas and its leader, based on the cluster map and on later
+//! replies from the replicas.
 //!
 //! An address that could not be reached is a *suspect* until it answers a request or a probe. If a leader is
-//! one, the other replicas are asked to pass requests on (CL-18). Probes run beside the requests, so no
-//! request pays for finding out that the fault is over.
+//! a suspect, the other replicas are asked to forward requests to it (CL-18). Probes run alongside the
+//! requests, so no request is delayed by checking whether the address has recovered.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,32 +16,33 @@ use eggs_proto::{GroupId, ShardId, StoreId, pb};
 
 use crate::search::Said;
 
-/// All groups: shards, coordinator, registry.
+/// The total number of groups: the shards, the coordinator and the registry.
 const GROUPS: usize = GroupId::SHUCKLE.0 as usize + 1;
-/// What a leader itself has said counts for more than a map of this much later: the registry learns of
-/// leaders from their heartbeats.
+/// A leader learned from a reply takes precedence over a map that was fetched up to this much later. The map
+/// lags because the registry learns of leaders from their heartbeats.
 const MAP_BEHIND: Duration = Duration::from_secs(3);
-/// The pause before each probe of a suspect. The port of a frozen process answers probes, so such a process
-/// is a suspect for this long.
+/// The pause before each probe of a suspect. The port of a frozen process still answers probes, so such a
+/// process is a suspect only for this long.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Stores of the registry that are asked while the map does not say which of them are in its group, or while
-/// those are away. Every host may have one, but a group has five replicas at most, and one or two more while
-/// they are replaced.
+/// Maximum number of registry stores to try when the map does not list the registry group's members, or when
+/// those members are unreachable. Every host may have a registry store, but a group has at most five
+/// replicas, plus one or two while replicas are being replaced.
 const REGISTRIES_MAX: usize = 16;
-/// Addresses that are remembered as unreachable, and as relays.
+/// Maximum number of addresses that are remembered as suspects, and as relays.
 const REMEMBERED_MAX: usize = 4096;
 
 /// Which replicas of a group can answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// The one that leads.
+    /// Only the leader can answer.
     Leader(GroupId),
-    /// Any one, about an instant in the past; the leader when it has not come that far.
+    /// Any replica can answer, because the request reads a past instant. The leader answers if the replica
+    /// has not reached that instant.
     Any(GroupId),
 }
 
 impl Target {
-    /// The replicas that can answer a shard's operation.
+    /// Returns which replicas can answer an operation on a shard.
     pub fn of(shard: ShardId, op: &shard_request::Op) -> Target {
         match op {
             shard_request::Op::Walk(walk) if walk.at != 0 => Target::Any(shard.into()),
@@ -58,39 +59,40 @@ impl Target {
     }
 }
 
-/// Where a group is.
+/// The addresses of a group's leader and members.
 #[derive(Debug, Clone, Default)]
 struct KnownGroup {
     leader: Option<Arc<str>>,
-    /// All stores that have a vote, the leader too.
+    /// All voting stores, including the leader.
     members: Vec<Arc<str>>,
 }
 
-/// What a process knows of the replicas that it asks. All times are of one even clock.
+/// A process's knowledge of the replicas that it sends requests to. All times come from one monotonic clock.
 #[derive(Debug, Clone)]
 pub struct Leaders {
     /// The registry's addresses in the settings.
     given: Vec<Arc<str>>,
     /// The addresses in the map.
     stores: BTreeMap<u64, Arc<str>>,
-    /// By group, from the map.
+    /// The leader and members of each group according to the map, indexed by group.
     groups: Vec<KnownGroup>,
-    /// The registry's live stores in the map, in its group or not.
+    /// The live registry stores in the map, whether or not they are members of the registry group.
     registries: Vec<Arc<str>>,
     /// When the map was fetched.
     mapped: Duration,
-    /// By group: the leader that a replica has named, and when.
+    /// The leader that a replica last reported and the time of that report, indexed by group.
     learned: Vec<Option<(Arc<str>, Duration)>>,
     /// Addresses that could not be reached, and when each is probed next.
     suspects: BTreeMap<Arc<str>, Duration>,
-    /// Addresses that have passed a request on, and when they last did.
+    /// Addresses that have forwarded a request, and when they last did.
     relays: BTreeMap<Arc<str>, Duration>,
-    /// Spreads reads of the past over the replicas.
+    /// Round-robin counter that spreads historical reads over the replicas.
     turn: usize,
 }
 
 impl Leaders {
-    /// `given` are addresses of the registry. `turn` is any number.
+    /// Creates an empty view. `given` holds the configured addresses of the registry. `turn` is an arbitrary
+    /// start value for the round-robin counter.
     pub fn new(given: &[String], turn: usize) -> Leaders {
         Leaders {
             given: given.iter().map(|address| address.as_str().into()).collect(),
@@ -105,7 +107,7 @@ impl Leaders {
         }
     }
 
-    /// Takes in a cluster map that was fetched now.
+    /// Updates the view from a cluster map that was just fetched.
     pub fn follow(&mut self, map: &pb::ClusterMapReply, now: Duration) {
         let mut stores = BTreeMap::<u64, Arc<str>>::new();
         self.registries.clear();
@@ -132,19 +134,19 @@ impl Leaders {
         self.mapped = now;
     }
 
-    /// The replicas of a group that the map names.
+    /// Returns the replicas of a group according to the map.
     pub fn members(&self, group: GroupId) -> &[Arc<str>] {
         self.groups.get(usize::from(group.0)).map_or(&[][..], |place| &place.members)
     }
 
-    /// Whether map or settings name an address for a group.
+    /// Returns whether the map or the settings list an address for a group.
     pub fn names(&self, group: GroupId, address: &Arc<str>) -> bool {
         let is_registry =
             group == GroupId::SHUCKLE && (self.given.contains(address) || self.registries.contains(address));
         is_registry || self.members(group).contains(address)
     }
 
-    /// The most likely leader; `None` if nothing is known of one.
+    /// Returns the most likely leader, or `None` if no leader is known.
     pub fn leader(&self, group: GroupId) -> Option<&Arc<str>> {
         let at = usize::from(group.0);
         let mapped = self.groups.get(at).and_then(|place| place.leader.as_ref());
@@ -155,20 +157,20 @@ impl Leaders {
         }
     }
 
-    /// Whether the leader of a group seems to be out of reach, so that other replicas should pass requests
-    /// on.
+    /// Returns whether the leader of a group seems unreachable, so that other replicas should forward
+    /// requests.
     pub(crate) fn needs_relay(&self, group: GroupId) -> bool {
         !self.suspects.is_empty() && self.leader(group).is_none_or(|leader| !self.is_trusted(leader))
     }
 
-    /// Where to ask, the likeliest first; suspects last.
+    /// Returns the addresses to try, with the most likely first and suspects last.
     pub(crate) fn places(&mut self, target: Target) -> Vec<Arc<str>> {
         let group = target.group();
         let mapped = self.groups.get(usize::from(group.0)).into_iter();
         let mapped = mapped.flat_map(|place| place.leader.iter().chain(&place.members));
-        // Only a member can lead the registry. The settings count all the same: the map may be old. If all
-        // members are away, it may be so old that others have replaced them, and any store of the registry
-        // can name those.
+        // Only a member can lead the registry, but the configured addresses are tried too, because the map
+        // may be stale. If all members are unreachable, they may have been replaced since the map was
+        // fetched, and any registry store can name their replacements.
         let are_away = !self.members(group).iter().any(|member| self.is_trusted(member));
         let others = if are_away { &self.registries[..] } else { &[][..] };
         let registries = self.given.iter().chain(others).filter(|_| group == GroupId::SHUCKLE);
@@ -184,20 +186,20 @@ impl Leaders {
             places[..=at].rotate_right(1);
         }
         if self.needs_relay(group) {
-            // The replica on the asker's own host is as cut off as the asker, so the last one that succeeded
-            // comes first.
+            // The replica on the client's own host is as cut off as the client, so try the most recent
+            // successful relay first.
             places.sort_by_key(|address| Reverse(self.relays.get(address)));
         }
         places.sort_by_key(|address| !self.is_trusted(address));
         places
     }
 
-    /// Whether an address is no suspect.
+    /// Returns whether an address is not a suspect.
     pub fn is_trusted(&self, address: &str) -> bool {
         !self.suspects.contains_key(address)
     }
 
-    /// The suspects that should be probed now.
+    /// Returns the suspects that are due for a probe, and schedules their next probe.
     pub(crate) fn take_probes(&mut self, now: Duration) -> Vec<Arc<str>> {
         let mut due = Vec::new();
         for (address, at) in self.suspects.iter_mut().filter(|(_, at)| **at <= now) {
@@ -207,12 +209,12 @@ impl Leaders {
         due
     }
 
-    /// A probe has reached the address.
+    /// Records that an address is reachable.
     pub fn reached(&mut self, address: &str) {
         self.suspects.remove(address);
     }
 
-    /// An address has answered.
+    /// Records that an address has answered a request.
     pub(crate) fn answered(&mut self, target: Target, address: &Arc<str>, now: Duration) {
         self.reached(address);
         if let Target::Leader(group) = target
@@ -222,24 +224,24 @@ impl Leaders {
         }
     }
 
-    /// An address has passed a request on, and `leader` has answered it.
+    /// Records that `relay` has forwarded a request, and that `leader` has answered it.
     pub(crate) fn passed(&mut self, group: GroupId, relay: &Arc<str>, leader: StoreId, now: Duration) {
         self.reached(relay);
         remember(&mut self.relays, relay, now);
-        // Without a map, the next request asks the relay who leads: that may be another store than the
-        // suspect by now.
+        // If the map lacks the leader's address, the next request asks the relay for it. By then the leader
+        // may no longer be the suspect.
         let leader = self.stores.get(&leader.0).unwrap_or(relay).clone();
         self.learn(group, &leader, now);
     }
 
-    /// An address has said this instead of an answer.
+    /// Records the outcome of an attempt that produced no answer.
     pub(crate) fn said(&mut self, group: GroupId, address: &Arc<str>, said: &Said, now: Duration) {
         if *said == Said::Gone {
             return remember(&mut self.suspects, address, now + PROBE_INTERVAL);
         }
         self.reached(address);
         match said {
-            // An address that the map does not name has to be asked first (CL-11).
+            // Do not record an address that is missing from the map until it has been tried (CL-11).
             Said::Elsewhere(Some(leader)) if self.names(group, leader) || !self.is_trusted(leader) => {
                 self.learn(group, leader, now);
             }
@@ -248,14 +250,14 @@ impl Leaders {
         }
     }
 
-    /// The address leads the group, as a replica has said.
+    /// Records that the address leads the group, according to a replica.
     pub fn learn(&mut self, group: GroupId, address: &Arc<str>, now: Duration) {
         if let Some(slot) = self.learned.get_mut(usize::from(group.0)) {
             *slot = Some((address.clone(), now));
         }
     }
 
-    /// The address does not lead the group after all.
+    /// Records that the address does not lead the group after all.
     fn forget(&mut self, group: GroupId, address: &Arc<str>) {
         if let Some(slot) = self.learned.get_mut(usize::from(group.0))
             && slot.as_ref().is_some_and(|(known, _)| known == address)
@@ -273,17 +275,17 @@ fn remember(addresses: &mut BTreeMap<Arc<str>, Duration>, address: &Arc<str>, at
 
 fn place(group: &pb::GroupPlace, stores: &BTreeMap<u64, Arc<str>>) -> KnownGroup {
     let address = |store: &u64| stores.get(store).cloned();
-    // Before its leader has said which stores are in it: those that should be.
+    // Until the leader has reported the group's voters, use the intended members.
     let lists = [&group.voters, &group.founding, &group.wanted];
     let voters = lists.into_iter().find(|list| !list.is_empty());
     let mut members: Vec<Arc<str>> =
         voters.into_iter().flatten().filter_map(address).take(MEMBERS_MAX).collect();
-    // The store that should lead is the likeliest, after the one that does.
+    // The preferred leader is the most likely candidate after the current leader.
     if let Some(at) = address(&group.preferred).and_then(|to_lead| members.iter().position(|m| *m == to_lead))
     {
         members.swap(0, at);
     }
-    // A store that is not heard of any more is as good a guess as any other.
+    // If the leader has stopped reporting, it is no more likely to lead than any other member.
     KnownGroup { leader: address(&group.leader).filter(|_| group.alive), members }
 }
 
@@ -299,7 +301,7 @@ mod tests {
         pb::StoreInfo { id, kind, address, alive, ..pb::StoreInfo::default() }
     }
 
-    /// What is known after a map with these groups, which was fetched at the first second.
+    /// Returns the view after a map with these groups was fetched at second 1.
     fn leaders(groups: Vec<pb::GroupPlace>) -> Leaders {
         use pb::StoreKind::{StoreShard, StoreShuckle};
         let stores = vec![
@@ -363,7 +365,7 @@ mod tests {
         assert_eq!(group(&mut leaders, GroupId::SHUCKLE.0), ["h50:1", "h60:1", "g:2"]);
         leaders.said(GroupId::SHUCKLE, &"h50:1".into(), &Said::Gone, SECOND);
         assert_eq!(group(&mut leaders, GroupId::SHUCKLE.0), ["h60:1", "g:2", "h50:1"]);
-        // A client that was idle for long finds none of the members that it knows.
+        // A client that was idle for a long time may find all the members that it knows unreachable.
         leaders.said(GroupId::SHUCKLE, &"h60:1".into(), &Said::Gone, SECOND);
         assert_eq!(group(&mut leaders, GroupId::SHUCKLE.0).len(), 3 + REGISTRIES_MAX);
     }
@@ -409,7 +411,7 @@ mod tests {
         leaders.reached("a:1");
         assert_eq!(group(&mut leaders, 7), ["a:1", "b:1"]);
         assert!(!leaders.needs_relay(seven));
-        // A host that was removed is not probed for ever.
+        // A host that was removed is not probed forever.
         leaders.said(seven, &"a:1".into(), &Said::Gone, SECOND);
         leaders.follow(&pb::ClusterMapReply::default(), SECOND);
         assert!(leaders.take_probes(9 * SECOND).is_empty());

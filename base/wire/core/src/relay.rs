@@ -1,9 +1,9 @@
-//! What a replica does for an asker that does not reach the leader (CL-18).
+//! Request forwarding, by which a replica helps a client that cannot reach the leader (CL-18).
 //!
-//! The replica first answers the request as it answers any other. So it checks version, cluster and caller,
-//! and answers by itself what any replica can answer. Only if that answer is "not the leader" does the
-//! request go on to the leader. The copy has the same session and sequence, so to the leader it is one more
-//! repetition (CL-10), and the replica keeps nothing that must survive.
+//! The replica first handles the request like any other: it checks version, cluster and caller, and answers
+//! whatever any replica can answer. The request is forwarded to the leader only if the result is "not the
+//! leader". The copy has the same session and sequence, so the leader sees it as one more retry (CL-10), and
+//! the replica keeps no durable state.
 
 use eggs_proto::pb::{crossdir_reply, registry_reply, shard_reply};
 use eggs_proto::{CrossdirError, GroupId, RegistryError, ServiceError, ShardError, ShardId, StoreId, pb};
@@ -13,21 +13,21 @@ pub trait Request: Clone {
     type Reply;
 
     fn header(&mut self) -> Option<&mut pb::RequestHeader>;
-    /// `None`: the request names no group that exists.
+    /// Returns the target group, or `None` if the request names no existing group.
     fn group(&self) -> Option<GroupId>;
     fn reply_header(reply: &mut Self::Reply) -> &mut Option<pb::ReplyHeader>;
-    /// Whether the replica has refused only because it does not lead.
+    /// Returns whether the replica refused the request only because it is not the leader.
     fn needs_leader(reply: &Self::Reply) -> bool;
 }
 
-/// Returns the group whose leader should get the request, if the asker wants it passed on. The request loses
-/// that wish, so it takes one hop at most.
+/// Returns the group whose leader should get the request, if the client asked for forwarding. Clears the
+/// forwarding flag, so that the request takes at most one hop.
 pub fn take_wish(request: &mut impl Request) -> Option<GroupId> {
     let is_wished = std::mem::take(&mut request.header()?.pass_on);
     request.group().filter(|_| is_wished)
 }
 
-/// The copy of a request for the leader.
+/// Returns the copy of a request to forward to the leader.
 pub fn onward<R: Request>(request: &R) -> R {
     let mut copy = request.clone();
     if let Some(header) = copy.header() {
@@ -36,7 +36,7 @@ pub fn onward<R: Request>(request: &R) -> R {
     copy
 }
 
-/// The leader's reply for the asker, which must not take this replica for the leader.
+/// Marks the leader's reply as forwarded, so that the client does not mistake this replica for the leader.
 pub fn back<R: Request>(mut reply: R::Reply, leader: StoreId) -> R::Reply {
     R::reply_header(&mut reply).get_or_insert_default().passed_to = leader.0;
     reply

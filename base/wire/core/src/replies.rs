@@ -1,6 +1,7 @@
-//! What the replies of the metadata services mean: an answer, or a reason to ask again.
+//! Classifies replies from the metadata services as either an answer or a reason to retry.
 //!
-//! `clock` is the client's, and `at` is the time by its even clock. A reply that says nothing gives `None`.
+//! `clock` is the client's clock, and `at` is the current time by its monotonic clock. A reply without a
+//! result yields `None`.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use eggs_proto::{CrossdirError, RegistryError, ServiceError, ShardError, Time, p
 
 use crate::ask::{Outcome, shortened};
 
-/// Errors with smaller codes are about the sender or the host, in all services, so any replica may give them.
-/// The others are about what was asked for, and only the leader gives them.
+/// In all services, errors with lower codes concern the sender or the host, so any replica may return them.
+/// Errors from this code on concern the requested operation, and only the leader returns them.
 const OF_THE_LEADER: u32 = 20;
 
-/// An answer, or a refusal that is one.
+/// A final result: either a successful reply or a definitive error.
 pub type Answer<A> = Result<A, pb::Error>;
 
 pub fn of_shard(
@@ -28,7 +29,7 @@ pub fn of_shard(
         answer => return Some(Outcome::Done(Ok(answer)).by(reply.header)),
     };
     let refusal = match ShardError::from_code(error.code) {
-        // This is about the shard, not about what was asked of it.
+        // These errors concern the shard itself, not the requested operation.
         Some(ShardError::NotLeader | ShardError::Busy) => refused::<ShardError>(error),
         Some(ShardError::ClockAhead) => disbelieved(&error, reply.header.as_ref(), clock, at),
         Some(ShardError::WrongCluster | ShardError::UnsupportedVersion) => refuses_all(error),
@@ -55,8 +56,8 @@ pub fn of_crossdir(
     Some(refusal.map(Err).by(reply.header))
 }
 
-/// Refusals are answers too, but not those of a replica that cannot know: another one may have a better
-/// answer.
+/// Classifies a reply from the registry. Errors are final too, unless they come from a replica that cannot
+/// know the answer, in which case another replica is tried.
 pub fn of_registry(
     reply: pb::RegistryReply,
     clock: &mut ClientClock,
@@ -68,7 +69,7 @@ pub fn of_registry(
         answer => return Some(Outcome::Done(Ok(answer)).by(reply.header)),
     };
     let refusal = match RegistryError::from_code(error.code) {
-        // It is starting: the others may not be.
+        // This replica is starting, but the others may be ready.
         Some(RegistryError::Busy) => Outcome::Elsewhere(None, shortened(&error.message)),
         Some(RegistryError::WrongCluster | RegistryError::UnsupportedVersion) => refuses_all(error),
         _ => refused::<RegistryError>(error),
@@ -76,8 +77,8 @@ pub fn of_registry(
     Some(refusal.map(Err).by(reply.header))
 }
 
-/// What a shard says to a step of the coordinator. Only a replica that cannot know sends it elsewhere: the
-/// driver deals with all other refusals, and also with a shard that is busy.
+/// Classifies a shard's reply to a step of the coordinator. Another replica is tried only if this one cannot
+/// know the answer. The driver handles all other errors, including a busy shard.
 pub fn of_step(answer: shard_reply::Result) -> Outcome<Answer<shard_reply::Result>> {
     let error = match answer {
         shard_reply::Result::Error(error) => error,
@@ -93,8 +94,8 @@ pub fn of_step(answer: shard_reply::Result) -> Outcome<Answer<shard_reply::Resul
     refusal.map(Err)
 }
 
-/// What a refusal of the registry means to a daemon. The daemon soon makes a new request, so it never waits
-/// for a replica that is busy.
+/// Classifies a registry error for a daemon. A daemon soon sends a new request anyway, so it never waits for
+/// a busy replica.
 pub fn refused_by_registry(error: pb::Error) -> Outcome<pb::Error> {
     match RegistryError::from_code(error.code) {
         // Another replica may lead by now.
@@ -114,12 +115,13 @@ fn refused<E: ServiceError>(error: pb::Error) -> Outcome<pb::Error> {
     Outcome::of_refusal::<E>(error).unwrap_or_else(settled)
 }
 
-/// The refusal is the answer.
+/// Treats the error as the final answer.
 fn settled(error: pb::Error) -> Outcome<pb::Error> {
     if error.code < OF_THE_LEADER { Outcome::Refused(error) } else { Outcome::Done(error) }
 }
 
-/// The replica belongs to another cluster, or is of another version. The others may not be.
+/// Treats the replica as unusable, because it belongs to another cluster or runs another version. The other
+/// replicas may still be usable.
 fn refuses_all(error: pb::Error) -> Outcome<pb::Error> {
     let words = shortened(&error.message);
     Outcome::Hopeless(error, words)
@@ -131,7 +133,8 @@ fn observe(header: Option<&pb::ReplyHeader>, clock: &mut ClientClock, at: Durati
     }
 }
 
-/// The server does not believe the time that the client got from another one, so the client forgets it.
+/// Handles a server's rejection of a time that the client learned from another server. The client forgets
+/// that time and retries.
 fn disbelieved(
     error: &pb::Error,
     header: Option<&pb::ReplyHeader>,
@@ -211,7 +214,7 @@ mod tests {
         assert!(matches!(refused(RegistryError::Busy), Outcome::Elsewhere(None, _)));
         assert!(matches!(refused(RegistryError::WrongCluster), Outcome::Hopeless(..)));
         assert!(matches!(refused(RegistryError::Unauthorized), Outcome::Hopeless(..)));
-        // The leader has said it. Asking it again later helps.
+        // This error comes from the leader, and retrying there later can succeed.
         assert!(matches!(refused(RegistryError::MayStillRun), Outcome::Done(_)));
     }
 }

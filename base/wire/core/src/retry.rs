@@ -1,10 +1,10 @@
-//! How long to wait before asking again.
+//! Backoff between retries.
 
 use std::time::Duration;
 
 /// First pause: about one round trip with an fsync in it.
 pub const PAUSE_MIN: Duration = Duration::from_millis(4);
-/// Longest pause, so that a daemon that is back, or a new leader, is found within this time.
+/// Longest pause, so that a restarted daemon or a new leader is found within this time.
 pub const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Exponential backoff with jitter ("equal jitter": half of the pause is fixed, half random), so that many
@@ -23,7 +23,7 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Pauses that double from the first to the longest.
+    /// Creates a backoff whose pauses double from `first` up to `longest`.
     pub fn between(first: Duration, longest: Duration) -> Backoff {
         Backoff { first, longest, attempts: 0 }
     }

@@ -1,10 +1,10 @@
-//! Which replica to ask next: the search for the one replica of a group that can answer.
+//! Decides which replica to try next, in the search for the replica of a group that can answer.
 //!
-//! A request first goes to the replica that probably leads. A replica that does not lead names the leader if
-//! it knows it (a *hint*), and one that is gone says nothing. The search goes round the replicas until one
-//! answers, follows hints at once, and asks another replica while the first is silent. So the same request,
-//! with the same session and sequence, may be on its way to several (CL-10), and the first answer counts.
-//! There is no clock: `now` is an argument, by any clock that runs evenly.
+//! A request first goes to the most likely leader. A replica that does not lead names the leader if it knows
+//! it (a *hint*), and a dead replica does not reply. The search cycles through the replicas until one
+//! answers, follows hints immediately, and tries another replica while the first is silent. The same request,
+//! with the same session and sequence, may therefore be in flight to several replicas (CL-10), and the first
+//! answer wins. The module reads no clock: `now` is an argument, and may come from any monotonic clock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,41 +12,41 @@ use std::time::Duration;
 
 use crate::retry::Backoff;
 
-/// At most this many addresses that the map does not name are asked in a round: hints may be newer than the
-/// map, and may lie.
+/// Maximum number of addresses outside the map that are tried in a round. Hints may be newer than the map,
+/// but may also be wrong.
 pub const STRANGERS_MAX: usize = 3;
-/// A replica that did not lead may have been elected since. A search that asks one by one asks it again if
-/// another one names it, at most this many times in a round: two that know nothing may name each other. Other
-/// searches soon begin a new round anyway.
+/// Maximum number of times per round that a sequential search retries a follower because another replica
+/// names it as leader. The follower may have been elected since, but two uninformed replicas may also name
+/// each other. Other searches soon begin a new round anyway.
 pub const NAMED_AGAIN_MAX: u32 = 4;
-/// After its patience with one that is silent, a search asks the others this many times in as long again: who
-/// leads may change any moment.
+/// Once a replica has been silent for the `patience` interval, the other replicas are polled this many times
+/// per further interval, because the leader may change at any moment.
 const ASKED_AGAIN: u32 = 2;
-/// Of answers "later" in a row from one place, every so many sends the search to the others too: who is about
-/// to stop says "later" until it is gone.
+/// After this many "later" replies, the search tries the other replicas too, because a replica that is
+/// shutting down replies "later" until it is gone.
 const LATER_ROUND: u32 = 4;
 
-/// What to do now.
+/// The next action in a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Send the request there, and pass the outcome to [`Search::said`].
+    /// Send the request to this address, and pass the outcome to [`Search::said`].
     Ask(Arc<str>),
-    /// Ask again at this instant, or after a call of [`Search::said`].
+    /// Poll the search again at this instant, or after a call to [`Search::said`].
     Wait(Duration),
-    /// As `Wait`, but every replica has been asked, so the map may be old.
+    /// Like `Wait`, but every replica has been tried, so the map may be stale.
     Pause(Duration),
 }
 
-/// What came of asking a replica, if it was not the answer.
+/// The outcome of an attempt that produced no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Said {
-    /// It does not lead, and names the leader if it knows it.
+    /// The replica is not the leader. Carries the leader's address if the replica knows it.
     Elsewhere(Option<Arc<str>>),
-    /// It leads, but cannot answer now: queues are full, or work is in progress.
+    /// The replica leads, but cannot answer now because its queues are full or work is in progress.
     Later,
-    /// It leads and makes progress, so no other replica would do better.
+    /// The replica leads and is making progress, so no other replica would do better.
     Overloaded,
-    /// It could not be reached, or the connection broke.
+    /// The replica could not be reached, or the connection broke.
     Gone,
 }
 
@@ -57,23 +57,25 @@ struct Asked {
     at: Duration,
 }
 
-/// The way of one request through the replicas of a group (CL-11, CL-12).
+/// The state of one request's search through the replicas of a group (CL-11, CL-12).
 #[derive(Debug)]
 pub struct Search {
-    /// A silent place is waited for this long before another one is asked.
+    /// How long to wait for a silent replica before trying another one.
     patience: Duration,
-    /// Every place is waited for until its attempt ends, even one that was unreachable just now.
+    /// Whether each attempt runs to completion before the next begins, even for a replica that was recently
+    /// unreachable.
     one_by_one: bool,
     in_flight: Vec<Asked>,
-    /// Asked in this round.
+    /// The replicas that were tried in this round.
     round: BTreeSet<Arc<str>>,
-    /// Those of them that have said that they do not lead.
+    /// The replicas that replied in this round that they are not the leader.
     followers: BTreeSet<Arc<str>>,
-    /// How many of them were asked again in this round.
+    /// How many followers were retried in this round.
     named_again: u32,
     hint: Option<Arc<str>>,
     strangers: usize,
-    /// Somebody said in this round that it knows of no leader: an election is on.
+    /// Whether a replica replied in this round that it knows of no leader, which means that an election is in
+    /// progress.
     electing: bool,
     later: u32,
     wake: Duration,
@@ -81,8 +83,8 @@ pub struct Search {
 }
 
 impl Search {
-    /// A silent place is waited for this long before another one is asked. There is a pause when all were
-    /// asked.
+    /// Creates a search that waits `patience` for a silent replica before trying another one. The search
+    /// pauses after all replicas have been tried.
     pub fn new(patience: Duration, backoff: Backoff) -> Search {
         Search {
             patience,
@@ -100,13 +102,14 @@ impl Search {
         }
     }
 
-    /// Never asks a place while another one is silent. So each attempt needs a limit of its own.
+    /// Creates a sequential search, which never tries a replica while another attempt is pending. Each
+    /// attempt therefore needs its own timeout.
     pub fn one_by_one(backoff: Backoff) -> Search {
         Search { one_by_one: true, ..Search::new(Duration::MAX, backoff) }
     }
 
-    /// `places` are the replicas, the most likely first. `trusted` says whether an address was not
-    /// unreachable just now.
+    /// Returns the next action. `places` lists the replicas, the most likely leader first. `trusted` returns
+    /// false for an address that was recently unreachable.
     pub fn next(
         &mut self,
         places: &[Arc<str>],
@@ -139,19 +142,20 @@ impl Search {
         Next::Pause(self.wake)
     }
 
-    /// The replicas that did not lead are asked once more in this round, because the request has changed.
+    /// Allows the followers to be tried once more in this round, because the request has changed.
     pub fn ask_followers_again(&mut self) {
         let followers = std::mem::take(&mut self.followers);
         self.round.retain(|place| !followers.contains(place));
     }
 
-    /// Until then, [`Search::next`] only says to wait.
+    /// Returns the instant until which [`Search::next`] only says to wait.
     pub fn wake(&self) -> Duration {
         self.wake
     }
 
-    /// Where a hint leads, or else the first that was not asked in this round. A hint to a place that was
-    /// unreachable just now waits for the others: followers name a dead leader until they have elected.
+    /// Chooses the hinted address, or else the first one that was not tried in this round. A hint to a
+    /// recently unreachable address is tried after the others, because followers keep naming a dead leader
+    /// until they have elected a new one.
     fn choose(&mut self, places: &[Arc<str>], trusted: &impl Fn(&str) -> bool) -> Option<Arc<str>> {
         let fresh = places.iter().find(|place| self.is_fresh(place)).cloned();
         let hint = self.hint.take().filter(|hint| self.is_fresh(hint) || self.may_lead_by_now(hint));
@@ -178,7 +182,7 @@ impl Search {
         !self.round.contains(place) && !self.is_in_flight(place)
     }
 
-    /// Whether a replica that did not lead is worth another request, now that another one names it.
+    /// Returns whether a follower is worth retrying, now that another replica names it as leader.
     fn may_lead_by_now(&self, place: &Arc<str>) -> bool {
         self.one_by_one && self.named_again < NAMED_AGAIN_MAX && self.followers.contains(place)
     }
@@ -195,13 +199,13 @@ impl Search {
         self.electing = false;
     }
 
-    /// What came of asking `address`.
+    /// Records the outcome of the attempt on `address`.
     pub fn said(&mut self, address: &str, said: Said, now: Duration, entropy: u64) {
         self.in_flight.retain(|asked| &*asked.address != address);
         self.followers.remove(address);
         match said {
             Said::Elsewhere(Some(hint)) if self.is_waited_for(&hint) => {
-                // The one that is silent leads, as far as is known here: wait for it.
+                // The hint names a replica whose reply is still pending, so keep waiting for it.
                 self.begin_round();
                 self.wake = now.saturating_add(self.patience / ASKED_AGAIN);
             }
@@ -231,7 +235,7 @@ impl Search {
         self.in_flight.iter().any(|asked| asked.trusted && &*asked.address == place)
     }
 
-    /// The replicas that were asked and have not said anything yet, and for how long.
+    /// Returns the replicas that have not replied yet, and how long each has been silent.
     pub fn silent(&self, now: Duration) -> impl Iterator<Item = (&Arc<str>, Duration)> {
         self.in_flight.iter().map(move |asked| (&asked.address, now.saturating_sub(asked.at)))
     }

@@ -1,4 +1,4 @@
-//! What a client sees of a file: attributes and bytes, and what opens, closes and locks do to them.
+//! A client's view of a file's attributes and contents, and how opens, closes and locks affect it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{Attributes, Lock, Op, Preset};
 const LOCKS_MAX: usize = 10_000;
 
 impl World {
-    /// The attributes that the client sees of the file of the call.
+    /// Returns the attributes of the call's file as the client sees them.
     pub fn stat(&mut self, call: &Call<'_>, truth: Attributes) -> Attributes {
         let Some((change, seen)) = self.behind(call, &truth).filter(|(_, seen)| *seen != truth) else {
             return truth;
@@ -24,8 +24,8 @@ impl World {
         if self.stays_behind(call, &change, &answer, "attributes") { seen } else { truth }
     }
 
-    /// The bytes that the client reads when it asks for `size` from `offset` on. The backing has `truth`
-    /// there.
+    /// Returns the bytes that the client sees when it reads `size` bytes at `offset`. `truth` holds the
+    /// backing's bytes for that range.
     pub fn read(
         &mut self,
         call: &Call<'_>,
@@ -46,7 +46,8 @@ impl World {
         if seen != truth && self.stays_behind(call, &change, &answer, "contents") { seen } else { truth }
     }
 
-    /// Where an append goes. NFS has no append: its client writes at the end that it knows.
+    /// Returns the offset at which an append is written. NFS has no append operation, so its client writes at
+    /// the last end of file that it knows.
     pub fn end(&mut self, call: &Call<'_>, truth: &Attributes) -> u64 {
         if self.preset(call).is_nfs()
             && let Some((change, seen)) = self.behind(call, truth).filter(|(_, seen)| seen.size != truth.size)
@@ -62,13 +63,13 @@ impl World {
         truth.size
     }
 
-    /// Whether [`World::file_changed`] wants the `size` bytes that a call is about to overwrite.
+    /// Returns whether [`World::file_changed`] needs the `size` bytes that a call is about to overwrite.
     pub fn wants_former(&self, call: &Call<'_>, size: u64) -> bool {
         self.may_be_missed(call) && size <= self.former_bytes_max as u64
     }
 
-    /// Notes that a call has changed attributes or contents of its file. Without `overwritten`, all clients
-    /// see the change at once.
+    /// Records that a call has changed the attributes or contents of its file. If `overwritten` is `None`,
+    /// all clients see the change immediately.
     pub fn file_changed(&mut self, call: &Call<'_>, former: Attributes, overwritten: Option<Overwritten>) {
         if !self.may_be_missed(call) {
             return;
@@ -108,7 +109,7 @@ impl World {
         }
     }
 
-    /// A lock that keeps the client from getting `wanted`.
+    /// Returns a lock that prevents the client from getting `wanted`, if there is one.
     pub fn conflict(&mut self, call: &Call<'_>, wanted: Lock) -> Option<Lock> {
         let is_local = |client| self.knobs(client).preset == Preset::NfsNolock && self.is_covered(call);
         let is_unknown =
@@ -131,13 +132,14 @@ impl World {
         has_room
     }
 
-    /// Takes a range out of the locks of its owner.
+    /// Unlocks a range for its owner.
     pub fn unlock(&mut self, call: &Call<'_>, range: Lock) {
         self.flush(call);
         self.locks.clear(call.file, range);
     }
 
-    /// A descriptor was closed, or an open file released: the locks that end with it are given up.
+    /// Handles the close of a descriptor or the release of an open file, by releasing the locks that `ends`
+    /// selects.
     pub fn closed(&mut self, call: &Call<'_>, ends: impl Fn(&Lock) -> bool) {
         self.flush(call);
         self.locks.remove(call.file, ends);
@@ -151,19 +153,19 @@ impl World {
         if self.is_covered(call) { self.knobs(call.client).write_delay } else { Duration::ZERO }
     }
 
-    /// Whether another client may not see at once what this call does to its file.
+    /// Returns whether another client might not see this call's change to its file immediately.
     fn may_be_missed(&self, call: &Call<'_>) -> bool {
         let is_watched = self.past.is_watched(&(call.file, Part::File), call.client, call.now);
         self.clients.len() > 1 && (is_watched || !self.write_delay(call).is_zero())
     }
 
-    /// Looks at the file of the call. Returns the first change that the client has not seen, and the
-    /// attributes before it.
+    /// Revalidates the call's file. Returns the first change that the client has not seen, and the attributes
+    /// before that change.
     fn behind(&mut self, call: &Call<'_>, truth: &Attributes) -> Option<(Change, Attributes)> {
         let knobs = self.knobs(call.client);
         let subject = (call.file, Part::File);
         let ttl = if truth.is_directory() { knobs.directory_ttl } else { knobs.file_ttl };
-        // A program that sees a new time of a directory may rely on a new listing.
+        // A program that sees a directory's timestamp change may expect a fresh listing.
         if self.look(call, &subject, ttl) && truth.is_directory() {
             self.refresh_directory(call, call.file);
         }

@@ -1,4 +1,5 @@
-//! Why a call fails that would succeed on a disk: injected errors, and files that are gone or must stay.
+//! Failures of calls that would succeed on a local disk: injected errors, and files that were removed or must
+//! be kept.
 
 use super::{Call, World};
 use crate::dice::{Purpose, fraction, mix};
@@ -6,7 +7,7 @@ use crate::faults::When;
 use crate::past::{Former, Part};
 use crate::{Attributes, FileId, Op, Preset};
 
-/// With `nfs-soft`, the chance that the answer to a change is lost.
+/// The probability that the reply to a change is lost under the `nfs-soft` preset.
 const SOFT_CHANCE: f64 = 0.02;
 
 /// An error that the knobs ask for.
@@ -14,18 +15,18 @@ const SOFT_CHANCE: f64 = 0.02;
 pub struct Injected {
     /// One of [`Fault::errnos`](crate::Fault::errnos).
     pub errno: &'static str,
-    /// Whether the call has its effect first.
+    /// Whether the call takes effect before it fails.
     pub after: bool,
 }
 
-/// How a call comes to its file.
+/// How a call refers to its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
     /// Through an open file.
     Handle,
-    /// By a path, to look at it.
+    /// Through a path, for read-only access.
     Path,
-    /// By a path, to change it or to open it for writing.
+    /// Through a path, to change the file or to open it for writing.
     PathToChange,
 }
 
@@ -85,7 +86,8 @@ impl World {
         };
         let is_nfs = self.preset(call).is_nfs();
         let is_cached = !self.past.of((file, Part::File)).cached_for(call.client, call.now).is_zero();
-        // Without NFS's rules a client may read what is gone. What it wrote there would be lost (CH-1).
+        // Unless the NFS rules apply, a client may still read a removed file. Writes to it must fail, because
+        // they would be lost (CH-1).
         if (call.op == Op::Stat && is_cached) || !(is_nfs || reach == Reach::PathToChange) {
             return false;
         }
@@ -101,8 +103,8 @@ impl World {
         is_nfs && self.explain(call, "gone", file.0, text)
     }
 
-    /// The client drops all names that lead to former files: any part of the path may be one. Returns whether
-    /// it had any.
+    /// Drops all of the client's cached names that point to replaced files, because any component of the path
+    /// may be one. Returns whether there were any.
     fn drop_former_names(&mut self, call: &Call<'_>) -> bool {
         let mut had_any = false;
         for history in self.past.all() {
@@ -117,8 +119,8 @@ impl World {
         had_any
     }
 
-    /// The client takes a name from a file that it has open. Returns the name under which NFS keeps the file
-    /// until it is closed.
+    /// Handles a client removing the name of a file that it has open. Returns the temporary name under which
+    /// NFS keeps the file until it is closed.
     pub fn silly_name(&mut self, call: &Call<'_>, file: FileId, truth: &Attributes) -> Option<String> {
         let name = format!(".nfs{:016x}{:08x}", file.0, call.client.0);
         let text = format!("the file is open, and stays as {name} until it is closed");

@@ -1,4 +1,4 @@
-//! What a client sees of names: look-ups and listings.
+//! A client's view of names: lookups and listings.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::{Attributes, Entry, FileId, Listing};
 /// One name that a call has changed in the backing.
 #[derive(Debug, Clone, Copy)]
 pub struct NameChange<'a> {
-    /// With its attributes before the call.
+    /// The directory, and its attributes before the call.
     pub directory: (FileId, Attributes),
     pub name: &'a OsStr,
     pub former: Option<Entry>,
@@ -19,7 +19,7 @@ pub struct NameChange<'a> {
 }
 
 impl World {
-    /// What a name in the directory of the call leads to for its client. In the backing it leads to `truth`.
+    /// Looks up a name in the call's directory, as the client sees it. `truth` is the entry in the backing.
     pub fn lookup(&mut self, call: &Call<'_>, name: &OsStr, truth: Option<Entry>) -> Option<Entry> {
         let subject = (call.file, Part::Name(name.to_owned()));
         self.look(call, &subject, self.knobs(call.client).directory_ttl);
@@ -31,8 +31,8 @@ impl World {
             (_, None) => ("found", "removed it", "name"),
             _ => ("the former file", "replaced it", "name"),
         };
-        // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`. FUSE does not say what a
-        // look-up is for.
+        // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`, but FUSE does not say what
+        // a lookup is for.
         let must_ask = truth.is_none() && self.preset(call).is_nfs();
         let story = self.story(call, &subject, &change, did, cached);
         if !must_ask && self.explain(call, cached, change.file.0, format!("{answer}, but {story}")) {
@@ -80,13 +80,14 @@ impl World {
         names
     }
 
-    /// The server has told the client what a name leads to, as when it refuses to make it again.
+    /// Updates the client's view of a name because the server has revealed it, for example by refusing to
+    /// create it again.
     pub fn learn(&mut self, call: &Call<'_>, directory: FileId, name: &OsStr) {
         self.past.of((directory, Part::Name(name.to_owned()))).catch_up(call.client);
     }
 
-    /// Notes the names that a call has changed. `relinked`: the files that have more or fewer names now, as
-    /// they were before, and whether they have any left.
+    /// Records the names that a call has changed. `relinked` lists the files whose link count changed, each
+    /// with its previous attributes and whether it has any names left.
     pub fn names_changed(
         &mut self,
         call: &Call<'_>,

@@ -1,4 +1,5 @@
-//! The reads that a holder answers from what it knows, and what the others must wait for (HO-3).
+//! Answers reads from a holder's cache, and determines which queued changes the other reads must wait for
+//! (HO-3).
 
 use std::ops::Bound;
 
@@ -12,14 +13,15 @@ use super::Sequence;
 use super::name_cache::{CachedName, ListingProgress, NameCache};
 
 impl NameCache {
-    /// Answers a read, if all is known that it asks for.
+    /// Answers a read if everything that it asks for is cached.
     pub fn answer(&mut self, op: &Op) -> Option<Reply> {
         match op {
             Op::Stat(pb::Stat { inode, at: 0 }) => Some(Reply::Stat(pb::StatReply {
                 attributes: Some(self.attributes(InodeId(*inode))?.clone()),
             })),
             Op::Walk(walk) if walk.at == 0 => self.walk(walk).map(Reply::Walk),
-            // History asks with a prefix, and needs to know where a name came from.
+            // History queries use a prefix and need to know where a name came from, so they are not answered
+            // here.
             Op::List(list) if list.at == 0 && !list.dead && list.prefix.is_empty() && list.only.is_none() => {
                 self.list(list).map(Reply::List)
             }
@@ -31,7 +33,7 @@ impl NameCache {
     fn walk(&mut self, walk: &pb::Walk) -> Option<pb::WalkReply> {
         let mut reply = pb::WalkReply { inode: walk.start, ..Default::default() };
         let Some((name, rest)) = walk.components.split_first() else {
-            // Only the shard knows where the new directories of a directory go.
+            // Only the shard knows where new subdirectories of a directory are placed.
             return InodeId(walk.start).is_file().then(|| self.describe(walk, reply))?;
         };
         let found = self.name(walk.start, name);
@@ -51,13 +53,13 @@ impl NameCache {
         if rest.is_empty() { self.describe(walk, reply) } else { Some(reply) }
     }
 
-    /// Adds what a walk wants of the inode at which it ends. As a rule spans and pieces are left to the first
-    /// read.
+    /// Adds the requested details of the inode at which a walk ends. Spans and pieces are usually left to the
+    /// first read.
     fn describe(&self, walk: &pb::Walk, mut reply: pb::WalkReply) -> Option<pb::WalkReply> {
         let inode = InodeId(reply.inode);
         let attributes = self.attributes(inode)?;
         if walk.want_spans && !inode.is_directory() {
-            // A symlink is always read.
+            // The target of a symlink is always read, so let the shard answer.
             if !inode.is_file() {
                 return None;
             }
@@ -90,7 +92,7 @@ impl NameCache {
                 reply.more = true;
                 break;
             }
-            // Only its attributes say where a hard link leads, so it always has them.
+            // A hard link always needs its attributes, because only they say which file it points to.
             let is_described = (list.want_attributes || target.is_link()) && target.shard() == inode.shard();
             let attributes = if is_described { Some(self.attributes(target)?.clone()) } else { None };
             reply.entries.push(pb::Entry {
@@ -105,7 +107,7 @@ impl NameCache {
         Some(reply)
     }
 
-    /// The last queued change that a read could see. `None`: any.
+    /// Returns the last queued change that a read could observe, or `None` if it could observe any of them.
     pub fn seen_by(&self, op: &Op) -> Option<Sequence> {
         match op {
             Op::Stat(pb::Stat { inode, at: 0 })

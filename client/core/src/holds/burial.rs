@@ -1,5 +1,6 @@
-//! Where the contents of a queued file go if it cannot get its name: to the dead map of its directory, or
-//! else of a known one above it, the top of the client's tree, or the root (HO-7).
+//! Preserves the contents of a queued file that cannot be linked under its name, which is called a burial
+//! (HO-7). The contents go to the dead map of the first directory that still exists: the file's own, a known
+//! ancestor, the top of the client's tree, or the root.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +10,12 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::{InodeId, pb};
 
-/// Chooses the directory of a burial. Ids are those that programs have seen.
+/// Chooses the directory for a burial. All ids are the ones that programs have seen.
 #[derive(Debug, Default)]
 pub(super) struct Destinations {
     parents: BTreeMap<InodeId, InodeId>,
-    /// Directories that were removed or never made, each with the one to try instead. It has no cycle.
+    /// Directories that were removed or never created, each with the one to try instead. The map has no
+    /// cycles.
     substitutes: BTreeMap<InodeId, InodeId>,
 }
 
@@ -33,7 +35,8 @@ impl Destinations {
         directory
     }
 
-    /// The result of [`Destinations::directory_for`] does not exist. Returns whether there is another to try.
+    /// Records that the result of [`Destinations::directory_for`] does not exist. Returns whether there is
+    /// another directory to try.
     pub fn go_up(&mut self, directory: InodeId, top: Option<InodeId>) -> bool {
         let missing = self.directory_for(directory);
         if missing == InodeId::ROOT {
@@ -47,7 +50,7 @@ impl Destinations {
     }
 }
 
-/// No other file has this name, so the burial unlinks nothing else.
+/// Returns the name for a buried file. The name is unique, so the burial cannot unlink another file.
 pub(super) fn name(name: &[u8], inode: InodeId) -> Bytes {
     let suffix = format!(".{:x}.unfinished", inode.0);
     [&name[..name.len().min(NAME_BYTES_MAX - suffix.len())], suffix.as_bytes()].concat().into()
@@ -70,7 +73,8 @@ pub(super) fn operations(mut op: Op, inode: InodeId, destination: InodeId) -> Op
     Some(vec![op, unlink])
 }
 
-/// The layout for contents whose own is refused: it needs the fewest disks, and survives the loss of one.
+/// Returns the fallback layout for contents whose own layout is refused. This layout needs the fewest disks
+/// that still survive the loss of one.
 pub(super) fn last_layout() -> pb::SpanPolicy {
     pb::SpanPolicy { rules: vec![pb::SpanRule { max_size: DEFAULT_SPAN_BYTES, data: 1, parity: 1 }] }
 }

@@ -1,8 +1,8 @@
-//! What a holder learns from the result of a write that went past its queue.
+//! Updates a holder's cache from the result of a write that bypassed its queue.
 //!
-//! While such a write is on its way, its names and the times of their directories are unknown. No other
-//! client can change them, so the result says what they are, unless this client has changed them again
-//! meanwhile.
+//! While such a write is in flight, its names and the times of their directories are unknown. No other client
+//! can change them, so the result determines their values, unless this client has changed them again in the
+//! meantime.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::holder::Holder;
 use super::name_cache::{CachedName, ListingProgress, NameCache};
 use super::{Bypass, Holds, Place, Sequence, SharedState};
 
-/// What a write does to names if it succeeds.
+/// The effect of a write on names, if it succeeds.
 #[derive(Debug)]
 enum Effect {
     Publishes(Place),
@@ -23,25 +23,26 @@ enum Effect {
     RemovesDirectory(Place, InodeId),
     MakesDirectory(Place),
     Moves(Place, Place),
-    /// The first link also gives the old name a link, whose id the result does not have.
+    /// Creates a hard link. The first link also turns the old name into a link, whose id is not in the
+    /// result.
     Links(InodeId, Place),
 }
 
-/// What is kept of the time before a write, to read its result.
+/// The state saved before a write that is needed to interpret its result.
 #[derive(Debug)]
 pub(super) struct Expectation {
     effect: Effect,
-    /// The directories of its names that were held, with their attributes if those were known.
+    /// The held directories that contain the write's names, with their attributes if those were cached.
     directories: Vec<(InodeId, Option<pb::Attributes>)>,
-    /// Those of the version that it publishes, if they follow from the write.
+    /// The attributes of the version that the write publishes, if they can be derived from the write.
     version: Option<pb::Attributes>,
 }
 
-/// What a write has done.
+/// The changes that a completed write has made.
 #[derive(Debug, Default)]
 struct Outcome {
     names: Vec<(Place, CachedName)>,
-    /// The directories whose times are those of the write, and those whose times have not changed.
+    /// Directories whose times were set by the write. `untouched` lists the ones whose times did not change.
     touched: Vec<InodeId>,
     untouched: Vec<InodeId>,
     new_file: Option<InodeId>,
@@ -54,7 +55,8 @@ impl Effect {
         Some(match op {
             Op::PutSmall(pb::PutSmall { directory, name, expected, .. })
             | Op::LinkEden(pb::LinkEden { directory, name, expected, parks: false, .. }) => {
-                // A version of a file that has got hard links goes to its anchor, and leaves the name alone.
+                // If the file has gained hard links, its new version goes to its anchor and the name is
+                // unchanged.
                 let is_plain =
                     *expected == 0 || known.name(*directory, name).plain() == Some(InodeId(*expected));
                 is_plain.then(|| Effect::Publishes(place(directory, name)))?
@@ -62,7 +64,7 @@ impl Effect {
             Op::Unlink(op) => Effect::Removes(place(&op.directory, &op.name)),
             Op::LocalRmdir(op) => Effect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target)),
             Op::LocalMkdir(op) => Effect::MakesDirectory(place(&op.parent, op.names.first()?)),
-            // An object lock moves along to the other name of its key.
+            // An object lock moves with a rename to the other name of its key.
             Op::Rename(op) if other_of_key(&op.old_name).is_some_and(|other| op.new_name == other) => {
                 return None;
             }
@@ -87,7 +89,7 @@ impl Effect {
         }
     }
 
-    /// `None`: the write was refused.
+    /// Derives the outcome from the write's result. Returns `None` if the write was refused.
     fn outcome(self, result: &pb::WriteResult) -> Option<Outcome> {
         let created_at = result.time;
         let present = |target, is_placeholder| CachedName::Present {
@@ -102,7 +104,7 @@ impl Effect {
                 let old = InodeId(reply.replaced);
                 if !old.is_null() {
                     outcome.touched.clear();
-                    // A file that is saved does not change the times of its directory.
+                    // Saving a new version of a file does not change the times of its directory.
                     let is_version = new.is_file() && old.is_file() && !old.is_link();
                     outcome.untouched.extend(is_version.then_some(place.0));
                 }
@@ -134,7 +136,8 @@ impl Effect {
 }
 
 impl Holder {
-    /// Call this before the names of the write are forgotten.
+    /// Saves the state needed to interpret a write's result. Call this before the write's names are dropped
+    /// from the cache.
     pub(super) fn expect(&mut self, op: &Op, now: Duration) -> Option<Box<Expectation>> {
         if !self.is_trusted(now) {
             return None;
@@ -157,7 +160,8 @@ impl Holder {
         Some(Box::new(Expectation { effect, directories, version }))
     }
 
-    /// Leaves of an outcome what nothing has changed or released since the write was `asked` for.
+    /// Removes from an outcome everything that was changed or released since the write was requested at
+    /// `asked`.
     fn keep_current(&self, outcome: &mut Outcome, asked: Sequence, shared: &SharedState) {
         outcome.names.retain(|(place, _)| {
             let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));
@@ -200,7 +204,7 @@ impl Holder {
 }
 
 impl Holds {
-    /// As [`Holds::have_passed`], for a write that was answered with these results.
+    /// Like [`Holds::have_passed`], for a write that returned these results.
     pub fn have_written(&mut self, mut bypass: Bypass, results: &[pb::WriteResult], now: Duration) {
         let shard = bypass.shard;
         let holder = self.holders.get(&shard).filter(|holder| holder.is_trusted(now));

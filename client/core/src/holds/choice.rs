@@ -1,4 +1,5 @@
-//! Which directories are taken. A hold costs a write, and a lease a few more, so a single change takes none.
+//! Decides which directories to hold. A hold costs one write and a lease a few more, so a single change does
+//! not take a hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,19 +10,20 @@ use eggs_proto::{InodeId, ShardId};
 use super::holder::Holder;
 use super::{Holds, REMEMBERED_MAX, scope};
 
-/// A directory is held from this change on, if all came within [`BURST`].
+/// A directory is held once it has had this many changes within [`BURST`].
 const CHANGES_BEFORE: u32 = 3;
 const BURST: Duration = Duration::from_secs(1);
-/// Shards on which directories are held at a time.
+/// Maximum number of shards on which directories are held at the same time.
 const HOLDERS_MAX: usize = 32;
-/// Directories that are remembered as made by this client. When there are more, all are forgotten.
+/// Maximum number of directories that are remembered as created by this client. Beyond it, all are forgotten.
 const OWN_MAX: usize = 1 << 16;
 
-/// What changes are counted for.
+/// The key under which changes are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Counted {
     Directory(InodeId),
-    /// All that this client has made there. git fills 256 directories in turn, and each of them slowly.
+    /// All directories that this client created on a shard, counted together. git fills 256 directories in
+    /// turn, each of them slowly.
     OwnDirectories(ShardId),
 }
 
@@ -29,7 +31,7 @@ enum Counted {
 pub(super) struct Activity {
     /// How many changes there were, and since when.
     changes: BTreeMap<Counted, (u32, Duration)>,
-    /// Directories that this client has made, and that no other has asked for.
+    /// Directories that this client has created, and that no other client has requested.
     own: BTreeSet<InodeId>,
 }
 
@@ -54,7 +56,8 @@ impl Activity {
 }
 
 impl Holds {
-    /// This client has made a directory. Others are unlikely to use it soon, so it is taken more readily.
+    /// Records that this client has created a directory. Other clients are unlikely to use it soon, so it is
+    /// held more readily.
     pub fn note_own_directory(&mut self, directory: InodeId) {
         let own = &mut self.shared.activity.own;
         if own.len() >= OWN_MAX {
@@ -84,7 +87,7 @@ impl Holds {
         let is_own = self.shared.activity.own.contains(&directory);
         let counted = if is_own { Counted::OwnDirectories(shard) } else { Counted::Directory(directory) };
         let is_busy = self.shared.activity.count(counted, now);
-        // With a lease at hand, to take a directory costs no more than to send a change.
+        // If the client already has a lease, taking a hold costs no more than sending a change.
         let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers || is_own));
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
             let shared = &mut self.shared;

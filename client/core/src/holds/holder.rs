@@ -1,4 +1,4 @@
-//! The lease, the holds and the queue of a client on one shard. `jobs` sends what waits here.
+//! The lease, the holds and the queue of a client on one shard. `jobs` sends the queued operations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -20,7 +20,8 @@ use super::scope::{self, WriteScope};
 use super::{Change, Now, Place, Sequence, SharedState, Urgency};
 use crate::lease::Tenure;
 
-/// Beyond one of these, changes are answered only when they are durable. They bound what a crash loses.
+/// Queue limits. Beyond any of them, changes are acknowledged only once they are durable. This bounds what a
+/// crash can lose.
 const AGE_MAX: Duration = Duration::from_secs(1);
 const BYTES_MAX: usize = 64 << 20;
 const ITEMS_MAX: usize = 8192;
@@ -30,9 +31,9 @@ const KINDS: [NewInodeKind; 4] =
 #[derive(Debug)]
 pub(super) enum Phase {
     Holding,
-    /// Nothing more is answered or queued. The lease ends when the queue is empty.
+    /// No more requests are answered or queued. The lease ends when the queue is empty.
     Ending,
-    /// The same, and the queue is applied without the lease.
+    /// No more requests are answered or queued, and the queue is replayed without the lease.
     Late(Late),
     Over,
 }
@@ -49,7 +50,7 @@ pub(super) struct Item {
 #[derive(Debug)]
 pub(super) enum What {
     Change(Box<Queued>),
-    /// It takes or releases holds.
+    /// The operation takes or releases holds.
     Holds,
     Reserves(NewInodeKind),
 }
@@ -58,20 +59,20 @@ pub(super) enum What {
 #[derive(Debug)]
 pub(super) struct Queued {
     pub result: pb::WriteResult,
-    /// [`Prediction::inode`]
+    /// See [`Prediction::inode`].
     pub inode: InodeId,
     pub caller: Caller,
-    /// Its contents still need blocks.
+    /// The policies for storing the contents, set while they still need blocks.
     pub unstored: Option<pb::Policies>,
-    /// What it was before it got them.
+    /// The operation and policies as they were before the contents were stored in blocks.
     pub stored_from: Option<(pb::PutSmall, pb::Policies)>,
-    /// It got them under the lease, which may be long ago.
+    /// Whether the blocks were written under the lease, which may have been long ago.
     pub may_have_expired: bool,
-    /// [`Prediction::unchanged`]
+    /// See [`Prediction::unchanged`].
     pub unchanged: Option<pb::Unchanged>,
-    /// The directory whose dead map has its contents.
+    /// The directory whose dead map holds the change's contents.
     pub buried_in: Option<InodeId>,
-    /// The empty version that its contents replace.
+    /// The empty version that the change's contents replace.
     pub placeholder: Option<InodeId>,
     pub bytes: usize,
     pub step: ReplayStep,
@@ -79,7 +80,7 @@ pub(super) struct Queued {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// It was told that the change is made.
+    /// The change was already acknowledged to the caller.
     Answered,
     Waits,
     Gone,
@@ -94,7 +95,8 @@ impl Item {
         if let What::Change(change) = &mut self.what { Some(change) } else { None }
     }
 
-    /// Drops the blocks that its contents have got, if any, so that they are stored again.
+    /// Discards the blocks that were written for the item's contents, if any, so that the contents are stored
+    /// again.
     pub fn store_again(&mut self) {
         if let What::Change(change) = &mut self.what
             && let Some((put, policies)) = change.stored_from.take()
@@ -105,13 +107,14 @@ impl Item {
         }
     }
 
-    /// Whether a program relies on it. A placeholder has nothing to lose.
+    /// Returns whether a program relies on this change. A placeholder does not count, because it has no data
+    /// to lose.
     pub fn is_promised(&self) -> bool {
         let is_placeholder = matches!(&self.op, Op::PutSmall(op) if op.placeholder);
         !is_placeholder && self.change().is_some_and(|change| change.caller == Caller::Answered)
     }
 
-    /// The name that it makes or changes.
+    /// Returns the name that this item creates or changes.
     pub fn place(&self) -> Place {
         let mut names = scope::of(&self.op).into_names();
         let place = match self.op {
@@ -133,12 +136,13 @@ pub(super) struct Ids {
 #[derive(Debug)]
 pub(super) struct Holder {
     pub shard: ShardId,
-    /// Tells its jobs from those of earlier holders.
+    /// The sequence at which this holder was created, which distinguishes its jobs from the jobs of earlier
+    /// holders.
     pub began: Sequence,
     pub token: u64,
     pub phase: Phase,
     pub lease: Option<(u64, Tenure)>,
-    /// The version of the last recalls.
+    /// The version of the most recent recalls that were received.
     pub seen: u64,
     pub running: BTreeSet<HolderJobKind>,
     pub known: NameCache,
@@ -146,21 +150,21 @@ pub(super) struct Holder {
     pub queue: VecDeque<Item>,
     pub bytes: usize,
     pub ids: BTreeMap<usize, Ids>,
-    /// Where new directories go, as the shard has said last.
+    /// The placement of new directories, as last reported by the shard.
     pub placing: pb::Placing,
-    /// The last change in the queue, and the last one before something was released. What is not known may
-    /// depend on the latter.
+    /// The last change in the queue. `floor` is the last change before a directory was released, on which
+    /// uncached data may depend.
     last_change: Sequence,
     floor: Sequence,
-    /// A request waits for the queue up to here.
+    /// The sequence up to which some request is waiting for the queue.
     pub awaited: Sequence,
     /// The last item that was sent.
     pub sent: Sequence,
-    /// The attributes that the file of the last queued link had before.
+    /// The attributes that the target of the last queued hard link had before that link.
     linked: Option<pb::Attributes>,
     /// The queued links of files in reserved places, with their names.
     pub reserved: BTreeMap<InodeId, Place>,
-    /// When something was changed last, and when a read was answered last.
+    /// The time of the last change. `answered_at` is the time at which a read was last answered.
     pub used_at: Duration,
     pub answered_at: Duration,
     pub pruned_at: Duration,
@@ -196,7 +200,7 @@ impl Holder {
         holder
     }
 
-    /// HO-3.
+    /// Returns whether the lease is valid, so that the cache may be used (HO-3).
     pub fn is_trusted(&self, now: Duration) -> bool {
         matches!(self.phase, Phase::Holding) && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
     }
@@ -228,7 +232,7 @@ impl Holder {
         self.awaited = self.awaited.max(sequence);
     }
 
-    /// The answer, or the last change that the read must wait for.
+    /// Returns the cached answer, or else the last change that the read must wait for.
     pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, Sequence> {
         if !self.is_trusted(now) {
             return Err(self.last_change);
@@ -286,7 +290,7 @@ impl Holder {
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
         let is_full = is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
-        // Only the writer of a `LinkEden` has its contents, and could store them again.
+        // A `LinkEden` always waits, because only its writer has the contents and could store them again.
         let waits = !defers || is_full || matches!(op, Op::LinkEden(_));
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
         let caller = if waits { Caller::Waits } else { Caller::Answered };
@@ -357,8 +361,9 @@ impl Holder {
         (last.sequence > self.awaited.max(self.sent)).then_some(last)
     }
 
-    /// git and mail servers move a file by a link and an unlink. If nothing has come between the two, the
-    /// link becomes a move, and the file needs no anchor. Returns the result of the unlink.
+    /// Turns a queued hard link into a move if `op` unlinks its source. git and mail servers move a file with
+    /// a link followed by an unlink. If nothing came between the two, the file then needs no anchor. Returns
+    /// the result of the unlink.
     pub fn turn_link_into_move(&mut self, op: &Op, now: Now) -> Option<pb::WriteResult> {
         let Op::Unlink(unlink) = op else { return None };
         let Some(&Item { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {
@@ -382,7 +387,7 @@ impl Holder {
         Some(pb::WriteResult { result: Some(Written::Done(pb::Done {})), time })
     }
 
-    /// Asks for more ids when half of a kind are used.
+    /// Requests more inode ids when half of the reserved ids of a kind are used.
     fn reserve(&mut self, now: Duration, shared: &mut SharedState) {
         for kind in KINDS {
             let ids = self.ids.entry(kind as usize).or_default();
@@ -403,7 +408,7 @@ impl Holder {
         }
     }
 
-    /// Queues an operation about the lease itself, and sends it at once.
+    /// Queues an operation on the lease itself, to be sent immediately.
     fn control(&mut self, op: Op, what: What, now: Duration, shared: &mut SharedState) -> Sequence {
         let sequence = shared.next_sequence();
         self.queue.push_back(Item { sequence, op, queued_at: now, what });
@@ -437,7 +442,7 @@ impl Holder {
         self.floor = self.last_change;
     }
 
-    /// Gives up all holds, in order.
+    /// Releases all holds gracefully, after the queue has been sent.
     pub fn retire(&mut self) {
         if matches!(self.phase, Phase::Holding) {
             self.phase = Phase::Ending;
@@ -446,7 +451,7 @@ impl Holder {
         }
     }
 
-    /// Gives up all holds, because the queue may not be applied as it was predicted.
+    /// Releases all holds and switches to replay, because the queue might not apply as predicted.
     pub fn go_late(&mut self) {
         self.retire();
         if matches!(self.phase, Phase::Ending) {

@@ -1,9 +1,9 @@
-//! `complete`: prints names that fit at the end of a command line. The scripts of `completions` run it while
-//! somebody types.
+//! `complete`: prints the names that can complete a command line. The scripts from `completions` run it as
+//! the user types.
 //!
-//! The answer comes within [`TIMEOUT`], whatever the cluster does. Its first line is `only`, or `files` if
-//! files of this host fit as well. Each other line is a name, without quotes. Exit code 1: no name fits
-//! there.
+//! The output comes within [`TIMEOUT`], whatever the cluster does. The first line is `only`, or `files` if
+//! local files are valid completions too. Each further line is an unquoted name. Exit code 1 means that no
+//! cluster name is valid at that position.
 
 mod line;
 
@@ -22,17 +22,17 @@ use crate::args::shuckle_address;
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, DONE, Outcome};
 
-/// The shell waits for the answer.
+/// The time limit for a completion, during which the shell is blocked.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Nobody reads more names.
+/// Maximum number of names to print. Users do not read longer lists.
 const NAMES_MAX: usize = 1000;
 
-/// Print the names that fit at the end of a command line
+/// Print the names that can complete a command line
 #[derive(Debug, Args)]
 pub struct CompleteArgs {
     /// The line up to the cursor
     line: String,
-    /// The end of it that the shell replaces, if that is not the whole last word
+    /// The end of the line that the shell replaces, if that is not the whole last word
     part: Option<String>,
 }
 
@@ -51,7 +51,7 @@ impl CompleteArgs {
             word.strip_prefix(kept.as_str()).map_or(Ok(()), |rest| context.out.line(rest))?;
         }
         context.out.flush()?;
-        // An ordinary end would wait for background work, such as the look-up of a host name.
+        // Exit directly, because a normal return would wait for background work such as a host name lookup.
         std::process::exit(DONE.into())
     }
 
@@ -64,7 +64,7 @@ impl CompleteArgs {
     }
 }
 
-/// The registry that the line names, else the one that other commands would ask.
+/// Returns the registry given on the line, or else the one that other commands would use.
 fn shuckle(asked: &Asked, context: &CommandContext) -> Option<Vec<String>> {
     match &asked.shuckle {
         Some(typed) => typed.split(',').map(|address| shuckle_address(address).ok()).collect(),
@@ -72,19 +72,20 @@ fn shuckle(asked: &Asked, context: &CommandContext) -> Option<Vec<String>> {
     }
 }
 
-/// The names that begin with what was typed, as far as they are found in time.
+/// Returns the names that begin with the typed prefix, as far as they are found before the timeout.
 async fn names(asked: &Asked, shuckle: Vec<String>) -> Vec<String> {
     let mut names = Vec::new();
     let looked = tokio::time::timeout(TIMEOUT, look(asked, shuckle, &mut names)).await;
     names.retain(|name| name.starts_with(&asked.typed));
     if !names.is_empty() && !matches!(looked, Ok(Ok(true))) {
-        // Shells insert what all names begin with. With this name that is nothing more than what was typed.
+        // Shells insert the common prefix of all names. The list is incomplete, so add a name that limits
+        // that prefix to what was typed.
         names.push(format!("{}...", asked.typed));
     }
     names
 }
 
-/// Returns false if there are more names.
+/// Appends the candidate names to `names`. Returns false if the list was truncated.
 async fn look(asked: &Asked, shuckle: Vec<String>, names: &mut Vec<String>) -> Result<bool> {
     let connect = || Client::builder().addresses(shuckle).timeout(TIMEOUT).connect();
     match asked.kind {
@@ -138,20 +139,21 @@ async fn paths(client: &Client, asked: &Asked, names: &mut Vec<String>) -> Resul
     Ok(true)
 }
 
-/// Whether an entry was deleted and not moved away, or is a directory in which there may be such entries.
+/// Returns whether an entry was deleted rather than moved away, or is a directory that may contain such
+/// entries.
 fn leads_to_deleted(entry: &Entry) -> bool {
     if entry.died_at.is_some() { entry.owned } else { entry.target.is_directory() }
 }
 
-/// Offers numbers of shards only once a digit was typed, because there are many.
+/// Returns the group names. Shard numbers are offered only once something was typed, because there are many.
 fn groups(typed: &str) -> Vec<String> {
     let words = ["all", "crossdir", "shuckle"].map(str::to_owned).into_iter();
     let numbers = (0..SHARDS).map(|number| number.to_string()).filter(|_| !typed.is_empty());
     words.chain(numbers).collect()
 }
 
-/// Every disk by the first of its names that begins like this: its folder, if no other disk has that,
-/// HOST:/FOLDER, its id.
+/// Returns, for each disk, the first of its names that begins with `typed`. The names are its folder (if no
+/// other disk has the same one), `HOST:/FOLDER`, and its id.
 fn disks(map: &pb::ClusterMapReply, typed: &str) -> Vec<String> {
     let mut folders = BTreeMap::<&str, usize>::new();
     for disk in &map.block_services {

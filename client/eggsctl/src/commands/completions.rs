@@ -1,7 +1,7 @@
-//! `completions`: what a shell needs to complete our command lines.
+//! `completions`: prints shell completion scripts.
 //!
-//! The scripts have the words of the program. In bash, zsh and fish they also run `eggsctl complete` for
-//! names in the cluster.
+//! The scripts contain the program's subcommands and options. In bash, zsh and fish they also run `eggsctl
+//! complete` to complete names in the cluster.
 
 use clap::{Args, Command};
 use clap_complete::Shell;
@@ -9,8 +9,8 @@ use clap_complete::Shell;
 use crate::context::CommandContext;
 use crate::failure::Outcome;
 
-/// Functions that ask for names. In bash and zsh they have the name of the generated function, and call that
-/// one for everything else.
+/// Shell functions that complete cluster names. In bash and zsh they take over the name of the generated
+/// function, and call that function for everything else.
 const BASH: &str = include_str!("completions/names.bash");
 const ZSH: &str = include_str!("completions/names.zsh");
 const FISH: &str = include_str!("completions/names.fish");
@@ -23,8 +23,8 @@ const FISH: &str = include_str!("completions/names.fish");
 ///
 /// eggsctl completions bash > ~/.local/share/bash-completion/completions/eggsctl
 ///
-/// In bash, zsh and fish paths in the cluster and names of hosts, disks and snapshots are completed too,
-/// while a cluster answers.
+/// In bash, zsh and fish, cluster paths and the names of hosts, disks and snapshots are completed too, if the
+/// cluster is reachable.
 #[derive(Debug, Args)]
 pub struct CompletionsArgs {
     #[arg(value_enum)]
@@ -54,7 +54,7 @@ fn script(shell: Shell, all: &Command) -> String {
     }
 }
 
-/// The command line without hidden commands, which the generated scripts would offer.
+/// Returns the command line without its hidden commands, which the generated scripts would otherwise offer.
 fn shown(all: &Command) -> Command {
     let commands = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
     let shown = Command::new("eggsctl").version(env!("CARGO_PKG_VERSION")).propagate_version(true);

@@ -12,17 +12,17 @@ use crate::{copies, progress};
 
 /// Copy files, links and (with -r) directories within the cluster
 ///
-/// Copies into DST if that is a directory, else to exactly DST. Keeps permissions, the extended attributes of
-/// users, and the headers, tags and checksums of S3; with -p also times, owners and ACLs. With --at, an old
+/// Copies into DST if that is a directory, otherwise to exactly DST. Preserves permissions, user extended
+/// attributes, and S3 headers, tags and checksums; with -p also times, owners and ACLs. With --at, an old
 /// version can be copied to its own name.
 ///
-/// Where the policy `share` is on, a copy borrows the bytes of its original: it is instant and takes no
-/// space, and either file can be changed or removed. Bytes are stored again if the policies of DST ask for
+/// Where the policy `share` is on, a copy shares the bytes of its original: it is instant and takes no space,
+/// and either file can be changed or removed. The bytes are stored again if the policies of DST require
 /// another layout.
 ///
-/// If it is interrupted, run the same command again within an hour: files of 64 MiB or more continue where
-/// they stopped. If it has made the directory DST, add -T, because SRC would be copied into DST the second
-/// time.
+/// If the copy is interrupted, run the same command again within an hour: files of 64 MiB or more resume
+/// where they stopped. If the first run created the directory DST, add -T, or SRC would be copied into DST
+/// the second time.
 #[derive(Debug, Args)]
 pub struct CpArgs {
     /// Copy directories and everything in them
@@ -37,12 +37,12 @@ pub struct CpArgs {
     /// Copy to exactly DST, even if it is a directory: then the contents of SRC are added to it
     #[arg(short = 'T', long)]
     no_target_directory: bool,
-    /// Whether copies may borrow bytes; "never" gives them blocks of their own
+    /// Whether copies may share bytes with their originals; "never" gives them their own blocks
     #[arg(long, value_name = "WHEN", value_parser = ["auto", "never"], default_value = "auto")]
     reflink: String,
     #[command(flatten)]
     at: AtArg,
-    /// What to copy, and where to
+    /// The sources, and the destination
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
@@ -60,7 +60,7 @@ impl CpArgs {
             .preserve(self.preserve)
             .no_share(self.reflink == "never")
             .at(view.time());
-        // The next run would find the directory that this one makes, and copy into it.
+        // A second run would find the directory that this run creates, and copy into it.
         let needs_flag = self.recursive && !into && !self.no_target_directory;
         let (progress, _shown) = progress::start();
         let printer = Printer::new(&context.out, if needs_flag { " with -T" } else { "" }, |_, _| Ok(()));

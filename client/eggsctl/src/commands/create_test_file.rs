@@ -1,4 +1,4 @@
-//! `create-test-file`: a small file stored in every way there is.
+//! `create-test-file`: creates a small file that uses every kind of span storage.
 
 use clap::Args;
 use eggs_trees::{About, ClusterPath};
@@ -8,8 +8,8 @@ use crate::failure::Outcome;
 
 /// Create a small file of three spans, each stored in a different way
 ///
-/// It contains `hello, world` and ten zero bytes: one span in the metadata, one in blocks, one empty. Use it
-/// to try `eggsctl stat`, and for tests.
+/// The file contains `hello, world` and ten zero bytes: one span in the metadata, one in blocks, and one
+/// empty. Use it to try `eggsctl stat`, and for tests.
 #[derive(Debug, Args)]
 pub struct CreateTestFileArgs {
     /// The file to create

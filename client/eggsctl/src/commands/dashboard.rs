@@ -1,4 +1,4 @@
-//! `dashboard`: a link that logs a browser in.
+//! `dashboard`: prints a link that logs a browser in.
 
 use clap::{Args, ValueEnum};
 use eggs_proto::access::Role;
@@ -10,15 +10,15 @@ use crate::failure::Outcome;
 
 /// Print a link that logs a browser in to the dashboard
 ///
-/// The link works once, within ten minutes, and from any machine that reaches the host in it. The browser
+/// The link works once, within ten minutes, from any machine that can reach the host in the link. The browser
 /// then has your name and role for a day, or until that host restarts. An open cluster needs no login, but
-/// only a link made with its secret can drain disks or add users.
+/// draining disks or adding users requires a link made with the cluster's secret.
 #[derive(Debug, Args)]
 pub struct DashboardCommandArgs {
     /// Give the browser a lower role than yours
     #[arg(long)]
     role: Option<LowerRole>,
-    /// The registry host whose dashboard you want, by a name that its certificate has
+    /// The registry host whose dashboard to open, by a name in its certificate
     /// [default: the first one that answers]
     #[arg(long, value_name = "HOST:PORT", value_parser = eggs_daemon::args::advertised_address)]
     address: Option<String>,

@@ -1,4 +1,4 @@
-//! `df`: space, by storage class and by disk, and what takes it.
+//! `df`: prints space by storage class and by disk, and what uses it.
 
 use std::time::Duration;
 
@@ -21,22 +21,22 @@ use crate::own_part::OwnPart;
 use crate::stderr::warn;
 use crate::tables::{collection_line, disk_table, sort_disks};
 
-/// `df` is run when shards are down, too. It waits this long for the totals, which leaves time for the stored
-/// ones.
+/// How long `df` waits for the totals, since it must also work when shards are down. The limit leaves time to
+/// fall back to the stored totals.
 const TOTALS_MAX: Duration = Duration::from_secs(6);
 
 /// Print space used and free, by storage class and by disk
 ///
-/// The last lines say how much more the policies of / can store, and what is stored: live data and history.
-/// Those are sizes as files are read. The disks hold more for redundancy, and less where files share
-/// contents, have holes, or are small enough to be kept with their names. `eggsctl du --past -h -d 1` says in
-/// which directories they are.
+/// The last lines show how much more can be stored under the policies of /, and how much live data and
+/// history is stored. These are logical file sizes. The disks hold more because of redundancy, and less where
+/// files share contents, have holes, or are small enough to be stored inline. `eggsctl du --past -h -d 1`
+/// shows the sizes by directory.
 ///
-/// Users without a role in the cluster get their granted directories instead.
+/// Users without a role in the cluster see their granted directories instead.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct DfArgs {
-    /// No effect: sizes are always for people to read, and in bytes with --json
+    /// No effect: sizes are always human-readable, or in bytes with --json
     #[command(flatten)]
     _human: HumanFlag,
     #[command(flatten)]
@@ -48,7 +48,7 @@ struct JsonDf {
     can_store: Option<CanStore>,
     classes: Vec<ClassSpace>,
     disks: Vec<Disk>,
-    /// The removal of deleted files.
+    /// The status of the garbage collection of deleted files.
     collection: Collection,
     /// Left out if the shards have not answered in time.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -196,7 +196,7 @@ fn class_table(classes: &[ClassSpace]) -> String {
     table(["CLASS", "DISKS", "CAPACITY", "USED", "AVAILABLE", "USE", "BLOCKS"], &[1, 2, 3, 4, 5, 6], rows)
 }
 
-/// About the disk that is nearest to its limit of blocks. `None` if no disk reports one.
+/// Returns a line about the disk that is closest to its block limit, or `None` if no disk reports a limit.
 fn block_limit_line(disks: &[BlockServiceInfo]) -> Option<String> {
     let share = |disk: &BlockServiceInfo| disk.blocks as f64 / disk.blocks_max as f64;
     let disk =

@@ -1,4 +1,4 @@
-//! `diff`: what has changed between two instants.
+//! `diff`: prints the changes between two instants.
 
 use clap::Args;
 use eggs_proto::Time;
@@ -13,15 +13,15 @@ use crate::failure::Outcome;
 /// Print what has changed between two times or snapshots
 ///
 /// Each line has `added`, `removed`, `modified`, `attributes` or `moved`, a tab, and the path. A directory
-/// ends with `/`. What came and went in between is not printed; `eggsctl log` has that. Only directories in
-/// which something has changed are read.
+/// ends with `/`. Entries that were created and removed in between are not printed; use `eggsctl log` for
+/// those. Only directories in which something has changed are read.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct DiffArgs {
     /// The earlier time, or the name of a snapshot
     #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = crate::moment::typed)]
     from: Moment,
-    /// The later one; the default is now
+    /// The later time or snapshot; the default is now
     #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     to: Option<Moment>,
     #[command(flatten)]

@@ -32,41 +32,41 @@ enum DiskCommand {
     Ls(JsonFlag),
     /// Add disks to this host
     ///
-    /// Waits until this host may stop, changes the settings, restarts the service of the disks, and waits
-    /// until they are served. It needs root. Example: eggsctl disk add /disks/3
+    /// Waits until this host can safely stop, updates the settings, restarts the disk service, and waits
+    /// until the disks are served. Requires root. Example: eggsctl disk add /disks/3
     Add {
-        /// An empty directory; the class is FLASH without one. Or a bucket, as in s3://bucket/prefix:CLOUD
+        /// An empty directory (the class defaults to FLASH), or a bucket, as in s3://bucket/prefix:CLOUD
         #[arg(value_name = "PATH[:CLASS]", required = true)]
         disks: Vec<eggs_setup::Disk>,
-        /// Restart at once, although files may be unreadable meanwhile
+        /// Restart immediately, even if files may be unreadable in the meantime
         #[arg(long)]
         now: bool,
-        /// Show the files that it would write, and change nothing
+        /// Show the files that would be written, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
     /// Replace a disk of this host
     ///
-    /// Adds the new disk, moves or rebuilds the blocks of the old one, and takes that off the list. It needs
-    /// root, and can be repeated. Example: eggsctl disk replace /disks/1
+    /// Adds the new disk, moves or rebuilds the blocks of the old one, and takes the old one off the list.
+    /// Requires root, and can be repeated. Example: eggsctl disk replace /disks/1
     Replace {
         /// The old disk, by its id or its directory
         #[arg(value_name = "DISK")]
         old: String,
-        /// The directory of the new one [default: that of the old one, which is lost]
+        /// The directory of the new disk [default: the directory of the old disk, if that disk is lost]
         #[arg(value_name = "PATH[:CLASS]")]
         new: Option<eggs_setup::Disk>,
-        /// Remove the old one although it is only silent, or other disks are down, too. Do not wait until
-        /// this host may stop
+        /// Remove the old disk even if it is only unresponsive, or other disks are down too. Do not wait
+        /// until this host can safely stop
         #[arg(short, long)]
         yes: bool,
-        /// Show the files that it would write, and change nothing
+        /// Show the files that would be written, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
-    /// Drain disks that work: they take no new blocks, and the janitor moves their blocks to others
+    /// Drain working disks: they take no new blocks, and the janitor moves their blocks to other disks
     ///
-    /// A block is copied before it is removed, and layouts follow the drives that are left. You can undo this
+    /// A block is copied before it is removed, and layouts adapt to the remaining drives. You can undo this
     /// until you remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk
     /// drain 0x00c0ffee00c0ffee --undo
     Drain {
@@ -79,11 +79,12 @@ enum DiskCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Remove disks that are permanently lost or cannot be trusted: their blocks are rebuilt on others
+    /// Remove disks that are permanently lost or cannot be trusted: their blocks are rebuilt on other disks
     ///
-    /// The janitor rebuilds the blocks of a disk that was down for --lost-after by itself, but uses that disk
-    /// again if it returns. A removed disk no longer counts for the redundancy, and is not read any more, so
-    /// use `disk drain` for a disk that works. Example: eggsctl disk remove 0x00c0ffee00c0ffee --wait
+    /// The janitor automatically rebuilds the blocks of a disk that has been down for --lost-after, but uses
+    /// that disk again if it returns. A removed disk no longer counts towards redundancy and is never read
+    /// again, so use `disk drain` for a disk that works. Example: eggsctl disk remove 0x00c0ffee00c0ffee
+    /// --wait
     #[command(visible_aliases = ["rm", "decommission"])]
     Remove {
         #[command(flatten)]
@@ -94,20 +95,20 @@ enum DiskCommand {
     },
     /// Take drained or removed disks off the list
     ///
-    /// They must be down or lost, and have no blocks left to rebuild. Until then `disk ls` shows them, so
-    /// that you do not overlook what must still be repaired. A disk that comes back later counts as a new
-    /// one. `eggsctl up` makes a new disk in the empty or missing directory of a disk that is off the list,
-    /// or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
+    /// The disks must be down or lost, and have no blocks left to rebuild. Until then `disk ls` shows them,
+    /// so that you do not overlook pending repairs. A disk that comes back later counts as a new one. If a
+    /// disk is off the list, or was removed and is empty, the next `eggsctl up` creates a new disk in its
+    /// empty or missing directory. Example: eggsctl disk forget 0x00c0ffee00c0ffee
     Forget(Chosen),
-    /// Choose how many drives may be lost at once
+    /// Choose how many drives may be lost at the same time
     ///
-    /// It holds for all files without a policy `span`. They get more parity by themselves, but less only by
-    /// `eggsctl restripe`. Example: eggsctl disk set-losses 1
+    /// Applies to all files without a policy `span`. Their parity is increased automatically, but reduced
+    /// only by `eggsctl restripe`. Example: eggsctl disk set-losses 1
     SetLosses {
-        /// 0 to 8, or auto for the default of the present drives: one of two or three, and two of more
+        /// 0 to 8, or auto to choose by the number of drives: 1 with two or three drives, and 2 with more
         #[arg(value_name = "N", value_parser = losses)]
         losses: Losses,
-        /// Do not ask if files would survive less, or take more space
+        /// Do not ask for confirmation if files would have less redundancy, or take more space
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -128,7 +129,7 @@ enum DiskCommand {
     },
 }
 
-/// Which disks.
+/// The disks that a command applies to.
 #[derive(Debug, Args)]
 struct Chosen {
     /// Disks, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk
@@ -138,8 +139,8 @@ struct Chosen {
     /// All disks of this host
     #[arg(long, value_name = "HOST")]
     host: Option<String>,
-    /// Do not ask if files would survive less. With `remove`, also remove disks that can be read, or several
-    /// at once
+    /// Do not ask for confirmation if files would have less redundancy. With `remove`, also remove disks that
+    /// are readable, or several disks together
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -148,7 +149,7 @@ struct Chosen {
     secret: SecretArgs,
 }
 
-/// `None`: the default for the present drives.
+/// The number of drive losses to tolerate, or `None` for the default for the current drives.
 #[derive(Debug, Clone, Copy)]
 struct Losses(Option<u32>);
 
@@ -236,8 +237,8 @@ impl DiskArgs {
 }
 
 impl Chosen {
-    /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may
-    /// lose files.
+    /// Sets and clears flags, and returns the ids of the disks. If `is_careful` is true, fails when removing
+    /// the disks may lose files.
     async fn change(
         &self,
         context: &CommandContext,
@@ -277,7 +278,7 @@ impl Chosen {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
-        // A disk that was written off counts for the target until it is forgotten.
+        // A disk that was written off counts towards the redundancy target until it is forgotten.
         let is_written_off =
             |disk: &pb::BlockServiceInfo| ids.contains(&disk.id) && flags::is_written_off(disk.flags);
         if map.block_services.iter().any(is_written_off) {

@@ -1,4 +1,4 @@
-//! `doctor`: checks a cluster, and says what to do about what it finds.
+//! `doctor`: checks a cluster, and suggests a fix for each finding.
 
 use clap::Args;
 use eggs_mount::Running;
@@ -13,12 +13,12 @@ use crate::failure::{CommandFailure, Outcome};
 /// Check the cluster, and say how to solve each problem
 ///
 /// Checks hosts, clocks, versions, disks, space, failure domains and settings, whether this machine can reach
-/// every service, and the logins of its mounts. Problems come first, each with what to do about it. Notes
-/// name things that work, but perhaps not as you want. The exit code is 1 if there are problems.
+/// every service, and the logins of its mounts. Problems come first, each with a suggested fix. Notes
+/// describe things that work, but perhaps not as you intend. The exit code is 1 if there are problems.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Also store a file of each layout that the policies name, and read all its blocks back. The files get
-    /// no names, and are removed at once
+    /// Test writes too: store a file in each layout that the policies use, and read all its blocks back. The
+    /// files get no names, and are removed immediately
     #[arg(long)]
     write: bool,
     #[command(flatten)]

@@ -12,8 +12,8 @@ use crate::global::{DEFAULT_DATA, data_directory};
 
 /// Stop the cluster that `eggsctl up` started
 ///
-/// Stops the cluster with the data directory --data, else the one at --shuckle if it runs on this host. Waits
-/// until the process has ended, for at most --timeout. The data stays.
+/// Stops the cluster with the data directory --data, or otherwise the one at --shuckle if it runs on this
+/// host. Waits for at most --timeout until the process has exited. The data is kept.
 #[derive(Debug, Args)]
 pub struct DownArgs {
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("The cluster's data directory [default: {}]", DEFAULT_DATA))]

@@ -1,4 +1,4 @@
-//! `du`: the sizes of directories.
+//! `du`: prints the sizes of directories.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,10 +14,11 @@ use crate::output::{JsonPath, JsonStored, size, stored_remark};
 
 /// Print the sizes of directories
 ///
-/// Adds up the sizes of files as they are read. On disks they take more space because of their redundancy:
-/// `eggsctl df` prints how much is left. A directory is printed after those in it.
+/// Adds up the logical sizes of files. On disk they take more space because of redundancy; `eggsctl df`
+/// prints how much is left. A directory is printed after its subdirectories.
 ///
-/// The cluster knows these sums, so they come at once for a tree of any size. With --at, the tree is listed.
+/// The cluster maintains these sums, so they are instant for a tree of any size. With --at, the tree has to
+/// be listed.
 ///
 /// If a shard is slow, the sums may lack recent changes, and a message says how old they may be.
 #[derive(Debug, Args)]
@@ -29,8 +30,8 @@ pub struct DuArgs {
     /// Print only directories at most this far below PATH
     #[arg(short = 'd', long, value_name = "N")]
     max_depth: Option<u32>,
-    /// Print columns: live data, history (deleted files and old versions), and the part of that which only
-    /// snapshots keep. Deleted directories are printed, too
+    /// Print columns: live data, history (deleted files and old versions), and the part of the history that
+    /// only snapshots keep. Deleted directories are printed too
     #[arg(short, long, conflicts_with = "at")]
     past: bool,
     /// If a shard is slow, read every directory instead of printing sums that may be old
@@ -52,7 +53,7 @@ struct JsonSum {
     #[serde(flatten)]
     path: JsonPath,
     bytes: u64,
-    /// The same number under its usual name.
+    /// A duplicate of `bytes`, under the conventional name.
     size: u64,
     files: u64,
     links: u64,
@@ -120,10 +121,11 @@ impl DuArgs {
         });
         let mut has_remarked = false;
         for path in &glob::expand(&view, &self.paths).await? {
-            // Otherwise each path would wait for the slow shard again.
+            // Once stored totals were used, keep using them, or each path would wait for the slow shard
+            // again.
             let options = options.clone().stored(first_stored.get().is_some());
             let summed = trees.totals(&view, path, &options).await;
-            // A failure may end the command, and stored totals may have been printed before it.
+            // Print the remark first, because a failure may end the command after stored totals were printed.
             if let Some(remark) = first_stored.get().and_then(stored_remark).filter(|_| !has_remarked) {
                 context.out.remark(remark);
                 has_remarked = true;

@@ -1,4 +1,4 @@
-//! `events`: what has happened to the cluster, and who has changed it.
+//! `events`: prints the cluster's events and its audit log.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use crate::output::{json_time, table};
 
 /// Show what has happened to the cluster, or who has changed it
 ///
-/// Events are the beginnings and ends of problems, such as a host that is down or a repair, and new hosts and
+/// Events record the start and end of problems, such as a host being down or a repair, and new hosts and
 /// disks. The newest comes last. The cluster keeps 5,000 events, and 10,000 entries of the audit log.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
@@ -22,7 +22,7 @@ pub struct EventsArgs {
     /// only to admins
     #[arg(long)]
     audit: bool,
-    /// Show the last N
+    /// Show the last N entries
     #[arg(short = 'n', long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     last: u32,
     /// Print JSON
@@ -43,7 +43,7 @@ impl EventsArgs {
         }
     }
 
-    /// The oldest first.
+    /// Fetches the most recent items, and returns them oldest first.
     async fn fetch<T>(
         &self,
         page: impl AsyncFn(Option<u64>, u32) -> eggs_client::Result<HistoryPage<T>>,

@@ -13,11 +13,11 @@ use crate::context::CommandContext;
 use crate::failure::{CommandFailure, Outcome};
 use crate::output::{json_time, table};
 
-/// Keep directories in buckets, with every file under its own path
+/// Mirror directories to buckets, with every file under its own path
 ///
-/// Every minute the janitor sends what has changed, and deletes what was deleted. Any tool for buckets reads
-/// the result. The janitor needs the bucket's credentials in its environment. Links, special files and empty
-/// directories are left out.
+/// Every minute the janitor uploads what has changed, and deletes what was deleted. Any object storage tool
+/// can read the result. The janitor needs the bucket's credentials in its environment. Links, special files
+/// and empty directories are skipped.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
     #[command(subcommand)]
@@ -26,7 +26,7 @@ pub struct ExportArgs {
 
 #[derive(Debug, Subcommand)]
 enum ExportCommand {
-    /// Begin to export a directory. Objects with the paths of its files are replaced
+    /// Start exporting a directory. Existing objects with the same paths as its files are replaced
     Add {
         /// The directory
         #[arg(value_name = "PATH", value_parser = crate::args::path())]
@@ -42,7 +42,7 @@ enum ExportCommand {
     /// List the exports, each with the time up to which its bucket is complete, and what it leaves out
     #[command(visible_alias = "list")]
     Ls(JsonFlag),
-    /// End an export. Its objects stay
+    /// Stop an export. Its objects are kept
     #[command(visible_alias = "remove")]
     Rm {
         /// The bucket, as `export ls` shows it
@@ -91,7 +91,8 @@ impl ExportArgs {
     }
 }
 
-/// No janitor looks at an export while the cluster is in doubt, so none reports that as its problem.
+/// Lists the exports. While the cluster is in doubt the janitor does not process exports and cannot report
+/// that as their problem, so this function adds it.
 async fn exports(client: &Client) -> Outcome<Vec<eggs_client::Export>> {
     let mut exports = client.exports().await?;
     let map = client.cluster_map().await?;

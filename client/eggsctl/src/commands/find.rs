@@ -17,13 +17,13 @@ use crate::output::{JsonAttributes, JsonPath};
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct FindArgs {
-    /// Names that match: `*.gz`, `[a-c]?`, `{one,two}`
+    /// Only names that match this pattern: `*.gz`, `[a-c]?`, `{one,two}`
     #[arg(long, value_name = "PATTERN", value_parser = Pattern::typed)]
     name: Option<Pattern>,
-    /// The same, ignoring upper and lower case
+    /// Like --name, but case-insensitive
     #[arg(long, value_name = "PATTERN", value_parser = Pattern::in_any_case)]
     iname: Option<Pattern>,
-    /// Only this kind
+    /// Only entries of this type
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<Kind>,
     /// Files of at least this many bytes: 100, 10K, 1.5GiB
@@ -38,7 +38,7 @@ pub struct FindArgs {
     /// Modified before this time
     #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     older: Option<Moment>,
-    /// At most this far below PATH
+    /// Descend at most this many levels below PATH
     #[arg(long, value_name = "N")]
     max_depth: Option<u32>,
     /// End each path with a zero byte instead of a line feed: for `xargs -0`

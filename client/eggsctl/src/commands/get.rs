@@ -39,7 +39,7 @@ pub struct GetArgs {
     /// Refuse to replace a local file
     #[arg(short = 'n', long)]
     no_clobber: bool,
-    /// Also copy files that have lost data, with zeros in place of the unreadable ranges. Each range is
+    /// Copy even files that have lost data, with zeros in place of the unreadable ranges. Each range is
     /// printed, and the exit code is 1 if there are any. An interrupted copy starts again from the beginning
     #[arg(long)]
     salvage: bool,

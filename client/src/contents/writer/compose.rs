@@ -1,8 +1,8 @@
 //! Files that are composed of new bytes, holes and ranges of other files. `eggs_client_core::pieces` decides
-//! what is borrowed.
+//! which ranges are borrowed, that is, stored as shared references.
 //!
-//! New bytes go into the file's own spans as they come. Holes and ranges are only noted, and become pieces
-//! when the file ends.
+//! New bytes go into the file's own spans as they arrive. Holes and ranges are only recorded, and become
+//! pieces when the file is finished.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,27 +25,28 @@ use crate::error::{ClientError, Result, if_found};
 use crate::types::Published;
 use crate::{Directory, SMALL_FILE_BYTES_MAX};
 
-/// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored
-/// instead.
+/// Runs of zeros shorter than this are stored as data. A hole that is not a piece ends the preceding span,
+/// which costs extra requests.
 const ZERO_SPAN_BYTES_MIN: usize = 64 << 10;
-/// So much is read for a short range that is copied, because the next ones are mostly in the same cells.
+/// The number of bytes read when a short range is copied, because the following ranges are usually in the
+/// same cells.
 const WINDOW_BYTES: usize = 4 * ZERO_SPAN_BYTES_MIN;
 /// A whole file of up to this size is copied about as fast as it is borrowed, and its copy is read faster.
 const COPIED_FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// What a writer knows of the bytes that are not in its own spans.
+/// A writer's record of the bytes that are not in its own spans.
 #[derive(Debug, Default)]
 pub(super) struct Composer {
     stage: Stage,
     /// Bytes of holes and ranges in the recipe.
     noted: u64,
-    /// A beginning of the own spans, so that no byte is summed twice.
+    /// The cached CRC of a prefix of the file's own spans, so that no byte is checksummed twice.
     summed: Crc,
     /// The files that the recipe names.
     sources: BTreeMap<InodeId, FileReader>,
-    /// That of the first of them.
+    /// The catalog of the first source.
     catalog: Option<Arc<Mutex<Catalog>>>,
-    /// What was read for the last short range that was copied: a file, an offset and its bytes from there.
+    /// The data read for the last short range that was copied, as (file, offset, bytes).
     window: (InodeId, u64, Bytes),
 }
 
@@ -55,8 +56,8 @@ enum Stage {
     #[default]
     Plain,
     Noting(Box<Recipe>),
-    /// The copies of the plan are being appended to the own spans. If that is interrupted, the file cannot be
-    /// finished.
+    /// The ranges that the plan copies are being appended to the file's own spans. If that is interrupted,
+    /// the file cannot be finished.
     Copying,
     Lending(Box<Lending>),
 }
@@ -75,7 +76,7 @@ impl Composer {
         }
     }
 
-    /// Whether the file has ended, and has pieces.
+    /// Returns whether writing has ended and the file has pieces.
     pub fn is_planned(&self) -> bool {
         matches!(self.stage, Stage::Lending(_))
     }
@@ -84,7 +85,7 @@ impl Composer {
         matches!(self.stage, Stage::Copying)
     }
 
-    /// A range of at most [`WINDOW_BYTES`].
+    /// Reads a range of at most [`WINDOW_BYTES`], using the cached window if possible.
     async fn read_short(&mut self, source: &FileReader, range: Range<u64>) -> Result<Bytes> {
         let (file, start, bytes) = &mut self.window;
         if *file != source.inode() || range.start < *start || range.end > *start + bytes.len() as u64 {
@@ -94,7 +95,7 @@ impl Composer {
         Ok(bytes.slice((range.start - *start) as usize..(range.end - *start) as usize))
     }
 
-    /// No loan keeps the sources before the file ends.
+    /// Keeps the sources alive, because no shared reference protects them until the file is finished.
     pub fn hold_sources(&self) {
         self.sources.values().for_each(FileReader::hold);
     }
@@ -102,14 +103,14 @@ impl Composer {
 
 /// # Shared contents
 impl Directory {
-    /// Whether files here may borrow bytes of others, as the policy `share` says. If so, a change costs what
-    /// was changed.
+    /// Returns whether files in this directory may borrow bytes from other files, according to the policy
+    /// `share`. If so, the cost of changing a file is proportional to the size of the change.
     pub fn shares_contents(&self) -> bool {
         policy::shares(&self.policies)
     }
 
-    /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, stored by
-    /// other policies, or outside an area of this directory.
+    /// Returns whether a copy of `source` in this directory would borrow its bytes. A copy does not borrow if
+    /// `source` is small, is stored under other policies, or is outside an area of this directory.
     pub fn would_share<'a>(&'a self, source: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
     }
@@ -118,8 +119,8 @@ impl Directory {
         source.resolver().reading.client.cluster_id() == self.client.cluster_id()
     }
 
-    /// The readers of a borrower can fetch all of its lenders' contents. So they must be readers of those
-    /// already.
+    /// Returns whether a file in this directory may borrow from `source`. Readers of a borrower can fetch all
+    /// of its lenders' contents, so they must already be allowed to read those.
     async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
         let resolver = source.resolver();
         Ok(self.shares_contents()
@@ -131,19 +132,20 @@ impl Directory {
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
     }
 
-    /// Whether pieces can name `source`. A queued file gets another id if its lease lapses.
+    /// Returns whether the id of `source` is final, so that pieces can refer to it. A queued file gets
+    /// another id if its lease expires.
     async fn has_final_id(&self, source: &FileReader) -> Result<bool> {
         let shared = &self.client.shared;
         if !shared.defers() {
             return Ok(true);
         }
-        // A plan copies so short a file anyway, and the copy can be queued without a wait.
+        // A plan copies such a short file anyway, and the copy can be queued without waiting.
         Ok(source.size() > Limits::default().small_bytes && shared.keeps_its_id(source.inode()).await?)
     }
 }
 
 impl FileWriter {
-    /// Takes in `length` zeros. Unless they are few, they are a hole and take no space.
+    /// Appends `length` zeros. Unless the run is short, it becomes a hole and takes no space.
     ///
     /// # Errors
     /// After an error, the file cannot be finished.
@@ -170,9 +172,10 @@ impl FileWriter {
         })
     }
 
-    /// Takes in a range of another file, which must not be purged before this one has its name. The bytes are
-    /// borrowed if [the directory allows it](Directory::shares_contents) and `source` is stored as its
-    /// policies ask. Otherwise they are copied. `progress` gets the bytes taken in so far.
+    /// Appends a range of another file, which must not be purged before this file is published. The bytes are
+    /// borrowed if [the directory allows it](Directory::shares_contents) and `source` is stored as the
+    /// directory's policies require. Otherwise they are copied. `progress` receives the number of bytes
+    /// written so far.
     ///
     /// # Errors
     /// `Invalid`: the range is not inside `source`. After other errors, the file cannot be finished.
@@ -233,8 +236,8 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Tells the recipe in which areas the shard wants all lenders. Those in which the user writes by a grant
-    /// are not among them (AR-5).
+    /// Tells the recipe which areas the shard requires all lenders to be in. Areas in which the user writes
+    /// through a grant are excluded (AR-5).
     async fn keep_within_areas(&mut self) -> Result<()> {
         let client = &self.directory.client;
         let mut areas = if_found(client.recent_areas_of(self.directory.inode).await)?.unwrap_or_default();
@@ -247,8 +250,8 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Says that this file is joined from files in `directory`, which the caller deletes next. So it needs no
-    /// more room under the quotas there. Call this before the first range.
+    /// Declares that this file is joined from files in `directory`, which the caller deletes next. The file
+    /// therefore needs no additional space under that directory's quotas. Call this before the first range.
     #[doc(hidden)]
     pub fn joins_files_in(&mut self, directory: &Directory) {
         self.counted = directory.quotas();
@@ -256,7 +259,8 @@ impl FileWriter {
         self.claim = self.directory.claim_except(&self.counted).for_name(self.directory.inode, &self.name);
     }
 
-    /// Sets other thresholds for what is copied instead of borrowed. Call this before the first range.
+    /// Overrides the thresholds that decide what is copied instead of borrowed. Call this before the first
+    /// range.
     #[doc(hidden)]
     pub fn borrow_within(&mut self, limits: Limits) {
         if let Stage::Noting(recipe) = &mut self.composer.stage
@@ -280,8 +284,8 @@ impl FileWriter {
         })
     }
 
-    /// Opens the file that this writer has published. The reader knows what the readers of its sources knew,
-    /// so a line of versions does not look its lenders up again and again.
+    /// Opens the file that this writer has published. The reader shares the catalog of the sources' readers,
+    /// so that a chain of versions does not look up the same lenders repeatedly.
     pub fn reader(&self, published: &Published) -> BoxFuture<'static, Result<FileReader>> {
         let client = self.directory.client.clone();
         let what = self.what.clone();
@@ -293,15 +297,16 @@ impl FileWriter {
         })
     }
 
-    /// A copy of the bytes that the file does not borrow, if they are few and none was sent yet. Call this
-    /// after [`FileWriter::send_pieces`], for [`FileWriter::remember`].
+    /// Returns a copy of the bytes that the file does not borrow, if they are few and have not been sent yet.
+    /// Call this after [`FileWriter::send_pieces`], and pass the result to [`FileWriter::remember`].
     #[doc(hidden)]
     pub fn own_bytes(&self) -> Option<Bytes> {
         let has_all = self.eden.sum().length == 0 && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
         has_all.then(|| Bytes::copy_from_slice(&self.buffer))
     }
 
-    /// What this writer knows of the file that it has published. `None` if that is not all of it.
+    /// Returns this writer's knowledge of the file that it has published, or `None` if that knowledge is
+    /// incomplete.
     #[doc(hidden)]
     pub fn remember(&self, published: &Published, own: Bytes) -> Option<WrittenVersion> {
         let pieces = match &self.composer.stage {
@@ -323,7 +328,8 @@ impl FileWriter {
         })
     }
 
-    /// Keeps the file from getting pieces, because its spans must tell how far it is.
+    /// Prevents the file from getting pieces, because a resumable file's progress must be evident from its
+    /// spans.
     pub(super) fn stay_plain(&mut self) -> Result<()> {
         if self.composer.noted > 0 {
             return Err(ClientError::Invalid(format!(
@@ -335,7 +341,7 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Whether `length` more bytes can be taken in.
+    /// Checks that `length` more bytes can be appended.
     pub(super) fn check_room(&self, length: u64) -> Result<()> {
         self.check()?;
         if self.composer.is_planned() {
@@ -345,7 +351,7 @@ impl FileWriter {
         size.map(drop).map_err(|_| ClientError::of(ShardError::TooLarge, &self.what))
     }
 
-    /// The size and CRC of the own spans, with the one that is being filled.
+    /// Returns the size and CRC of the file's own spans, including the one that is being filled.
     pub(super) fn own_sum(&mut self) -> Crc {
         let sent = self.eden.sum();
         let summed = &mut self.composer.summed;
@@ -354,7 +360,7 @@ impl FileWriter {
         *summed
     }
 
-    /// Whether the recipe has taken `length` bytes.
+    /// Tries to record `length` bytes in the recipe. Returns whether the recipe accepted them.
     fn note(&mut self, length: u64, add: impl FnOnce(&mut Recipe, Crc) -> bool) -> bool {
         let own = self.own_sum();
         let Stage::Noting(recipe) = &mut self.composer.stage else { return false };
@@ -363,7 +369,7 @@ impl FileWriter {
         is_noted
     }
 
-    /// To it, all files are lenders.
+    /// Returns a resolver that treats all files as lenders.
     fn resolver(&self) -> Resolver {
         let reading = SpanReader::new(&self.directory.client, InodeId::NULL, &self.what);
         Resolver { reading, catalog: self.composer.catalog.clone().unwrap_or_default() }
@@ -410,8 +416,8 @@ impl FileWriter {
         copied.or_else(|error| self.fall_back(error))
     }
 
-    /// Sends all that a file with pieces needs before it gets a name. Publishing does this too, but reports
-    /// no `progress`, and many scattered changes take long. Nothing can be written afterwards.
+    /// Sends everything that a file with pieces needs before it is published. Publishing does this too, but
+    /// reports no `progress`, and many scattered changes take a long time. Nothing can be written afterwards.
     ///
     /// # Errors
     /// You can call this again unless [`FileWriter::has_failed`].
@@ -444,7 +450,7 @@ impl FileWriter {
             }
             LendingStep::Add(_) if !self.buffer.is_empty() => self.flush().await,
             LendingStep::Add(pieces) => {
-                // Without an answer it is not known which pieces the shard has.
+                // If no reply arrives, it is unknown which pieces the shard has.
                 self.failed = true;
                 let added = self.eden.add(pieces).await;
                 self.failed = added.as_ref().is_err_and(|error| !error.is_lender_gone());
@@ -457,7 +463,8 @@ impl FileWriter {
         }
     }
 
-    /// Returns the error, unless it says that a lender is gone and the file can do without that one.
+    /// Recovers from an error if it means that a lender is gone and the file can do without that lender.
+    /// Otherwise returns the error.
     pub(super) fn fall_back(&mut self, error: ClientError) -> Result<()> {
         let (Stage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone()) else {
             return Err(error);

@@ -1,5 +1,6 @@
-//! Conditional publication, for writers that continue if the condition does not hold, placeholders that hold
-//! a name until then, and publication under a name that is deleted at once.
+//! Special ways to publish a file: conditional publication, after which a writer can continue if the
+//! condition fails; placeholders, which reserve a name until publication; and publication under a name that
+//! is deleted immediately.
 
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use crate::types::{CreateOptions, Death, MoreAttributes, Published, Replace};
 use crate::{Client, Directory, SMALL_FILE_BYTES_MAX};
 use eggs_client_core::holds::Urgency;
 
-/// How long a fresh cluster map is waited for.
+/// How long to wait for a fresh cluster map.
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Whether [`FileWriter::publish`] works. It does once all hosts have this version and the cluster has
-    /// switched to it, which takes some seconds in a new cluster.
+    /// Returns whether [`FileWriter::publish`] is available. That requires all hosts to run this version and
+    /// the cluster to have switched to it, which takes a few seconds in a new cluster.
     #[doc(hidden)]
     pub async fn publishes_on_condition(&self) -> bool {
         let map = self.shared.map();
@@ -37,13 +38,13 @@ impl Client {
 }
 
 impl FileWriter {
-    /// As [`FileWriter::finish`], if the name leads to `expected`. The file replaces it.
+    /// Like [`FileWriter::finish`], but only if the name refers to `expected`, which the file then replaces.
     ///
     /// # Errors
-    /// `Changed`: the name leads to another inode, or does not exist. `Other`: a host runs an earlier
-    /// version, which would replace any file there. After `Unreachable` the file may have its name; the next
-    /// call finds out. After any error the writer still has all contents, and you can call this again unless
-    /// [`FileWriter::has_failed`].
+    /// `Changed`: the name refers to another inode, or does not exist. `Other`: a host runs an earlier
+    /// version, which would replace any file there. After `Unreachable` the file may have been published; the
+    /// next call finds out. After any error the writer still has all contents, and you can call this again
+    /// unless [`FileWriter::has_failed`].
     pub fn publish(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         Box::pin(async move {
             let published = self.publish_over(expected).await;
@@ -59,15 +60,15 @@ impl FileWriter {
         })
     }
 
-    /// As [`FileWriter::publish`] if `expected` is not null. Otherwise as [`FileWriter::finish`], but the
-    /// writer stays for another try.
+    /// Like [`FileWriter::publish`] if `expected` is not null. Otherwise like [`FileWriter::finish`], except
+    /// that the writer remains available for another attempt.
     #[doc(hidden)]
     pub fn publish_as(&mut self, replace: Replace, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         if expected.is_null() { Box::pin(self.link(replace, expected)) } else { self.publish(expected) }
     }
 
-    /// Extended attributes that depend on the contents. The file gets them with its name, once no host runs
-    /// 0.2.0 or earlier.
+    /// Adds extended attributes that depend on the contents. The file gets them when it is published,
+    /// provided that no host runs 0.2.0 or earlier.
     #[doc(hidden)]
     pub fn add_xattrs(&mut self, xattrs: Vec<(Bytes, Bytes)>) {
         self.eden
@@ -82,8 +83,8 @@ impl FileWriter {
         self.eden.may_move = true;
     }
 
-    /// Chooses another name, in a directory with the same policies. False: the file is bound to the shard on
-    /// which it has begun.
+    /// Chooses another name, in a directory with the same policies. Returns false if the file cannot move,
+    /// because it is bound to the shard on which it was begun.
     #[doc(hidden)]
     pub fn move_to(&mut self, directory: &Directory, name: &[u8]) -> Result<bool> {
         let is_bound = self.eden.has_begun() || self.composer.is_planned();
@@ -107,13 +108,14 @@ impl FileWriter {
         })
     }
 
-    /// Says whether the file begins with all bytes of the version that [`FileWriter::publish`] replaces. If
-    /// so, mounts let readers of that version follow ([`crate::FileReader::grows_from`]).
+    /// Declares whether the file begins with all bytes of the version that [`FileWriter::publish`] replaces.
+    /// If so, mounts let readers of that version continue in the new one ([`crate::FileReader::grows_from`]).
     pub fn only_appends(&mut self, appends: bool) {
         self.eden.appends = appends;
     }
 
-    /// Gives the file its name. `expected`: what the name must lead to; null: whatever.
+    /// Links the file under its name. `expected` is the inode that the name must refer to, or null for no
+    /// condition.
     pub(super) async fn link(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
         self.check()?;
         self.admit(self.written()).await?;
@@ -141,9 +143,9 @@ impl FileWriter {
         }
     }
 
-    /// Makes everything durable under a name that is deleted in the same instant. No reader sees it there,
-    /// but it can be read by its inode, undeleted and purged. Once no host runs 0.2.0 or earlier, that purge
-    /// leaves the past of the directory whole.
+    /// Makes the file durable under a name that is deleted in the same instant. No reader sees the file under
+    /// that name, but it can be read by its inode, undeleted and purged. Once no host runs 0.2.0 or earlier,
+    /// purging it leaves the directory's history intact.
     ///
     /// # Errors
     /// `Exists`: the name is taken. You can call this again unless [`FileWriter::has_failed`].
@@ -171,8 +173,8 @@ impl FileWriter {
         Box::pin(self.eden.begin_if_empty())
     }
 
-    /// Makes everything durable without a name, where no purge finds it. The file must not be empty. `None`:
-    /// a host runs 0.3.0 or earlier.
+    /// Makes the file durable without a name, so that no purge finds it. The file must not be empty. Returns
+    /// `None` if a host runs 0.3.0 or earlier.
     ///
     /// # Errors
     /// You can call this again unless [`FileWriter::has_failed`].
@@ -199,7 +201,7 @@ impl FileWriter {
         self.failed
     }
 
-    /// The whole file as one operation.
+    /// Builds a single operation that stores the whole file.
     fn as_one(&self, replace: Replace, expected: InodeId) -> (Crc, write_op::Op) {
         let (sum, pieces) = self.eden.last_pieces.clone().unzip();
         let file =
@@ -224,7 +226,7 @@ impl FileWriter {
         (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
     }
 
-    /// Leaves a short file to the queue of a held directory, which writes the blocks of many together.
+    /// Hands a small file to the queue of a held directory, which writes the blocks of many files together.
     async fn queue(&self, replace: Replace, expected: InodeId) -> Result<Option<Published>> {
         let shared = &self.directory.client.shared;
         let eden = &self.eden;
@@ -237,7 +239,8 @@ impl FileWriter {
         {
             return Ok(None);
         }
-        // The shard may refuse it, which a program must hear before it is told that the file is written.
+        // The shard may refuse this file, and a program must get that error instead of an early
+        // acknowledgement.
         let policies = self.directory.policies();
         if credit::least_parity(policies)
             .is_some_and(|parity| parity < credit::parity_min(totals::quotas(policies)))
@@ -250,7 +253,8 @@ impl FileWriter {
         queued.await?.map(|result| published(result, sum, &self.what)).transpose()
     }
 
-    /// Publishes a short file with one write to its shard. `None`: there are no reserved places for it.
+    /// Publishes a small file with one write to its shard. Returns `None` if no block places are reserved for
+    /// it.
     fn link_reserved(
         &mut self,
         replace: Replace,
@@ -271,7 +275,7 @@ impl FileWriter {
         })
     }
 
-    /// The file, if an earlier try with reserved places has published it.
+    /// Returns the file if an earlier attempt with reserved places has published it.
     async fn find_attempt(&mut self) -> Result<Option<Published>> {
         let found = self.eden.end_attempt().await?;
         if found.as_ref().is_some_and(|published| published.size != self.written()) {
@@ -302,7 +306,7 @@ impl FileWriter {
             .write_fenced(self.directory.inode, op, self.eden.fence.as_ref())
             .await?;
         let published = match published(result, sum, &self.what) {
-            // The request before this one may have been accepted, and its answer was lost.
+            // The previous request may have been accepted, and its reply lost.
             Err(error) if may_be_put && error.refusal() == Some(Refusal::Changed) => {
                 self.find_put(sum.length, sum.value, expected).await?.ok_or(error)
             }
@@ -318,7 +322,7 @@ impl FileWriter {
         given.map(|()| published).map_err(|error| error.on(&self.what))
     }
 
-    /// What the name leads to, if that is what an unanswered request has put there.
+    /// Returns the file under the name if it is the one that an unanswered request has put there.
     async fn find_put(&self, size: u64, crc: u32, expected: InodeId) -> Result<Option<Published>> {
         let Some(found) = if_found(self.directory.lookup(&self.name).await)? else { return Ok(None) };
         let mtime = self.options.attributes.and_then(|attributes| attributes.mtime).map(Time);
@@ -332,11 +336,11 @@ impl FileWriter {
 }
 
 impl Directory {
-    /// Makes an empty file that holds a name until [`FileWriter::publish`] replaces it. In the present it is
-    /// an ordinary file. The past and snapshots never have it, and when it is replaced or deleted nothing is
-    /// left of it, not even its inode. If it is moved, it is an ordinary file from then on.
+    /// Creates an empty file that reserves a name until [`FileWriter::publish`] replaces it. In the current
+    /// view it is an ordinary file. It never appears in history or snapshots, and when it is replaced or
+    /// deleted nothing is left of it, not even its inode. If it is moved, it becomes an ordinary file.
     ///
-    /// It is an ordinary file from the start if it replaces one, or while a host runs 0.2.0 or earlier.
+    /// The file is an ordinary file from the start if it replaces one, or while a host runs 0.2.0 or earlier.
     #[doc(hidden)]
     pub async fn put_placeholder(
         &self,
@@ -346,7 +350,8 @@ impl Directory {
         self.make_placeholder(name.as_ref(), options, MoreAttributes::default(), false).await
     }
 
-    /// As [`Directory::put_placeholder`]. In a held directory, this does not wait until it is durable.
+    /// Like [`Directory::put_placeholder`], but in a held directory this does not wait for the placeholder to
+    /// be durable.
     #[doc(hidden)]
     pub async fn queue_placeholder(
         &self,
@@ -380,8 +385,8 @@ impl Directory {
         published(result, Crc::of(&[]), &what)
     }
 
-    /// As [`Directory::unlink_many`], but all except published regular files count as missing, once no host
-    /// runs 0.3.0 or earlier.
+    /// Like [`Directory::unlink_many`], but treats everything except published regular files as missing, once
+    /// no host runs 0.3.0 or earlier.
     #[doc(hidden)]
     pub fn unlink_published(&self, names: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<()>>> {
         Box::pin(async move {
@@ -393,10 +398,10 @@ impl Directory {
         })
     }
 
-    /// As [`Directory::unlink`], if the name leads to `expected`.
+    /// Like [`Directory::unlink`], but only if the name refers to `expected`.
     ///
     /// # Errors
-    /// `Changed`: it leads to something else.
+    /// `Changed`: the name refers to something else.
     pub async fn unlink_expected(&self, name: impl AsRef<[u8]>, expected: InodeId) -> Result<()> {
         let (name, what) = self.checked(name.as_ref())?;
         let unlink =

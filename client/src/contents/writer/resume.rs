@@ -1,4 +1,4 @@
-//! Continuing a file whose writer was dropped, or whose process has ended (CL-15).
+//! Resuming a file whose writer was dropped, or whose process has ended (CL-15).
 
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
@@ -16,9 +16,9 @@ use crate::types::{CreateOptions, Unfinished};
 use crate::{Client, Directory, FileReader};
 
 impl FileWriter {
-    /// Begins the file on the cluster now. When this writer is dropped, or its process is killed, the cluster
-    /// keeps what was written for an hour, and [`Directory::resume`] continues it. Such a file borrows
-    /// nothing.
+    /// Begins the file on the cluster now and makes it resumable. If this writer is dropped or its process is
+    /// killed, the cluster keeps what was written for an hour, and [`Directory::resume`] continues it. A
+    /// resumable file borrows no bytes from other files.
     pub fn leave(&mut self) -> BoxFuture<'_, Result<Unfinished>> {
         Box::pin(async move {
             self.stay_plain()?;
@@ -26,7 +26,8 @@ impl FileWriter {
         })
     }
 
-    /// Stores the contents of another file of the cluster again. `progress` gets the bytes taken in so far.
+    /// Writes a full copy of the contents of another file in the cluster. `progress` receives the number of
+    /// bytes written so far.
     pub async fn write_copy(
         &mut self,
         source: &FileReader,
@@ -36,12 +37,12 @@ impl FileWriter {
         self.append(source.stream(0), progress).await
     }
 
-    /// Copies what another file of the cluster has from [`FileWriter::written`] on. `progress` gets the bytes
-    /// taken in so far.
+    /// Copies the rest of another file in the cluster, starting at offset [`FileWriter::written`]. `progress`
+    /// receives the number of bytes written so far.
     ///
     /// # Errors
-    /// `Changed`: the bytes before are not the beginning of `source`. After an error the file cannot be
-    /// finished.
+    /// `Changed`: the bytes already written are not the beginning of `source`. After an error the file cannot
+    /// be finished.
     pub async fn write_copy_rest(
         &mut self,
         source: &FileReader,
@@ -51,7 +52,7 @@ impl FileWriter {
         self.admit(source.size()).await.inspect_err(|_| self.failed = true)?;
         let before = self.written();
         self.append(source.stream(before), progress).await?;
-        // A stream from the beginning has compared the CRC itself.
+        // A stream that starts at offset 0 verifies the CRC itself.
         if before > 0 && source.metadata().crc != Some(self.own_sum().value) {
             self.failed = true;
             return Err(changed(&self.what));
@@ -59,14 +60,14 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Takes in all of a stream. `progress` is called after each of its segments. After an error the file
+    /// Appends a whole stream. `progress` is called after each of its segments. After an error the file
     /// cannot be finished.
     pub(crate) async fn append(
         &mut self,
         mut stream: FileStream,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
-        // Segments cut long holes.
+        // A long hole may be split across segments, so merge adjacent holes.
         let mut hole = 0;
         while let Some(chunks) = stream.next_segment().await.inspect_err(|_| self.failed = true)? {
             for chunk in chunks {
@@ -83,7 +84,8 @@ impl FileWriter {
         self.write_zeros(hole).await
     }
 
-    /// Writes the blocks of the span in progress again. `span` is what the source has there now.
+    /// Rewrites the blocks of the span that was in progress. `span` holds the source's current bytes for that
+    /// span.
     async fn write_again(&mut self, span: BytesMut, in_progress: &InProgress) -> Result<()> {
         if span.len() as u64 != in_progress.sum.length {
             return Err(changed(&self.what));
@@ -97,14 +99,15 @@ impl FileWriter {
 
 /// # Unfinished files
 impl Directory {
-    /// Continues a file that was left in this directory ([`FileWriter::leave`]). The new writer leaves it,
-    /// too, when it is dropped. The caller writes what comes after [`FileWriter::written`].
+    /// Resumes an unfinished file that was left in this directory ([`FileWriter::leave`]). The file also
+    /// stays resumable when the new writer is dropped. The caller continues writing at offset
+    /// [`FileWriter::written`].
     ///
-    /// `source` has the contents of the file: the span that was in progress is read from it again. Its
-    /// position stays. The file keeps the attributes it was begun with.
+    /// `source` must have the contents of the file, because the span that was in progress is read from it
+    /// again. Its seek position is preserved. The file keeps the attributes it was begun with.
     ///
     /// # Errors
-    /// `Expired`: the cluster has given the file up. `Changed`: `source` differs from the span that was in
+    /// `Expired`: the cluster has discarded the file. `Changed`: `source` differs from the span that was in
     /// progress.
     pub async fn resume(
         &self,
@@ -125,10 +128,11 @@ impl Directory {
         let size = in_progress.sum.length as usize;
         let read = move || {
             let mut span = BytesMut::zeroed(size);
-            // If the file cannot be continued, the caller writes `source` from its beginning.
+            // Preserve the position, because the caller writes `source` from its beginning if the file cannot
+            // be resumed.
             let before = source.stream_position()?;
             source.seek(SeekFrom::Start(at))?;
-            // A hole leaves its zeros.
+            // Holes in the source leave the buffer's zeros in place.
             read_span(&mut source, &mut span, 0, size)?;
             source.seek(SeekFrom::Start(before)).map(|_| span)
         };
@@ -137,7 +141,7 @@ impl Directory {
         Ok(writer)
     }
 
-    /// As [`Directory::resume`], for a copy of another file of the cluster. [`FileWriter::write_copy_rest`]
+    /// Like [`Directory::resume`], for a copy of another file in the cluster. [`FileWriter::write_copy_rest`]
     /// writes the rest.
     pub async fn resume_copy(
         &self,
@@ -157,7 +161,7 @@ impl Directory {
 
 /// # Unfinished files
 impl Client {
-    /// Gives up a file that was left, so that its space is free at once.
+    /// Discards an unfinished file, so that its space is freed immediately.
     pub async fn abandon(&self, unfinished: Unfinished) {
         let Unfinished { file, cookie } = unfinished;
         self.shared.abandon((file.shard(), vec![(file, cookie)])).await;

@@ -1,5 +1,5 @@
-//! Makes a bucket like a directory of the cluster. What the bucket has is known from its listing, or from an
-//! earlier view of the directory.
+//! Syncs a cluster directory to a bucket. The bucket's current contents are taken from its listing, or from
+//! an earlier view of the directory.
 
 mod markers;
 
@@ -24,7 +24,7 @@ use crate::{About, ClusterPath, Error, Event, NotKept, Result, SyncChange, TreeP
 struct Sender {
     job: Arc<BucketSyncJob>,
     view: View,
-    /// With what has changed since.
+    /// The earlier view, and the census of what has changed since then.
     earlier: Option<(View, Census)>,
     export: Option<String>,
     left_out: Arc<LeftOutTally>,
@@ -35,11 +35,11 @@ struct Sender {
 
 struct Node {
     now: Option<InodeId>,
-    /// As [`MergeSide::directories`] has it of the destination.
+    /// The destination's side of this directory, as recorded in [`MergeSide::directories`].
     known: Option<InodeId>,
-    /// It is empty, or ends with a `/`.
+    /// The key prefix, which is empty or ends with a `/`.
     key: String,
-    /// In the cluster, and below the source.
+    /// The full path in the cluster. `below` is the same path relative to the source.
     path: TreePath,
     below: TreePath,
 }
@@ -53,7 +53,7 @@ pub(super) async fn run(
 ) -> Result {
     check_whole(job, &view, directory, &path).await?;
     if earlier.is_none() {
-        // Wrong keys and a missing bucket are refused before anything is counted.
+        // Fail on wrong credentials or a missing bucket before anything is counted.
         job.bucket.list("", None).await.map_err(|error| Error::of_bucket(job.bucket.address(), &error))?;
     }
     job.summary.lock().has_started = true;
@@ -86,7 +86,8 @@ pub(super) async fn run(
     job.run.each(removals, |key| send.remove(key)).await.map(drop)
 }
 
-/// A directory above the user's grants lists only the way to them, so all else would seem to be deleted.
+/// Refuses a deleting sync unless the user can read the whole directory. A directory above the user's grants
+/// lists only the entries that lead to them, so everything else would appear to be deleted.
 async fn check_whole(job: &BucketSyncJob, view: &View, directory: InodeId, path: &TreePath) -> Result {
     if !job.options.delete || view.client().reads_all_of(directory).await.about(path)? {
         return Ok(());
@@ -139,7 +140,7 @@ impl Visitor for Sender {
         let may_remove = job.options.delete && !now.is_broken;
         entered.broken |= now.is_broken || known.is_broken;
         for (name, now, known) in merge::directories(now, known) {
-            // An export of 0.3.0 has sent the parts of uploads.
+            // Exports by version 0.3.0 also sent the parts of multipart uploads.
             let has_parts =
                 placeholders::is_uploads(&name, true) && self.export.is_some() && self.earlier.is_none();
             let now = now.filter(|_| !has_parts);
@@ -168,14 +169,14 @@ fn is_regular(file: &Metadata) -> bool {
     file.is_file() && file.special_file().is_none()
 }
 
-/// Whether it is a symlink or a special file.
+/// Returns whether the item is a symlink or a special file.
 fn is_link(item: &MergeItem) -> bool {
     matches!(item, MergeItem::File(_, file) if !is_regular(file))
 }
 
 impl Sender {
-    /// The names of a large directory that an export must compare. `None`: all. A sync must see whether its
-    /// source is empty.
+    /// Returns the names in a large directory that an export must compare, or `None` to compare all. A sync
+    /// always compares all names, because it must detect an empty source.
     async fn changed_names(&self, node: &Node, changes: Option<&Changes>) -> Result<Option<SomeNames>> {
         let earlier = self.earlier.as_ref().filter(|_| self.export.is_some());
         let (Some((earlier, census)), Some(directory), Some(changes)) = (earlier, node.now, changes) else {
@@ -185,7 +186,8 @@ impl Sender {
         Ok(names.and_then(merge::with_second_names))
     }
 
-    /// `None`: no object can have this name. That is reported if the source has it.
+    /// Returns the object key for `name`, or `None` if no object can have this name. An unusable name is
+    /// reported if it exists in the source.
     fn key(&self, node: &Node, name: &Bytes, presence: EntryPresence) -> Result<Option<String>> {
         let key = std::str::from_utf8(name).ok().map(|name| format!("{}{name}", node.key));
         let key = key.filter(|key| self.job.bucket.address().keeps_path(key));
@@ -200,7 +202,7 @@ impl Sender {
                 }
             };
             match self.export {
-                // An export lists these in its state.
+                // An export records skipped names in its state.
                 Some(_) => self.skip(node, name, why)?,
                 None => self.job.run.tolerate(Error::refused(node.path.join(name), why))?,
             }
@@ -283,7 +285,7 @@ impl Sender {
         NewObject::of(file, key, self.job.bucket.address().provider(), self.export.as_deref())
     }
 
-    /// Reports and counts a file whose object has no room for all its attributes.
+    /// Reports and counts a file whose attributes do not all fit into its object's metadata.
     fn note_lacking(&self, node: &Node, name: &[u8], key: &str, now_and_before: [Option<&MergeItem>; 2]) {
         let [now, before] = now_and_before.map(|item| match item {
             Some(MergeItem::File(_, file)) if is_regular(file) && !file.xattrs.is_empty() => {
@@ -320,7 +322,8 @@ impl Sender {
         }
     }
 
-    /// The source lacks an object. An export reads a snapshot, so it need not wait for the end.
+    /// Handles an object that does not exist in the source. A sync defers the removal to the end. An export
+    /// reads a snapshot, so it can remove the object immediately.
     async fn lacks(&self, key: String) -> Result {
         let Some(id) = &self.export else {
             self.removals.lock().push(key);

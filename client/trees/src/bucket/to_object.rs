@@ -1,5 +1,5 @@
-//! Describes a file or directory as an object. Metadata has little room, so the attributes are added in the
-//! order of their importance.
+//! Converts the attributes of a file or directory to an object description. Object metadata is limited in
+//! size, so attributes are added in order of importance.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -14,11 +14,11 @@ use crate::xattrs::{self, Xattrs};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// The object of a file or directory.
+/// Description of the object to upload for a file or directory.
 #[derive(Clone)]
 pub(super) struct NewObject {
     pub description: Description,
-    /// It has all attributes.
+    /// Whether all attributes fit into the object.
     pub is_whole: bool,
     extra: Extra,
     provider: Provider,
@@ -74,8 +74,8 @@ impl NewObject {
         let provider = self.provider;
         let sent = record.headers.iter().filter(|(name, value)| is_header(name, value, provider));
         self.description.headers.extend(sent.map(|(name, value)| (name.clone(), value.clone())));
-        // Every object has a type, so only the record shows that its file had one. Some servers take only
-        // ASCII.
+        // Every object has a content type, so only the record shows that the file had one. Non-ASCII values
+        // also stay in the record, because some servers accept only ASCII.
         record.headers.retain(|name, value| {
             name == CONTENT_TYPE || !value.is_ascii() || !is_header(name, value, provider)
         });
@@ -93,7 +93,7 @@ impl NewObject {
         }
     }
 
-    /// Makes a change if the metadata has room for it.
+    /// Applies `change` if the result fits the provider's metadata limit. Otherwise clears `is_whole`.
     fn add(&mut self, change: impl FnOnce(&mut NewObject)) {
         let mut changed = self.clone();
         change(&mut changed);
@@ -104,10 +104,11 @@ impl NewObject {
     }
 }
 
-/// Other programs restore the mode without the ACL, so it must not have the ACL's mask.
+/// Returns the basic metadata fields of a file. Other programs restore the mode without the ACL, so the mode
+/// must not include the ACL's mask.
 fn fields(file: &Metadata, provider: Provider) -> eggs_cloud::Metadata {
     let mode = attributes::type_bits(file.kind) | xattrs::mode_without_acl(&file.xattrs, file.mode) & 0o7777;
-    // s3fs would take a marker with an octal mode for a file.
+    // s3fs would mistake a marker with an octal mode for a file.
     let mode = if file.is_directory() { mode.to_string() } else { format!("{mode:o}") };
     let mut fields = vec![("mode", mode), ("uid", file.uid.to_string()), ("gid", file.gid.to_string())];
     if !file.is_directory() {
@@ -123,7 +124,8 @@ fn fields(file: &Metadata, provider: Provider) -> eggs_cloud::Metadata {
     fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// An extended attribute as metadata, if every server returns that unchanged. Azure's names are identifiers.
+/// Converts an extended attribute to a metadata field, if every server would return it unchanged. Azure
+/// requires field names to be identifiers.
 fn as_metadata<'a>(name: &'a [u8], value: &'a [u8], provider: Provider) -> Option<(&'a str, &'a str)> {
     let name = std::str::from_utf8(name).ok()?.strip_prefix(USER)?;
     let value = std::str::from_utf8(value).ok()?;
@@ -136,7 +138,7 @@ fn as_metadata<'a>(name: &'a [u8], value: &'a [u8], provider: Provider) -> Optio
     (is_name && !value.is_empty() && !value.contains(char::is_control)).then_some((name, value))
 }
 
-/// Whether this can be sent as a header.
+/// Returns whether this name and value can be sent as an HTTP header.
 fn is_header(name: &str, value: &str, provider: Provider) -> bool {
     let is_date = || value.ends_with(" GMT") && jiff::fmt::rfc2822::parse(value).is_ok();
     match name {

@@ -1,8 +1,8 @@
-//! Repeats the moves of the source at the destination, so that their files are not sent again.
+//! Replays the source's moves at the destination, so that moved files are not sent again.
 //!
-//! Nothing depends on this: the sync that follows compares whatever was moved, and copies what could not be.
-//! The old path of a move is looked up in the history of the destination, so the order of the moves hardly
-//! matters, and a move that was made is not made twice.
+//! This is only an optimization: the sync that follows compares whatever was moved, and copies whatever could
+//! not be moved. The old path of a move is looked up in the destination's history, so the order of the moves
+//! hardly matters, and no move is applied twice.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,14 +21,15 @@ use crate::run::Run;
 use crate::transfer::destination::make_or_find;
 use crate::{About, ClusterPath, Difference, Error, Event, Result, TreePath, Trees};
 
-/// Of each kind, files and directories, in one round. Further ones are copied.
+/// Maximum number of moves per round, counted separately for files and directories. Further moved entries are
+/// copied.
 const MOVES_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Moves {
-    /// How many were made.
+    /// Number of moves that were applied.
     pub(super) count: u64,
-    /// The copies of moved directories, by their originals.
+    /// Maps each moved source directory to its copy.
     pub(super) directories: HashMap<InodeId, InodeId>,
     pub(super) search_took: Duration,
 }
@@ -39,7 +40,7 @@ struct Move {
     original: InodeId,
 }
 
-/// Makes the moves below `top` in the source, between the `complete` round and the instant `at`.
+/// Replays the moves made below `top` in the source between the `complete` round and the instant `at`.
 pub(super) async fn repeat(
     trees: &Trees,
     source: &Client,
@@ -69,7 +70,8 @@ pub(super) async fn repeat(
     Ok(mover.moves)
 }
 
-/// Directories come first, and each before those that end up in it.
+/// Finds the moves between two instants. Directories come first, and each precedes the directories that end
+/// up inside it.
 async fn find(run: &Run, source: &Client, top: &ClusterPath, instants: [Time; 2]) -> Result<Vec<Move>> {
     let found = Arc::new(Mutex::new((Vec::new(), Vec::new())));
     let noted = found.clone();
@@ -95,22 +97,22 @@ async fn find(run: &Run, source: &Client, top: &ClusterPath, instants: [Time; 2]
     Ok(directories)
 }
 
-/// A directory of the destination, after the names that lead to it from the top.
+/// A destination directory, together with its path components relative to the top.
 type Parent = (Vec<Bytes>, Directory);
 
 struct Mover<'a> {
     client: &'a Client,
     top: &'a Directory,
-    /// The number of names in the path of the source.
+    /// Number of components in the source's path.
     depth: usize,
-    /// When the destination had the old paths.
+    /// An instant at which the destination still had the old paths.
     then: Time,
-    /// Those of the last move, which are often those of the next.
+    /// The cached parent directories of the last move, which the next move often shares.
     old_parent: Option<Parent>,
     new_parent: Option<Parent>,
-    /// Where the entries are that had the new name of a move.
+    /// Current locations of entries that were displaced because a move needed their name.
     displaced: HashMap<InodeId, (Directory, Bytes)>,
-    /// The last names of all that was moved.
+    /// The final path components of the old paths of all moves.
     leaving: HashSet<Bytes>,
     moves: Moves,
 }
@@ -135,7 +137,8 @@ impl Mover<'_> {
                 {
                     from.rename_to(&from_name, &parent, &name, Replace::File).await?;
                 }
-                // It may have a move of its own, as when logs are rotated. If not, the sync removes it.
+                // Swap with the existing entry, which may have a move of its own, as in log rotation.
+                // Otherwise the sync removes it.
                 Some(other) => {
                     from.exchange(&from_name, &parent, &name).await?;
                     self.displaced.insert(other, (from, from_name));
@@ -149,7 +152,7 @@ impl Mover<'_> {
         Ok(())
     }
 
-    /// The names from the top to the directory of a path in the source, and its last name.
+    /// Splits a source path into its parent's components, relative to the top, and its final name.
     fn split(&self, path: &TreePath) -> (Vec<Bytes>, Bytes) {
         let path = path.to_bytes();
         let names = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty());
@@ -158,7 +161,8 @@ impl Mover<'_> {
         (way, name)
     }
 
-    /// No link is followed, here and in [`Mover::new_parent`], because it may lead out of the destination.
+    /// Resolves the old parent of a move. Like [`Mover::new_parent`], this does not follow links, because
+    /// they may lead out of the destination.
     async fn old_parent(&mut self, way: Vec<Bytes>) -> eggs_client::Result<Directory> {
         if let Some((_, known)) = self.old_parent.as_ref().filter(|(known, _)| *known == way) {
             return Ok(known.clone());
@@ -173,7 +177,8 @@ impl Mover<'_> {
         Ok(directory)
     }
 
-    /// Missing directories are private until the sync gives them their attributes.
+    /// Resolves the new parent of a move. Missing directories are created as private until the sync sets
+    /// their attributes.
     async fn new_parent(&mut self, way: Vec<Bytes>) -> eggs_client::Result<Directory> {
         if let Some((_, known)) = self.new_parent.as_ref().filter(|(known, _)| *known == way) {
             return Ok(known.clone());

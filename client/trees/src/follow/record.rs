@@ -1,5 +1,5 @@
-//! What followers know of a destination. It is a key of that directory (docs/internals/formats.md), so any
-//! host can continue.
+//! Persistent follower state for a destination. It is stored in a key of that directory
+//! (docs/internals/formats.md), so that any host can continue.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use super::source::Settled;
 use crate::path::escape_exactly;
 use crate::{About, ClusterPath, Result};
 
-/// A round renews its claim this often.
+/// Interval at which a round renews its claim.
 pub(super) const CLAIMED_EVERY: Duration = Duration::from_secs(10);
-/// Longer than the requests of an interrupted round can be under way.
+/// Duration of a claim, which is longer than the requests of an interrupted round can stay in flight.
 const CLAIMED_FOR: Duration = Duration::from_secs(60);
-/// A key has at most 4 KiB.
+/// Limit on the stored path, because a key's value is at most 4 KiB.
 const PATH_BYTES_MAX: usize = 1024;
 const PROBLEM_BYTES_MAX: usize = 256;
 
@@ -25,7 +25,7 @@ const PROBLEM_BYTES_MAX: usize = 256;
 pub(super) struct Source {
     pub(super) cluster: String,
     pub(super) path: String,
-    /// As in the map of that cluster.
+    /// The `went_back_at` value from the source's cluster map.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) went_back_at_ns: u64,
 }
@@ -37,10 +37,10 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Stored {
     pub(super) source: Source,
-    /// Changes of the destination after this instant are not those of a follower.
+    /// Changes to the destination after this instant were not made by a follower.
     pub(super) own_until_ns: u64,
     complete: Option<Complete>,
-    /// For `status`: why the last round was not complete.
+    /// The reason why the last round was incomplete, shown by `status`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) problem: String,
 }
@@ -48,12 +48,12 @@ pub(super) struct Stored {
 /// The last complete round.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Complete {
-    /// The instant of the source.
+    /// The instant of the source that was copied.
     at_ns: u64,
-    /// By the clock of the destination.
+    /// Start of the round. This and `ended_ns` use the destination's clock.
     began_ns: u64,
     ended_ns: u64,
-    /// The directories at the top.
+    /// Inode of the source's top directory. `copy` is the destination's.
     original: u64,
     copy: u64,
 }
@@ -69,7 +69,7 @@ impl Complete {
         }
     }
 
-    /// Whether a round with these directories can continue from this one.
+    /// Returns whether a round with these directories can continue from this one.
     pub(super) fn leads_to(&self, source: &Settled, copy: InodeId) -> bool {
         (self.original, self.copy) == (source.top.0, copy.0) && self.at() < source.at
     }
@@ -91,15 +91,16 @@ impl Complete {
     }
 }
 
-/// The key, as one round has read and written it.
+/// The state key, as last read or written by the current round.
 pub(super) struct Record {
     client: Client,
     key: Key,
-    /// Each put has this condition, so a follower that has lost its turn changes nothing. 0: there is no key.
+    /// The key's number, or 0 if the key does not exist. Every put is conditional on it, so a follower that
+    /// has been superseded changes nothing.
     number: u64,
     /// The source of this round.
     pub(super) source: Source,
-    /// `None` also if the key has something else.
+    /// The stored state, or `None` if the key is missing or cannot be parsed.
     pub(super) stored: Option<Stored>,
 }
 
@@ -133,7 +134,7 @@ impl Record {
         self.stored = None;
     }
 
-    /// Records that the changes of the next [`CLAIMED_FOR`] are those of this round.
+    /// Records that changes during the next [`CLAIMED_FOR`] are made by this round.
     pub(super) async fn claim(&mut self) -> Result {
         let own_until_ns = self.client.now().saturating_add(CLAIMED_FOR).0;
         let problem = self.stored.as_ref().map(|stored| stored.problem.clone()).unwrap_or_default();
@@ -152,7 +153,7 @@ impl Record {
         .await
     }
 
-    /// Records why the round is not complete, if the directory is a copy already.
+    /// Records why the round is incomplete, if the directory is already a copy.
     pub(super) async fn note_problem(&mut self, problem: &str) -> Result {
         let Some(stored) = self.stored.clone() else { return Ok(()) };
         let problem = problem[..problem.floor_char_boundary(PROBLEM_BYTES_MAX)].to_owned();
@@ -171,7 +172,7 @@ impl Record {
 mod tests {
     use super::*;
 
-    /// Destinations that were filled must go on working.
+    /// Records in existing destinations must remain readable.
     #[test]
     fn golden_record() {
         let golden = r#"{"source":{"cluster":"07","path":"/data"},"own_until_ns":3,"complete":{"at_ns":1,"began_ns":2,"ended_ns":3,"original":4,"copy":5}}"#;

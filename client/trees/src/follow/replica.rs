@@ -1,4 +1,4 @@
-//! The destination of a follower: who may write it, whether it may be replaced, and its snapshots.
+//! The destination of a follower: exclusive access, checks before it is replaced, and its snapshots.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::{
     About, ClusterPath, Error, Event, Hint, Location, Observer, Result, SnapshotOptions, TreePath, Trees,
 };
 
-/// The key that the follower at work holds.
+/// The key that the active follower holds as a lock.
 pub(super) const HOLDER_KEY: &str = ".follower";
 const MADE_BY: &str = "sync --follow";
-/// How long a snapshot keeps what a confirmed round replaces.
+/// Lifetime of the snapshot that preserves the contents replaced by a confirmed round.
 const FORMER_STATE_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The directory that becomes like `from`, and its path without links. It is made, unless an earlier round
-/// has `found` it.
+/// Returns the destination directory for `from`, and its path with links resolved. Creates the directory,
+/// unless an earlier round has `found` it.
 pub(super) async fn find(
     client: &Client,
     from: &ClusterPath,
@@ -44,7 +44,8 @@ pub(super) async fn find(
     Ok((behind_links(&client.at(Time::ZERO), &to).await?, directory))
 }
 
-/// It is private until the first round has given it the attributes of the source.
+/// Creates the destination directory. It stays private until the first round gives it the source's
+/// attributes.
 async fn make(client: &Client, path: &ClusterPath) -> eggs_client::Result<Directory> {
     let above = path.parent();
     if unless_missing(client.directory(&above).await)?.is_none() {
@@ -55,7 +56,7 @@ async fn make(client: &Client, path: &ClusterPath) -> eggs_client::Result<Direct
     make_or_find(&parent, path.name().unwrap_or_default(), private, MoreAttributes::default()).await
 }
 
-/// A destination that this follower alone writes.
+/// A destination to which this follower has exclusive write access.
 #[derive(Debug)]
 pub(super) struct Replica {
     trees: Trees,
@@ -65,9 +66,10 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Fails while another follower has the directory. The key of one that has died expires.
+    /// Acquires the destination. Fails while another follower holds it. A dead follower's key expires.
     pub(super) async fn take(trees: &Trees, path: ClusterPath, directory: Directory) -> Result<Replica> {
-        // Snapshots that cannot be removed would pile up. No round has this instant.
+        // Check for permission to remove snapshots, which would otherwise pile up. The probe is harmless,
+        // because no round has the instant zero.
         if let Err(error) =
             trees.client.remove_snapshot(directory.inode(), &follower_snapshot(Time::ZERO)).await
             && error.refusal() == Some(Refusal::PermissionDenied)
@@ -95,13 +97,13 @@ impl Replica {
         self.directory.inode()
     }
 
-    /// Ends when work must stop, because another follower may soon take over.
+    /// Completes when work must stop, because another follower may soon take over.
     pub(super) async fn at_risk(&self) -> Error {
         self.guard.at_risk().await;
         Error::refused(&self.path, format!("the key {HOLDER_KEY} could not be renewed"))
     }
 
-    /// Why a round might replace something that exists only here.
+    /// Returns the reason, if any, why a round might replace data that exists only at the destination.
     pub(super) async fn doubt(&self, record: &Record, now: Time) -> Result<Option<String>> {
         let Some(stored) = &record.stored else {
             let mut listing = self.directory.list(ListOptions { page: 1, ..ListOptions::default() });
@@ -142,18 +144,18 @@ impl Replica {
         }
     }
 
-    /// Keeps what a confirmed round is about to replace.
+    /// Takes a snapshot of the contents that a confirmed round is about to replace.
     pub(super) async fn keep_former_state(&self, now: Time) -> Result {
         let options =
             SnapshotOptions::new().lifetime(Some(FORMER_STATE_KEPT)).made_by(Some(MADE_BY.to_owned()));
         self.trees.create_snapshot(&format!("before-follow-{}", now.0), &self.path, &options).await.map(drop)
     }
 
-    /// Returns the name of a snapshot that has the present state, and whether it is new. `at` is the instant
-    /// of the source.
+    /// Returns the name of a snapshot of the current state, and whether it was newly created. `at` is the
+    /// instant of the source.
     pub(super) async fn keep_state(&self, at: Time) -> Result<(String, bool)> {
         let client = &self.trees.client;
-        // Rounds that are killed before their end must not leave one more each.
+        // Remove older snapshots first, so that rounds that are killed early do not each leave one behind.
         if let Some(newest) = self.remove_older_snapshots().await? {
             let census = client.census_after(client.now()).await.about(&self.path)?;
             if census.usage(self.inode()).await.about(&self.path)?.changed_at <= newest.instant {
@@ -165,7 +167,7 @@ impl Replica {
         Ok((made.name, true))
     }
 
-    /// Returns the newest snapshot of a round, which stays. So do those that people have locked.
+    /// Removes the snapshots of earlier rounds, except locked ones and the newest, which is returned.
     pub(super) async fn remove_older_snapshots(&self) -> Result<Option<Snapshot>> {
         let client = &self.trees.client;
         let mut own = client.listed_snapshots().await.about(&self.path)?;

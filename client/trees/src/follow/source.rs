@@ -1,5 +1,5 @@
-//! Chooses the instant of the source that a round copies. As for exports, a tree that is half removed or half
-//! undeleted must wait.
+//! Chooses the instant of the source that a round copies. As with exports, the round waits while the tree is
+//! partly removed or partly undeleted.
 
 use std::time::{Duration, Instant};
 
@@ -14,11 +14,12 @@ pub(super) struct Settled {
     pub(super) at: Time,
     pub(super) top: InodeId,
     pub(super) entries: Entries,
-    /// The totals are those of the instant, and have a file.
+    /// True if the directory's totals are valid for `at` and count at least one file.
     pub(super) surely_has_files: bool,
 }
 
-/// `every` is the time between rounds. `before` are the entries that the last round has copied.
+/// Waits until the source is stable and returns the instant to copy. `every` is the interval between rounds.
+/// `before` holds the entry counts that the last round copied.
 pub(super) async fn settle(
     source: &Client,
     path: &ClusterPath,
@@ -27,7 +28,7 @@ pub(super) async fn settle(
 ) -> Result<Settled> {
     let began = Instant::now();
     loop {
-        // The instant comes first, so that the checks see all that happened up to it.
+        // Take the instant first, so that the checks see everything that happened up to it.
         let at = present(source).await?;
         let top = source.at(at).directory(path).await.about(path)?.inode();
         let usage = source.census_after(at).await.about(path)?.usage(top).await.about(path)?;

@@ -1,5 +1,5 @@
-//! Finds the copies in a cluster that no follower keeps current. The snapshots of their rounds say where they
-//! are.
+//! Finds copies in a cluster that no follower keeps up to date. The copies are located through the snapshots
+//! that rounds leave.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +15,13 @@ use super::replica::HOLDER_KEY;
 use crate::Trees;
 use crate::error::unless_missing;
 
-/// An idle follower has a round every minute, and one that waits for a shrinking source within an hour.
+/// Time without a round after which a follower counts as stopped. An idle follower completes a round every
+/// minute, and one that waits for a shrinking source does so within an hour.
 const LATE_AFTER: Duration = Duration::from_secs(2 * 3600);
 
 impl Trees {
-    /// For people: the path of each copy that no [`Follower`](super::Follower) keeps current, with the
-    /// reason.
+    /// Returns a human-readable line for each copy that no [`Follower`](super::Follower) keeps up to date,
+    /// with its path and the reason.
     pub fn stopped_followers(&self) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async move {
             let snapshots = self.client.snapshots().await?.into_iter();

@@ -20,14 +20,14 @@ use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
 use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk, xattrs};
 
-/// The most small files in one batch …
+/// Maximum number of small files in one batch.
 const BATCH_FILES: usize = 128;
-/// … and their bytes.
+/// Maximum number of bytes in one batch.
 const BATCH_BYTES: usize = 4 << 20;
-/// Batches that are being written at the same time.
+/// Maximum number of batches being written concurrently.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// The most memory that the small files of a directory take from the budget: for the windows of the library
-/// that reads them, and for these batches.
+/// Maximum memory that a directory's small files take from the budget. This covers the client library's read
+/// windows and the batches being written.
 const MANY_ROOM: u64 = 24 << 20;
 
 /// Copies files of the cluster into local directories.
@@ -39,7 +39,7 @@ pub(crate) struct Downloader {
     pub(crate) salvage: bool,
 }
 
-/// The directory of the cluster in which files were listed, and the local one for their copies.
+/// The cluster directory in which files were listed, and the local directory for their copies.
 #[derive(Clone, Copy)]
 pub(crate) struct Listed<'a> {
     pub(crate) path: &'a ClusterPath,
@@ -99,7 +99,7 @@ impl Downloader {
                 Some(found) => found,
                 None => self.view.stat_inode(entry.target).await.about(&path)?,
             };
-            // As with owners, it is no failure that others than root go without devices.
+            // A non-root user cannot create devices. As with owners, this is not treated as a failure.
             let skipped = self.make_special(special, &found, &local)?;
             return skipped.map_or(Ok(()), |why| self.transfer.run.report(Event::Skipped(&why)));
         }
@@ -115,7 +115,8 @@ impl Downloader {
         self.fetch(path, file, local).await
     }
 
-    /// Returns why nothing was made, if it is a device that this user may not make.
+    /// Creates a local special file. If it is a device that this user may not create, returns the reason for
+    /// skipping it.
     pub(crate) fn make_special(
         &self,
         special: SpecialFile,
@@ -131,7 +132,7 @@ impl Downloader {
         Ok(None)
     }
 
-    /// Copies the small files of a directory, many at once. Returns true if some were refused.
+    /// Copies the small files of a directory in batches. Returns true if some were refused.
     async fn get_small(&self, listed: Listed<'_>, entries: Vec<Entry>) -> Result<bool> {
         let bytes: u64 =
             entries.iter().filter_map(|entry| entry.metadata.as_ref()).map(|found| found.size).sum();
@@ -149,11 +150,12 @@ impl Downloader {
             match read {
                 Ok(ReadFile { file, contents: Some(contents) }) => {
                     held += contents.len();
-                    // The open file has its present attributes; those of the listing may be older.
+                    // Prefer the listing's attributes, which may be older. The open file has the current
+                    // ones.
                     let metadata = entry.metadata.unwrap_or_else(|| file.metadata().clone());
                     batch.push(Small { local, metadata, contents });
                 }
-                // The name leads to another, long file by now.
+                // The name now points to a different, large file.
                 Ok(ReadFile { file, contents: None }) => {
                     broken |= run.is_refused(self.fetch(&path, file, local).await)?;
                 }
@@ -202,8 +204,8 @@ impl Downloader {
         Ok(broken)
     }
 
-    /// Copies to a destination that was named. A device or pipe is written to, and of a link the target is
-    /// replaced.
+    /// Copies to an explicitly named destination. A device or pipe is written to. For a symlink, its target
+    /// is replaced.
     pub(crate) async fn fetch_exactly(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
         if self.no_clobber && local.symlink_metadata().is_ok() {
             return Err(Error::refused(local.display(), "file exists"));

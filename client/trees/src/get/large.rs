@@ -1,5 +1,4 @@
-//! Large files, which continue where an interrupted run stopped; and the directory that such a run has left
-//! half filled.
+//! Resumes interrupted downloads: large files, and directories that were left partly filled.
 //!
 //! An interrupted run leaves a partial file beside the destination, and a note ([`crate::local::notes`]) that
 //! names the file in the cluster. That file never changes, so the next run checks the partial file against
@@ -22,11 +21,12 @@ use crate::local::write::Attributes;
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
 use crate::{About, ClusterPath, Error, Event, Restart, Result};
 
-/// `STATX_MNT_ID_UNIQUE`, a number that no later mount gets; before Linux 6.8 `STATX_MNT_ID`, which a later
-/// one may get.
+/// Requests `STATX_MNT_ID_UNIQUE`, which is never reused for a later mount. Kernels before Linux 6.8 return
+/// `STATX_MNT_ID`, which may be reused.
 const MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000 | 0x1000);
 
-/// Returns false, and does nothing, when no note can be written.
+/// Downloads a file so that a later run can resume it. Returns false, without doing anything, if no note can
+/// be written.
 pub(crate) async fn fetch_resumable(
     transfer: &Transfer,
     path: &ClusterPath,
@@ -38,7 +38,8 @@ pub(crate) async fn fetch_resumable(
     let Some((mut note, begun)) = Note::take(&[b"get", real.as_os_str().as_bytes()]) else {
         return Ok(false);
     };
-    // The next run continues after whole spans, so it starts over if not even the first is here.
+    // Downloads resume at span boundaries, so the next run starts over unless at least the first span is
+    // complete.
     let first_span = match file.beginning_bytes_min().await {
         Ok(bytes) => bytes,
         Err(error) => return Err(Error::of_contents(transfer.client(), file.inode(), path, error).await),
@@ -58,7 +59,8 @@ pub(crate) async fn fetch_resumable(
         file: file.inode().0,
         partial: partial.path().into(),
         partial_inode: output.metadata().about(local.display())?.ino(),
-        // The part from before a reboot was compared a moment ago.
+        // Any data written before a reboot has just been verified, so the current boot applies to the whole
+        // file.
         written: lasting(&output),
     };
     if note.write(&begun).is_err() && is_new {
@@ -97,7 +99,7 @@ pub(crate) async fn fetch_resumable(
     Ok(true)
 }
 
-/// The partial file that an interrupted run has left, and how much of it is right.
+/// Returns the partial file left by an interrupted run, and how much of it is correct.
 async fn partial_left(
     transfer: &Transfer,
     path: &ClusterPath,
@@ -120,7 +122,7 @@ async fn partial_left(
         Ok((partial, found)) => {
             let length = found.metadata().map_or(0, |found| found.len());
             if length < first_span {
-                // The interrupted run did not say that this one would continue.
+                // Start over silently, because the interrupted run did not announce that it could be resumed.
                 partial.remove();
                 return Ok(None);
             }
@@ -143,7 +145,8 @@ async fn partial_left(
     Ok(None)
 }
 
-/// Names the file that could not be read, or the local one that could not be written.
+/// Builds an error that names either the cluster file that could not be read or the local file that could not
+/// be written.
 pub(crate) async fn fetch_error(
     transfer: &Transfer,
     path: &ClusterPath,
@@ -157,14 +160,15 @@ pub(crate) async fn fetch_error(
     }
 }
 
-/// The path of a local file with all links in its directories resolved. `None` when that is too long.
+/// Returns the path of a local file with all links in its directories resolved, or `None` if that path is too
+/// long.
 fn real_file_path(local: &Path) -> Option<PathBuf> {
     let above = local.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
     Some(above.canonicalize().ok()?.join(local.file_name()?))
 }
 
-/// Names the boot of this host and the mount of the file system. While both are the same, nothing that was
-/// written to the file can have been lost.
+/// Returns a string that identifies this host's boot and the file system's mount. As long as both are
+/// unchanged, no write to the file can have been lost.
 fn lasting(file: &File) -> Option<String> {
     let boot = boot_id()?;
     let found = statx(file, "", AtFlags::EMPTY_PATH, MOUNT_ID).ok()?;
@@ -177,7 +181,8 @@ fn note_about(directory: &Path) -> Option<(Note, Option<Begun>)> {
     Note::take(&[b"directory", real_file_path(directory)?.as_os_str().as_bytes()])
 }
 
-/// Whether an interrupted run has made this directory: then it still needs its permissions and time.
+/// Returns whether an interrupted run created this directory, in which case its permissions and time still
+/// have to be set.
 pub(crate) fn is_half_filled(directory: &Path) -> bool {
     let Ok(found) = directory.symlink_metadata() else { return false };
     let is_closed = found.is_dir() && found.mode() & 0o7777 == 0o700;
@@ -185,8 +190,8 @@ pub(crate) fn is_half_filled(directory: &Path) -> bool {
         && matches!(note_about(directory), Some((_, Some(Begun::Directory { inode }))) if inode == found.ino())
 }
 
-/// Makes a directory that gets its attributes once it is filled. The note tells the next run if this one is
-/// interrupted.
+/// Creates a directory that gets its attributes once it is filled. The returned note lets the next run detect
+/// that this run was interrupted.
 pub(crate) fn begin_to_fill(directory: &Path) -> Option<Note> {
     let (mut note, _) = note_about(directory)?;
     // If this fails, entering the directory reports why.

@@ -1,7 +1,7 @@
 //! Copies the readable parts of damaged files out of the cluster.
 //!
-//! An incomplete copy does not get the modification time of its original. Otherwise a later sync would take
-//! it for an intact copy.
+//! An incomplete copy does not get the modification time of its original. Otherwise a later sync would
+//! mistake it for an intact copy.
 
 use std::fs::File;
 use std::ops::Range;
@@ -52,7 +52,7 @@ impl Downloader {
         self.finish_salvage(path, file, local, &missing)
     }
 
-    /// Returns the missing ranges.
+    /// Writes the readable parts of the file and returns the missing ranges.
     async fn write_readable(
         &self,
         path: &ClusterPath,

@@ -1,9 +1,9 @@
-//! Partial files that killed runs have left beside what they copied.
+//! Cleans up partial files that killed runs have left in destination directories.
 //!
-//! A run keeps its partial files locked, so those that can be locked have no writer any more. That is not so
-//! on a file system that hosts share without sharing their locks, or that has no locks. There a writer shows
-//! by changing its file: one that has not changed for a day is left over. Partial files of large files are
-//! kept longer, because the next run continues them ([`super::notes`]).
+//! A run keeps its partial files locked, so a file that can be locked has no writer. This does not hold on a
+//! file system that has no locks, or that hosts share without sharing locks. On those, a file counts as
+//! abandoned once it has not changed for a day. Partial copies of large files are kept longer, because the
+//! next run resumes them ([`super::notes`]).
 
 use std::fs::{self, File, Metadata, TryLockError};
 use std::os::unix::ffi::OsStrExt as _;
@@ -14,12 +14,12 @@ use std::time::{Duration, SystemTime};
 use super::make_directory;
 use super::partial::{self, Author, author_of};
 
-/// Notes and partial files are removed after this time. The cluster removes what was sent to it much sooner.
+/// Time after which notes and partial files are removed. The cluster removes unfinished uploads much sooner.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A partial file whose writer would not be seen is left over when it has not changed for this time.
+/// Time without changes after which a partial file counts as abandoned, if locks cannot reveal its writer.
 const UNCHANGED_FOR: Duration = Duration::from_secs(24 * 3600);
 
-/// Makes a directory to copy into, or tidies the one that is there.
+/// Creates a destination directory, or removes abandoned partial files from an existing one.
 pub(crate) fn make_or_tidy(directory: &Path) -> std::io::Result<()> {
     let was_there = directory.is_dir();
     make_directory(directory)?;
@@ -34,8 +34,8 @@ pub(crate) fn remove_leftovers(directory: &Path) {
     remove_by(SystemTime::now(), directory, KEPT_FOR);
 }
 
-/// Removes the partial files that no run is writing, also those that one could continue: the directory is to
-/// be removed.
+/// Removes all partial files that no run is writing, including resumable ones, because the directory is about
+/// to be removed.
 pub(crate) fn remove_unused(directory: &Path) {
     remove_by(SystemTime::now(), directory, UNCHANGED_FOR);
 }
@@ -62,10 +62,10 @@ fn remove_unlocked(path: &Path, found: &Metadata, unchanged: Duration) {
     let is_left = match file.as_ref().map(File::try_lock) {
         Some(Ok(())) => true,
         Some(Err(TryLockError::WouldBlock)) => false,
-        // A link, a file of another user, or a file system without locks.
+        // Locking is impossible for a link, another user's file, or a file system without locks.
         Some(Err(TryLockError::Error(_))) | None => unchanged >= UNCHANGED_FOR,
     };
-    // The lock is held until the file is gone: a writer that has just created it then takes another name.
+    // Hold the lock until the file is removed, so that a writer that has just created it picks another name.
     if is_left {
         let _ = fs::remove_file(path);
     }
@@ -80,11 +80,11 @@ mod tests {
 
     const LARGE: &str = ".eggsctl-0123456789abcdef.partial";
     const OF_ANOTHER_HOST: &str = ".eggsctl-00000000-0123456789abcdef.partial";
-    /// As version 0.1.0 names them. No process of this host has such an id, but one of another host or
-    /// container may.
+    /// A name in the format of version 0.1.0. No process on this host has such an id, but one on another host
+    /// or in a container may.
     const OF_VERSION_0_1_0: &str = ".eggsctl-4999999-7.partial";
 
-    /// Of a process of this host that has ended.
+    /// Returns a partial file name like one left by a process that has exited on this host.
     fn of_this_boot(directory: &Path) -> String {
         let (partial, _) = Partial::create(&directory.join("file")).unwrap();
         partial.path().file_name().unwrap().to_str().unwrap().to_owned()

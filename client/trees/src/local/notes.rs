@@ -1,9 +1,9 @@
-//! Notes in the user's state directory: what the next run needs to continue a transfer that was interrupted
+//! Resume notes: files in the user's state directory that let the next run continue an interrupted transfer
 //! (docs/internals/formats.md).
 //!
 //! A process keeps its note locked (flock) while it works on the transfer. The kernel releases the lock
-//! however the process ends, so a note without a lock belongs to an interrupted transfer, and two processes
-//! never continue the same one. Where no notes can be written, transfers cannot be continued.
+//! however the process exits, so an unlocked note belongs to an interrupted transfer, and two processes never
+//! resume the same one. If notes cannot be written, transfers cannot be resumed.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
@@ -20,26 +20,27 @@ use serde::{Deserialize, Serialize};
 
 use super::leftovers::KEPT_FOR;
 
-/// More than any note has.
+/// Read limit, larger than any valid note.
 const NOTE_BYTES_MAX: u64 = 64 << 10;
-/// How often a note is opened when other processes replace or remove it at that moment.
+/// Maximum number of attempts to open a note that other processes concurrently replace or remove.
 const OPENED_MAX: usize = 8;
 
-/// A transfer that was begun.
+/// The saved state of a transfer in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Begun {
-    /// A file that is sent to a cluster, or copied within it, made from `source`. The cookie lets any process
-    /// write it.
+    /// A file that is being uploaded to a cluster, or copied within it, from `source`. The cookie lets any
+    /// process continue writing it.
     Put { file: u64, cookie: u64, source: Identity },
-    /// A file that is fetched into `partial`. `written` names the boot and mount in which that was written.
+    /// A file that is being downloaded into `partial`. `written` identifies the boot and mount in which the
+    /// partial file was written.
     Get { cluster: String, file: u64, partial: OsString, partial_inode: u64, written: Option<String> },
-    /// A directory that `get` has made, and that does not have its permissions and time yet.
+    /// A directory that `get` has created, but whose permissions and time are not set yet.
     Directory { inode: u64 },
 }
 
-/// Tells whether the source of a copy has changed. Programs can set the modification time of a local file,
-/// but not the time of its last change.
+/// A fingerprint that detects whether the source of a copy has changed. It includes the ctime, because
+/// programs can set a local file's modification time but not its ctime.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     inode: u64,
@@ -47,7 +48,7 @@ pub(crate) struct Identity {
     /// Seconds and nanoseconds.
     modified: (i64, i64),
     changed: (i64, i64),
-    /// For a file in the cluster: the digest of the attributes that its copy gets.
+    /// Digest of the attributes that the copy gets. Set only for a source in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     attributes: Option<String>,
 }
@@ -63,9 +64,9 @@ impl Identity {
         }
     }
 
-    /// Of a file in the cluster. Its contents never change, but its attributes do, and an unfinished copy
-    /// keeps those that it was begun with. Size and times are 0: an earlier `eggsctl` that finds the note
-    /// takes it for that of no local file, and starts over.
+    /// Returns the fingerprint of a file in the cluster. The file's contents never change, but its attributes
+    /// can, and an unfinished copy keeps the attributes that it started with. Size and times are 0, so that
+    /// an older `eggsctl` that finds the note matches it to no local file and starts over.
     pub(crate) fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> Identity {
         let NewAttributes { mode, uid, gid, mtime } = attributes;
         let numbers = format!("{mode} {uid} {gid} {mtime:?}");
@@ -84,13 +85,13 @@ pub(crate) struct Note {
 }
 
 impl Note {
-    /// Locks the note about a transfer, and returns what an interrupted run has written there. `None` when
-    /// another process has the lock, or no notes can be written.
+    /// Locks the note for a transfer, and returns it with any state that an interrupted run saved there.
+    /// Returns `None` if another process holds the lock or notes cannot be written.
     pub(crate) fn take(about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
         Note::take_in(&folder()?, about)
     }
 
-    /// The note about a file that is sent to `name` in a directory of a cluster.
+    /// Locks the note for a file that is uploaded to `name` in a cluster directory.
     pub(crate) fn take_put(
         cluster: ClusterId,
         directory: InodeId,
@@ -101,7 +102,7 @@ impl Note {
 
     fn take_in(folder: &Path, about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
         let taken = Note::open(folder.join(digest(about)));
-        // The note that was just taken is locked, so it stays.
+        // The note that was just taken is locked, so this cleanup does not remove it.
         static TIDIED: Once = Once::new();
         TIDIED.call_once(|| remove_expired(folder, KEPT_FOR));
         taken
@@ -125,9 +126,9 @@ impl Note {
         None
     }
 
-    /// Replaces the contents in one step.
+    /// Replaces the note's contents atomically.
     pub(crate) fn write(&mut self, begun: &Begun) -> io::Result<()> {
-        // Only the process with the lock writes there.
+        // Only the process that holds the lock writes to this temporary path.
         let new = self.path.with_extension("new");
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.lock()?;
@@ -137,12 +138,12 @@ impl Note {
         Ok(())
     }
 
-    /// Makes the note new again, because the transfer makes progress.
+    /// Refreshes the note's modification time, so that it does not expire while the transfer makes progress.
     pub(crate) fn renew(&self) {
         let _ = self.file.set_modified(SystemTime::now());
     }
 
-    /// Removes the note: the transfer is complete, or was given up.
+    /// Removes the note, once the transfer is complete or abandoned.
     pub(crate) fn remove(mut self) {
         self.stays = false;
     }
@@ -156,7 +157,7 @@ impl Drop for Note {
     }
 }
 
-/// 32 hexadecimal digits of BLAKE3.
+/// Returns the first 32 hexadecimal digits of the BLAKE3 hash of `parts`.
 fn digest(parts: &[&[u8]]) -> String {
     let mut digest = blake3::Hasher::new();
     for part in parts {
@@ -165,7 +166,8 @@ fn digest(parts: &[&[u8]]) -> String {
     digest.finalize().to_hex()[..32].to_owned()
 }
 
-/// `$XDG_STATE_HOME/eggsfs/transfers`, else below `~/.local/state`; made when it is not there.
+/// Returns the notes directory, creating it if necessary. This is `$XDG_STATE_HOME/eggsfs/transfers`, with
+/// `~/.local/state` as the fallback base.
 fn folder() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = set("XDG_STATE_HOME").or_else(|| Some(set("HOME")?.join(".local/state")))?;

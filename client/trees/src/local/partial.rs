@@ -1,9 +1,9 @@
-//! Partial files. What is copied to this host is written under a temporary name beside its own, and renamed
-//! when it is complete.
+//! Partial files. A download is written under a temporary name in its destination directory, and renamed when
+//! it is complete.
 //!
-//! A writer keeps its partial file locked (flock), so that no other run takes it for a leftover
-//! ([`super::leftovers`]). The kernel releases the lock however the writer ends. docs/internals/formats.md
-//! has the names.
+//! A writer keeps its partial file locked (flock), so that no other run mistakes it for a leftover
+//! ([`super::leftovers`]). The kernel releases the lock however the writer exits. The naming scheme is
+//! described in docs/internals/formats.md.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -19,13 +19,13 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// How many digits of the boot id a name has.
+/// Number of boot id digits in a partial file's name.
 const BOOT_DIGITS: usize = 8;
 const RANDOM_DIGITS: usize = 16;
-/// How often a file is created when other runs remove it before it is locked.
+/// Maximum number of attempts to create a file, if other runs remove it before it is locked.
 const CREATED_MAX: usize = 8;
 
-/// Names the boot of this host. `None` where the kernel does not say it.
+/// Returns this host's boot id, or `None` if the kernel does not provide it.
 pub(crate) fn boot_id() -> Option<&'static str> {
     static ID: LazyLock<Option<String>> =
         LazyLock::new(|| fs::read_to_string(BOOT_ID).ok().map(|id| id.trim().to_owned()));
@@ -36,18 +36,19 @@ fn boot_digits() -> Option<&'static str> {
     boot_id()?.get(..BOOT_DIGITS).filter(|digits| is_hex(digits.as_bytes(), BOOT_DIGITS))
 }
 
-/// Which process may still write a partial file, as far as the name tells.
+/// The kind of process that may still be writing a partial file, judging by the file's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Author {
-    /// One of this boot, so that its lock is seen here.
+    /// A process of the current boot, whose lock is therefore visible here.
     OfThisBoot,
-    /// One of another host or of an earlier boot, or one of version 0.1.0, which locks nothing.
+    /// A process on another host or from an earlier boot, or one of version 0.1.0, which takes no locks.
     Other,
-    /// Any that copies the same large file, now or later.
+    /// Any current or future run that copies the same large file.
     AnyRun,
 }
 
-/// `None` if the name is not exactly that of a partial file.
+/// Classifies a partial file by its name. Returns `None` unless the name exactly matches a partial file
+/// pattern.
 pub(crate) fn author_of(name: &[u8]) -> Option<Author> {
     let name = name.strip_prefix(b".eggsctl-")?.strip_suffix(b".partial")?;
     let mut parts = name.split(|&byte| byte == b'-');
@@ -64,7 +65,7 @@ pub(crate) fn author_of(name: &[u8]) -> Option<Author> {
     }
 }
 
-/// Whether it is the name of a partial file, which is not one of the user's files.
+/// Returns whether the name belongs to a partial file, as opposed to one of the user's files.
 pub(crate) fn is_partial(name: &[u8]) -> bool {
     author_of(name).is_some()
 }
@@ -73,20 +74,20 @@ fn is_hex(digits: &[u8], length: usize) -> bool {
     digits.len() == length && digits.iter().all(|&digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// As numbers are printed: without a sign, and without zeros before them.
+/// Returns whether `digits` is a canonical decimal number, without a sign or leading zeros.
 fn is_number(digits: &[u8]) -> bool {
     digits.iter().all(u8::is_ascii_digit)
         && (digits == b"0" || digits.first().is_some_and(|&first| first != b'0'))
 }
 
-/// Opens a partial file, but not what a link of its name leads to.
+/// Opens a partial file without following a symlink.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
 }
 
-/// The temporary name of a file or link that is not complete yet. Dropping this removes what has the name,
-/// unless that is for a later run.
+/// The temporary name of an incomplete file or link. Dropping this removes the file, unless it is kept for a
+/// later run to resume.
 #[derive(Debug)]
 pub(crate) struct Partial {
     path: PathBuf,
@@ -100,26 +101,27 @@ impl Partial {
         Partial::create_file(local, false)
     }
 
-    /// The same for a large file. Dropping the `Partial` leaves it for [`Partial::resume`].
+    /// Like `create`, but for a large file. Dropping the `Partial` leaves the file for [`Partial::resume`].
     pub(crate) fn create_resumable(local: &Path) -> io::Result<(Partial, File)> {
         Partial::create_file(local, true)
     }
 
-    /// Links cannot be locked, so other runs leave this one alone for a day.
+    /// Creates a symlink under a temporary name. Links cannot be locked, so other runs leave it alone for a
+    /// day.
     pub(crate) fn create_link(local: &Path, target: &[u8]) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         std::os::unix::fs::symlink(OsStr::from_bytes(target), &partial.path)?;
         Ok(partial)
     }
 
-    /// The same for another name of the file at `first`.
+    /// Like `create_link`, but creates a hard link to the file at `first`.
     pub(crate) fn create_hard_link(local: &Path, first: &Path) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         fs::hard_link(first, &partial.path)?;
         Ok(partial)
     }
 
-    /// The same for a pipe, socket or device.
+    /// Like `create_link`, but creates a pipe, socket or device.
     pub(crate) fn create_special(local: &Path, special: SpecialFile, device: Device) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         let kind = FileType::from_raw_mode((special as u32) << 12);
@@ -127,9 +129,9 @@ impl Partial {
         Ok(partial)
     }
 
-    /// The file that an interrupted run has left at `path`. Whoever can write to the directory may have put
-    /// another one there: so it must be a regular file of this user, with this inode and no second name.
-    /// Anything else is removed.
+    /// Reopens the file that an interrupted run left at `path`. Anyone with write access to the directory
+    /// could have replaced it, so it must be a regular file of this user, with this inode and a single link.
+    /// Otherwise it is removed.
     pub(crate) fn resume(path: PathBuf, inode: u64) -> io::Result<(Partial, File)> {
         let file = open(&path)?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
@@ -145,7 +147,7 @@ impl Partial {
         Ok((partial, file))
     }
 
-    /// A free name in the same directory.
+    /// Picks a random temporary name in the same directory as `local`.
     fn beside(local: &Path, resumable: bool) -> Partial {
         let random = RandomState::new().build_hasher().finish();
         let name = if resumable {
@@ -162,7 +164,7 @@ impl Partial {
             let mut options = OpenOptions::new();
             options.read(resumable).write(true).create_new(true).mode(0o600);
             let file = options.open(&partial.path)?;
-            // Until it is locked, another run may take it for a leftover.
+            // Until the file is locked, another run may remove it as a leftover.
             let is_there = match file.try_lock() {
                 Ok(()) => fs::symlink_metadata(&partial.path).is_ok(),
                 Err(TryLockError::WouldBlock) => false,
@@ -185,7 +187,7 @@ impl Partial {
         self.stays = false;
     }
 
-    /// Gives the file its own name. If that fails, the file is removed.
+    /// Renames the file to its final name. If that fails, the file is removed.
     pub(crate) fn rename(mut self, local: &Path, no_clobber: bool) -> io::Result<()> {
         self.stays = false;
         let renamed = if no_clobber {
@@ -197,13 +199,13 @@ impl Partial {
             return self.link(local);
         }
         renamed?;
-        // Nothing has the temporary name any more.
+        // The temporary name no longer exists, so there is nothing to remove on drop.
         self.stays = true;
         Ok(())
     }
 
-    /// Gives the file a second name, which replaces nothing. NFS has this instead of such a rename. Dropping
-    /// `self` removes the temporary name.
+    /// Hard-links the file to its final name, which never replaces an existing file. This is the fallback for
+    /// NFS, which lacks a no-replace rename. Dropping `self` removes the temporary name.
     fn link(self, local: &Path) -> io::Result<()> {
         fs::hard_link(&self.path, local)
     }
@@ -290,7 +292,7 @@ mod tests {
         assert_eq!(count(&directory), 1);
     }
 
-    /// A large file that was left half, and its inode.
+    /// Leaves a half-written resumable file behind, and returns its path and inode.
     fn left(directory: &tempfile::TempDir) -> (PathBuf, u64) {
         let (partial, mut file) = Partial::create_resumable(&directory.path().join("f")).unwrap();
         file.write_all(b"half").unwrap();
@@ -326,7 +328,7 @@ mod tests {
             fs::remove_file(&path).unwrap();
             put(&path, &other);
             assert!(Partial::resume(path.clone(), inode).is_err(), "{what}");
-            // The inode alone does not make it ours.
+            // A matching inode alone must not be enough to resume.
             if what != "another file" {
                 let _ = fs::remove_file(&path);
                 put(&path, &other);

@@ -1,4 +1,4 @@
-//! Reads directories and files of this host, and notices files that change meanwhile.
+//! Reads local directories and files, and detects files that change while they are read.
 
 use std::fs::{DirEntry, File, Metadata, ReadDir};
 use std::io::Read as _;
@@ -14,10 +14,10 @@ use super::partial::is_partial;
 use crate::xattrs::{self, Xattrs};
 use crate::{About, Error, NotKept, Result};
 
-/// Entries of a directory that are read together: enough for all batches of small files that are sent at
-/// once.
+/// Number of directory entries read in one page. This is enough to fill all batches of small files that are
+/// sent concurrently.
 const ENTRIES_AT_ONCE: usize = 32 * 512;
-/// Seconds since 1970 at which files of the cluster can have been modified.
+/// The range of modification times that the cluster can store, in seconds since 1970.
 const SECONDS: RangeInclusive<i64> = i64::MIN / 1_000_000_000..=i64::MAX / 1_000_000_000;
 
 /// A local file to copy.
@@ -29,14 +29,14 @@ pub(crate) struct LocalFile {
 }
 
 impl LocalFile {
-    /// Reads the metadata again, since the file may have waited for its turn.
+    /// Reads the metadata again, because the file may have been queued for a while.
     pub(crate) fn looked_at_again(self) -> Result<LocalFile> {
         let metadata = std::fs::metadata(&self.path).about(self.path.display())?;
         Ok(LocalFile { metadata, ..self })
     }
 
-    /// Refuses a file that changed while it was read, since the copy would mix old and new contents. Called
-    /// before the copy gets its name.
+    /// Fails if the file changed while it was read, because the copy would mix old and new contents. Called
+    /// before the copy is published.
     pub(crate) fn check_unchanged(&self) -> Result {
         match std::fs::metadata(&self.path) {
             Ok(now) if !is_changed(&self.metadata, &now) => Ok(()),
@@ -49,7 +49,8 @@ impl LocalFile {
     }
 }
 
-/// What a copy in the cluster lacks of a file. `has_xattrs`: it gets all extended attributes.
+/// Returns which attributes of a file its copy in the cluster will lack. `has_xattrs` says whether the copy
+/// gets all extended attributes.
 pub(crate) fn not_kept(file: &Metadata, has_xattrs: bool) -> NotKept {
     NotKept {
         hard_links: 0,
@@ -60,19 +61,19 @@ pub(crate) fn not_kept(file: &Metadata, has_xattrs: bool) -> NotKept {
     }
 }
 
-/// Some entries of a local directory.
+/// One page of entries of a local directory.
 pub(crate) struct LocalPage {
-    /// By name.
+    /// The entries, sorted by name.
     pub(crate) found: Vec<LocalFile>,
     pub(crate) unreadable: Vec<Error>,
-    /// The paths whose copies will lack something.
+    /// The paths whose copies will lack some attribute.
     pub(crate) not_kept: Vec<(String, NotKept)>,
     /// The entries that are not read yet.
     pub(crate) rest: Option<ReadDir>,
 }
 
-/// Reads the next entries of a directory; `rest` comes from the call before. Partial files are left out:
-/// another run writes them, or has left them.
+/// Reads the next page of a directory, continuing from the previous call's `rest`. Partial files are skipped,
+/// because another run is writing them or has left them behind.
 pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<LocalPage> {
     let mut entries = rest.map_or_else(|| std::fs::read_dir(local), Ok)?;
     let mut found = Vec::new();
@@ -102,21 +103,21 @@ pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<
     Ok(LocalPage { found, unreadable, not_kept: lacking, rest: Some(entries).filter(|_| more) })
 }
 
-/// Returns `None` if the file is not small any more, or is being written.
+/// Reads a small file. Returns `None` if the file has grown beyond `limit` or is being written.
 pub(crate) fn read_small(path: &Path, limit: u64) -> std::io::Result<Option<Bytes>> {
     let file = File::open(path)?;
     let before = file.metadata()?;
     if before.len() > limit {
         return Ok(None);
     }
-    // One byte more shows the end of the file, so one call reads nearly every file.
+    // Request one extra byte to detect the end of the file, so that a single read is almost always enough.
     let mut contents = vec![0; before.len() as usize + 1];
     let first = match (&file).read(&mut contents) {
         Err(error) if error.kind() == std::io::ErrorKind::Interrupted => 0,
         read => read?,
     };
     contents.truncate(first);
-    // Files of /proc and the like have other contents than their length says.
+    // The reported length does not match the contents for files in `/proc` and similar file systems.
     if first == 0 || first as u64 != before.len() {
         (&file).take(limit + 1).read_to_end(&mut contents)?;
     }
@@ -164,7 +165,7 @@ mod tests {
         assert_eq!(read_small(unsized_file, 4096).unwrap().unwrap(), std::fs::read(unsized_file).unwrap());
     }
 
-    /// Some programs keep the modification time of files that they change.
+    /// Some programs preserve the modification time of files that they change.
     #[test]
     fn a_change_shows_when_its_time_was_set_back() {
         let directory = tempfile::tempdir().unwrap();
@@ -175,7 +176,7 @@ mod tests {
         let times = FileTimes::new().set_modified(before.modified().unwrap());
         let started = Instant::now();
         loop {
-            // The clock of a file system may stand still for some milliseconds.
+            // File system timestamps may not advance for several milliseconds.
             std::thread::sleep(Duration::from_millis(5));
             std::fs::write(&path, "behind").unwrap();
             File::options().write(true).open(&path).unwrap().set_times(times).unwrap();

@@ -1,4 +1,4 @@
-//! Writes files of this host: whole or not at all, with the attributes of the original.
+//! Writes local files atomically, with the attributes of the original.
 
 use std::fs::{File, FileTimes, Permissions};
 use std::os::fd::AsRawFd as _;
@@ -25,13 +25,14 @@ pub(crate) struct Attributes {
     pub(crate) xattrs: Xattrs,
 }
 
-/// Only root restores owners, since other users may not give files away.
+/// Returns whether this process runs as root. Only root restores owners, because other users may not change a
+/// file's owner.
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// Whether the disk has accepted an owner or permissions. Disks that have neither, such as FAT, refuse them,
-/// and that is no failure.
+/// Returns whether the file system accepted an owner or permissions. File systems that support neither, such
+/// as FAT, refuse them, which is not treated as a failure.
 fn is_taken(set: std::io::Result<()>) -> std::io::Result<bool> {
     match set.as_ref().err().and_then(Errno::from_io_error) {
         Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP) => Ok(false),
@@ -45,14 +46,15 @@ impl Attributes {
         Attributes { mode, uid, gid, mtime, xattrs: xattrs::of(metadata) }
     }
 
-    /// For a directory whose former attributes are unknown.
+    /// Returns default attributes for a directory whose former attributes are unknown.
     pub(crate) fn usual() -> Attributes {
         let uid = rustix::process::geteuid().as_raw();
         let gid = rustix::process::getegid().as_raw();
         Attributes { mode: 0o755, uid, gid, mtime: Time::ZERO, xattrs: Xattrs::new() }
     }
 
-    /// Keeps the setuid and setgid bits only if the file has the owner and group of the original.
+    /// Applies the attributes to an open file. The setuid and setgid bits are kept only if the file has the
+    /// owner and group of the original.
     pub(crate) fn give_to(&self, file: &File) -> std::io::Result<NotKept> {
         let has_owner =
             !is_root() || is_taken(std::os::unix::fs::fchown(file, Some(self.uid), Some(self.gid)))?;
@@ -61,7 +63,7 @@ impl Attributes {
         let group = has.gid() == self.gid;
         let unsafe_bits = if owner { 0 } else { 0o6000 } | if group { 0 } else { 0o2000 };
         if !self.xattrs.is_empty() && has.mode() & 0o200 == 0 {
-            // Only a file that its owner may write takes extended attributes.
+            // Extended attributes can only be set on a file that its owner may write.
             is_taken(file.set_permissions(Permissions::from_mode(has.mode() & 0o777 | 0o200)))?;
         }
         let refused = xattrs::give(file, &self.xattrs, has.is_file().then_some(self.mtime));
@@ -79,7 +81,7 @@ impl Attributes {
         })
     }
 
-    /// Sets the attributes of a file or directory, not of the target of a link.
+    /// Applies the attributes to a file or directory, without following a symlink.
     pub(crate) fn give_to_path(&self, path: &Path) -> std::io::Result<NotKept> {
         let short = ShortPath::to(path)?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -87,8 +89,8 @@ impl Attributes {
     }
 }
 
-/// Refuses a name that a new file must not take: that of a directory or of a link to one, and with
-/// `no_clobber` any that exists.
+/// Fails if a new file must not replace `local`: if it is a directory or a link to one, or if it exists and
+/// `no_clobber` is set.
 pub(crate) fn check_replaceable(local: &Path, no_clobber: bool) -> std::io::Result<()> {
     match local.symlink_metadata() {
         Ok(_) if local.is_dir() => Err(Errno::ISDIR.into()),
@@ -97,8 +99,8 @@ pub(crate) fn check_replaceable(local: &Path, no_clobber: bool) -> std::io::Resu
     }
 }
 
-/// Makes a pipe, socket or device with the attributes of the original. It is not opened, since that may wait
-/// forever. Returns `None` if it is a device, and this user may not make any.
+/// Creates a pipe, socket or device with the attributes of the original. The file is not opened for I/O,
+/// because that may block forever. Returns `None` for a device if this user may not create devices.
 pub(crate) fn make_special_file(
     local: &Path,
     special: SpecialFile,
@@ -116,7 +118,7 @@ pub(crate) fn make_special_file(
     };
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let made = File::from(rustix::fs::open(partial.path(), flags, Mode::empty())?);
-    // Whoever can write to the directory may have put another file there.
+    // Anyone with write access to the directory could have replaced the file.
     if special_file(&made.metadata()?) != Some((special, original.device)) {
         return Err(std::io::Error::from(Errno::PERM));
     }
@@ -132,7 +134,7 @@ pub(crate) fn make_special_file(
     Ok(Some(NotKept { xattrs: (!refused.is_empty()).into(), ..NotKept::default() }))
 }
 
-/// The modification time of the original. The access time stays.
+/// Returns timestamps that set the original's modification time and leave the access time unchanged.
 fn times(original: &Metadata) -> Timestamps {
     let modified = original.mtime.0.cast_signed();
     Timestamps {

@@ -1,4 +1,4 @@
-//! The policies `versioning`, `noncurrent`, `expire` and `object-lock`, as parts of a change and as lines.
+//! Changing and displaying the policies `versioning`, `noncurrent`, `expire` and `object-lock`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::Line;
 use crate::policy_text::lifetime_text;
 use crate::{Error, Result};
 
-/// What people have typed about these policies.
+/// The changes to these policies that the user requested.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Lifetimes {
     versioning: Option<VersioningChange>,
@@ -29,14 +29,15 @@ impl Lifetimes {
         self.set.insert(word, ns).map_or(Ok(()), |_| Err(given_twice()))
     }
 
-    /// Whether it says nothing but `noncurrent=all` and `expire=never`.
+    /// Returns whether the change contains nothing but `noncurrent=all` and `expire=never`.
     pub fn ends_nothing(&self) -> bool {
         let is_endless = self.set.iter().all(|(&word, &ns)| word != Lifetime::ObjectLock && ns == ALL_TIME);
         is_endless && self.versioning.is_none() && !self.unset_versioning && self.unset.is_empty()
     }
 
-    /// The change for a directory with these policies. `None` if it only unsets what the directory does not
-    /// have. So `unset all` also works before the cluster knows these policies.
+    /// Returns the change to apply to a directory with these policies, or `None` if it only unsets policies
+    /// that the directory does not have. This lets `unset all` work on a cluster that does not support these
+    /// policies yet.
     pub fn change_of(&self, policies: &DirectoryPolicies) -> Option<LifetimeChange> {
         let own = policies.own.retention.clone().unwrap_or_default();
         let said = own.before.iter().filter_map(|former| former.kept).chain(own.kept).collect::<Vec<_>>();
@@ -47,7 +48,7 @@ impl Lifetimes {
         for (&word, &ns) in &self.set {
             change = change.set(word, Duration::from_nanos(ns));
         }
-        // `noncurrent` alone would keep nothing.
+        // `noncurrent` keeps nothing without versioning, so turn versioning on.
         let lacks_versioning =
             self.set.contains_key(&Lifetime::Noncurrent) && Versioning::of(&policies.effective).is_none();
         let versioning = match self.versioning {
@@ -64,7 +65,7 @@ fn given_twice() -> Error {
     Error::invalid("each policy can be given only once")
 }
 
-/// Those that are set on a directory or above.
+/// Returns a line for each of these policies that is set on the directory or above it.
 pub(super) fn lines(DirectoryPolicies { own, effective }: &DirectoryPolicies) -> Vec<Line> {
     let versioning = Versioning::of(effective).map(|versioning| Line {
         name: "versioning",

@@ -1,4 +1,4 @@
-//! Which layouts a cluster has too few disks or failure domains for.
+//! Detects layouts for which a cluster has too few disks or failure domains.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ impl std::fmt::Display for Shortage {
     }
 }
 
-/// What the layouts in `policies` need, and these disks do not have.
+/// Returns the requirements of the layouts in `policies` that these disks do not meet.
 pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortage> {
     let (Some(span), Some(block)) = (&policies.span, &policies.block) else { return Vec::new() };
     let mut warnings = Vec::new();
@@ -103,7 +103,7 @@ pub fn survival(parity: u32) -> String {
     }
 }
 
-/// A layout that follows the drives needs only enough of them for its least parity.
+/// Checks a layout that adapts to the drives, which only needs enough drives for its minimum parity.
 fn of_fitted(request: &FitRequest<'_>, disks: &[BlockServiceInfo]) -> Option<Shortage> {
     let Err(Lack::Drives { needed, alive }) = Hardware::new(disks, None).fit(request) else { return None };
     let class = match request.fitting.fit() {

@@ -22,18 +22,18 @@ use crate::transfer::sending::{Original, Sending, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
 
-/// The most small files in one batch …
+/// Maximum number of small files in one batch.
 const BATCH_FILES: usize = 512;
-/// … and their bytes.
+/// Maximum number of bytes in one batch.
 const BATCH_BYTES: u64 = 4 << 20;
-/// Memory that a batch takes from the budget: its bytes, and three copies of each on their way.
+/// Memory that a batch takes from the budget: its bytes, plus three copies in flight.
 const BATCH_ROOM: u64 = 4 * BATCH_BYTES;
 
 /// Copies local files into directories of the cluster.
 pub(crate) struct Uploader {
     pub(crate) transfer: Transfer,
     pub(crate) replace: Replace,
-    /// What the copies inherit from their directory. `None`: they are exact.
+    /// The permissions that copies inherit from their directory. `None` for exact copies.
     above: Option<Permissions>,
 }
 
@@ -46,13 +46,13 @@ impl Uploader {
         Uploader { transfer: self.transfer.clone(), replace: self.replace, above: Some(directory) }
     }
 
-    /// The uploader for the copies in an existing directory.
+    /// Returns an uploader for copies in an existing directory.
     pub(crate) async fn inheriting_from(&self, directory: &Directory) -> eggs_client::Result<Uploader> {
         let found = self.transfer.client().stat_inode(directory.inode()).await?;
         Ok(self.below(found.permissions()))
     }
 
-    /// Makes or finds the copy of a directory, and returns it with the uploader for its entries.
+    /// Creates or finds the copy of a directory, and returns it with the uploader for its entries.
     pub(crate) async fn put_directory(
         &self,
         parent: &Directory,
@@ -63,8 +63,8 @@ impl Uploader {
         let Carried { attributes, more } = self.carried(local, xattrs);
         let NewAttributes { mode, uid, gid, .. } = attributes;
         let mut passed_on = Permissions { mode, uid, gid, xattrs: more.xattrs.clone() };
-        // The original's own setgid bit and default ACL have had their effect. Applied again, they would open
-        // files that were closed since.
+        // Do not pass on the original's own setgid bit and default ACL, which have already had their effect.
+        // Applying them again would grant access to files that have since been restricted.
         passed_on.xattrs.retain(|xattr| xattr.0 == acl::DEFAULT && !xattrs.contains(xattr));
         passed_on.mode &= self.above.as_ref().map_or(0, |above| above.mode & acl::SETGID);
         match parent.mkdir_with(name, Some(attributes), more).await {
@@ -96,7 +96,7 @@ impl Uploader {
         path: &ClusterPath,
         files: Vec<LocalFile>,
     ) -> Result<bool> {
-        // A file in a batch has one span.
+        // A file in a batch must fit into one span.
         let run = &self.transfer.run;
         let limit = span_bytes_max(directory).min(SMALL_FILE_BYTES_MAX);
         let is_linked = |file: &LocalFile| LinkedFile::of_local(&file.metadata).is_some();
@@ -114,7 +114,7 @@ impl Uploader {
         Ok(broken)
     }
 
-    /// Anything but a directory, which may have several names.
+    /// Copies a non-directory entry, or hard-links it if another of its names has already been copied.
     async fn put_or_link(&self, directory: &Directory, path: &ClusterPath, file: LocalFile) -> Result {
         let original = (LinkedFile::of_local(&file.metadata), file.metadata.len());
         let to = (CopyName::in_cluster(directory, &file.name), self.replace);
@@ -126,7 +126,7 @@ impl Uploader {
         self.transfer.copy_or_link(original, to, copy).await
     }
 
-    /// A link, pipe, socket or device.
+    /// Copies a link, pipe, socket or device.
     pub(crate) async fn put_other(
         &self,
         directory: &Directory,
@@ -249,7 +249,7 @@ fn batches(files: Vec<LocalFile>) -> Vec<Vec<LocalFile>> {
     batches
 }
 
-/// The owner and permissions of the original.
+/// Returns the owner and permissions of the original.
 fn attributes_of(local: &Metadata) -> NewAttributes {
     NewAttributes { mode: local.mode() & 0o7777, uid: local.uid(), gid: local.gid(), mtime: None }
 }

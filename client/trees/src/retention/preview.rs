@@ -16,27 +16,27 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
-/// The most time that a change of policies takes to estimate what the new ones will remove.
+/// Time limit for estimating, during a policy change, what the new policies will remove.
 const ESTIMATE_MAX: Duration = Duration::from_secs(5);
 
-/// What the collector would remove in a tree, and what only snapshots keep there.
+/// Summary of what the collector would remove in a tree, and of what only snapshots keep there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Collectable {
-    /// The instant at which all this is due.
+    /// The instant at which the counted entries are due.
     pub at: Time,
-    /// Deleted names that are due, and the size of the files that go with them.
+    /// Number of deleted names that are due. `bytes` is the size of the files that are removed with them.
     pub names: u64,
     pub bytes: u64,
-    /// The same for names that only snapshots keep.
+    /// Number of names that only snapshots keep. `pinned_bytes` is the size of their files.
     pub pinned_names: u64,
     pub pinned_bytes: u64,
-    /// Nothing else is removed before this time, as policies and snapshots are now. `None`: nothing else ever
-    /// is.
+    /// The earliest time at which anything else is removed, given the current policies and snapshots. `None`
+    /// if nothing else ever is.
     pub next: Option<Time>,
-    /// An estimate ran out of time, so there may be more.
+    /// Whether the estimate ran out of time, so that there may be more.
     pub is_partial: bool,
-    /// The cluster keeps everything for this long after it was deleted, whatever policies say.
+    /// The minimum time for which the cluster keeps everything after deletion, regardless of policies.
     pub minimum: Duration,
 }
 
@@ -60,9 +60,9 @@ impl Trees {
     }
 }
 
-/// After a change of policies: asks the janitor to look below the directory soon, and estimates what it will
-/// remove. With `at_once` the policies hold now, otherwise when no earlier one that keeps more still does.
-/// `None` if nothing is removed until all hosts are upgraded.
+/// Asks the janitor to scan the directory soon after a policy change, and estimates what it will remove. The
+/// estimate is for now if `at_once` is set, and otherwise for the time at which all former policies that keep
+/// more have ended. Returns `None` if nothing is removed until all hosts are upgraded.
 pub(crate) async fn collect_and_estimate(
     run: &Run,
     path: &ClusterPath,
@@ -104,17 +104,17 @@ async fn preview(
 struct Preview {
     run: Run,
     retention: Retention,
-    /// Set for an estimate.
+    /// The time limit, which is set only for an estimate.
     deadline: Option<Instant>,
     found: Mutex<Collectable>,
-    /// Directories in which some dead entry stays.
+    /// Directories in which some dead entry is kept.
     left: Mutex<BTreeSet<InodeId>>,
 }
 
 struct Node {
     inode: InodeId,
     above: InodeId,
-    /// Set for a deleted directory that is removed if nothing stays in it (GC-7).
+    /// Set for a deleted directory, which is removed if nothing in it is kept (GC-7).
     death: Option<pb::Entry>,
     lives: bool,
     path: TreePath,
@@ -169,7 +169,7 @@ impl Preview {
         }
     }
 
-    /// Counts an entry, or leaves that to the visit of the directory that it leads to.
+    /// Counts an entry. A deleted directory that is due is counted when it is visited instead.
     fn judged(&self, node: &Node, entry: pb::Entry, verdict: Verdict, children: &mut Vec<Node>) -> Result {
         let inode = InodeId(entry.target);
         let path = node.path.join(&entry.name);
@@ -208,7 +208,7 @@ impl Preview {
         let inode = InodeId(entry.target);
         let died_at = Time(entry.died_at);
         match self.deadline {
-            // An estimate lists nothing.
+            // An estimate does not report individual names.
             Some(_) => Ok(()),
             None => self.run.report(Event::Collectable { path, inode, died_at, size }),
         }
@@ -234,7 +234,7 @@ impl Visitor for Preview {
     }
 
     async fn leave(&self, node: &Node, broken: bool) -> Result {
-        // What could not be looked at may stay.
+        // Assume that entries that could not be inspected are kept.
         let is_left = self.left.lock().remove(&node.inode) || broken;
         match &node.death {
             Some(_) if is_left => {

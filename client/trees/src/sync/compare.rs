@@ -1,5 +1,5 @@
-//! The attributes that are compared. A directory of the destination is remembered as a few numbers for each
-//! name, however long that is.
+//! Compares source entries with the destination. A destination directory is remembered as a few hashes per
+//! name, regardless of the name's length.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -19,8 +19,8 @@ use crate::xattrs::{self, Mirrored, Xattrs};
 
 const READ_BYTES: usize = 1 << 20;
 const SECOND: i64 = 1_000_000_000;
-/// The nanoseconds to which file systems round times: FAT, old and remote ones, exFAT, some remote ones, UDF,
-/// NTFS. Each divides those before it.
+/// Timestamp granularities in nanoseconds, in order: FAT, old and remote file systems, exFAT, some remote
+/// file systems, UDF, NTFS. Each step divides all earlier ones.
 const TIME_STEPS: [i64; 6] = [2 * SECOND, SECOND, 10_000_000, 1_000_000, 1_000, 100];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -28,7 +28,7 @@ enum Kind {
     Directory,
     File,
     Link,
-    /// It has no contents to compare.
+    /// A special file, which has no contents to compare.
     Special(SpecialFile, Device),
 }
 
@@ -44,10 +44,11 @@ pub(crate) struct State {
     kind: Kind,
     size: u64,
     pub(crate) mtime: Time,
-    /// The coarsest step that its file system may round times to. Programs can set a round modification time
-    /// anywhere, but only the file system sets the time of the last change. So both must be round.
+    /// The coarsest granularity to which the file system may round times. Both mtime and ctime must be
+    /// multiples of it, because programs can set a round mtime anywhere, whereas only the file system sets
+    /// the ctime.
     time_step: i64,
-    /// Only for a file or link in the cluster.
+    /// The checksum, which is known only for a file or link in the cluster.
     pub(crate) crc: Option<u32>,
     pub(crate) mode: u32,
     pub(crate) uid: u32,
@@ -99,14 +100,14 @@ impl State {
         }
     }
 
-    /// The ETag that S3 has stored for a file.
+    /// Returns the ETag that S3 has stored for a file.
     fn etag(&self) -> Option<String> {
         let json = record::find(&self.xattrs, RECORD).filter(|_| self.kind == Kind::File)?;
         let stored: Record = serde_json::from_slice(json).ok()?;
         Some(stored.etag).filter(|etag| !etag.is_empty())
     }
 
-    /// Its modification time, rounded down and up to a multiple of `step`.
+    /// Returns the modification time, rounded down and up to a multiple of `step`.
     fn rounded(&self, step: i64) -> [Time; 2] {
         let time = self.mtime.0.cast_signed();
         let down = time.wrapping_sub(time.rem_euclid(step));
@@ -126,13 +127,13 @@ impl State {
         matches!(self.kind, Kind::Special(..))
     }
 
-    /// The bytes to copy.
+    /// Returns the number of bytes to copy.
     pub(crate) fn bytes(&self) -> u64 {
         if self.kind == Kind::File { self.size } else { 0 }
     }
 }
 
-/// The contents of a link are its target.
+/// Computes the CRC-32 of a local file's contents, or of a link's target.
 pub(crate) fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
     if is_link {
         return Ok(crc32fast::hash(path.read_link()?.as_os_str().as_bytes()));
@@ -151,13 +152,13 @@ pub(crate) fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Difference {
     None,
-    /// Permissions, owners, extended attributes, and of directories the time.
+    /// Only permissions, owners, extended attributes or a directory's time differ.
     Attributes,
     Contents,
     Missing,
 }
 
-/// What must be equal for two files to count as the same.
+/// A property that must be equal for two files to count as the same.
 #[derive(Hash)]
 enum Stamp {
     Time(Time),
@@ -169,16 +170,17 @@ enum Stamp {
     Any,
 }
 
-/// The contents of a directory of the destination.
+/// Hashes of the entries of a destination directory.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
-    /// Only root may give files away, or make programs that run as another user.
+    /// Whether owners and setuid/setgid bits are compared. Only root may change a file's owner, or create
+    /// programs that run as another user.
     keeps_owners: bool,
     compares_contents: bool,
     mirrored: Mirrored,
     /// The coarsest step that all times in the directory are multiples of.
     time_step: i64,
-    /// The directory is in the cluster, which knows the checksums of its files.
+    /// Whether the directory is in the cluster, which knows the checksums of its files.
     has_crcs: bool,
     hasher: RandomState,
     directories: HashSet<u64>,
@@ -186,7 +188,8 @@ pub(crate) struct Fingerprints {
     contents: HashSet<u64>,
     attributes: HashSet<u64>,
     linked: HashMap<u64, FileId>,
-    /// The files in the cluster by name and size. It stays empty unless they are checked for damage.
+    /// The files in the cluster, keyed by a hash of name and size. Filled only if they are checked for
+    /// damage.
     versions: HashMap<u64, InodeId>,
 }
 
@@ -222,7 +225,7 @@ impl Fingerprints {
         }
     }
 
-    /// Remembers which version a name in the cluster leads to, for [`Fingerprints::version`].
+    /// Records which version a name in the cluster points to, for [`Fingerprints::version`].
     pub(crate) fn add_version(&mut self, name: &[u8], state: &State) {
         if state.bytes() > 0 {
             self.versions.insert(self.contents_of(name, state, &Stamp::Any), state.file.version());
@@ -234,7 +237,7 @@ impl Fingerprints {
         self.versions.get(&self.contents_of(name, source, &Stamp::Any)).copied()
     }
 
-    /// The file with this name, if it has other names, too.
+    /// Returns the file with this name, if it has other hard links.
     pub(crate) fn linked(&self, name: &[u8]) -> Option<FileId> {
         self.linked.get(&self.hasher.hash_one(name)).copied()
     }
@@ -244,7 +247,7 @@ impl Fingerprints {
         self.hasher.hash_one((name, state.kind, size, stamp))
     }
 
-    /// A number for all that must be equal at both ends. The mode of a link means nothing.
+    /// Hashes the attributes that must be equal at both ends. A link's mode is ignored.
     fn attributes_of(&self, name: &[u8], state: &State) -> u64 {
         let mode = if self.keeps_owners { state.mode } else { state.mode & 0o1777 };
         let owner = self.keeps_owners.then_some((state.uid, state.gid));
@@ -253,10 +256,10 @@ impl Fingerprints {
         self.hasher.hash_one((name, (!state.is_link()).then_some(mode), owner, mirrored))
     }
 
-    /// A number for each extended attribute that this user can copy, since the destination may have more of
-    /// them than the source.
+    /// Hashes each extended attribute that this user can copy. They are hashed separately, because the
+    /// destination may have more of them than the source.
     fn xattrs_of(&self, name: &[u8], state: &State) -> impl Iterator<Item = u64> {
-        // A local link gets none.
+        // Extended attributes are not copied to local links.
         let has_own = !state.is_link() || self.has_crcs;
         let kept = state.xattrs.iter().filter(move |(xattr, _)| has_own && xattrs::is_kept(xattr));
         kept.map(move |xattr| self.hasher.hash_one((name, xattr)))
@@ -270,9 +273,9 @@ impl Fingerprints {
         source.rounded(step).into_iter().any(|time| self.has(name, source, &Stamp::Time(time)))
     }
 
-    /// Whether a file with this name and size exists, and the contents must be compared. Unless checksums are
-    /// asked for, that is so if a local file has the time of the source rounded, although its file system
-    /// does not seem to round that much.
+    /// Returns whether a file with this name and size exists whose contents must be compared. Unless
+    /// checksums were requested, this is the case only if a local file has the source's time in rounded form,
+    /// although its file system does not appear to round that coarsely.
     pub(crate) fn may_be_same(&self, name: &[u8], source: &State) -> bool {
         let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
@@ -283,22 +286,23 @@ impl Fingerprints {
             }
     }
 
-    /// Whether a file of the cluster has these contents.
+    /// Returns whether the destination file in the cluster has this checksum.
     pub(crate) fn has_crc(&self, name: &[u8], source: &State, crc: u32) -> bool {
         self.has(name, source, &Stamp::Crc(crc))
     }
 
-    /// In a rollback: whether the name still leads to this version.
+    /// Returns whether the name still points to this version. Used by rollbacks.
     pub(crate) fn has_same_file(&self, name: &[u8], source: &State) -> bool {
         self.has(name, source, &Stamp::File(source.file))
     }
 
-    /// Whether ETags tell two files apart. A CRC-32 cannot, if the files end with their own.
+    /// Returns whether ETags show that the two files differ. A CRC-32 cannot distinguish files that end with
+    /// their own CRC.
     fn has_other_etag(&self, name: &[u8], source: &State) -> bool {
         let has_any = self.has(name, source, &Stamp::AnyEtag);
         let mut steps = TIME_STEPS.into_iter().chain([self.time_step]);
-        // A local disk may not store ETags. A local file without one is compared by its time, or not at all
-        // if it is the source.
+        // A local disk may not store ETags. A local destination without one is compared by its time, and a
+        // local source without one is not compared at all.
         match source.etag() {
             Some(etag) if has_any => !self.has(name, source, &Stamp::Etag(etag)),
             Some(_) => self.has_crcs || !steps.any(|step| self.has_time(name, source, step)),
@@ -306,8 +310,9 @@ impl Fingerprints {
         }
     }
 
-    /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the
-    /// cluster checksums, too. ETags count in both cases.
+    /// Returns how the destination entry differs from `source`. `same` is the result of comparing the
+    /// contents. If it is `None`, sizes and times decide, as well as checksums within the cluster. ETags are
+    /// compared in both cases.
     pub(crate) fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {
@@ -325,14 +330,14 @@ impl Fingerprints {
             && self.xattrs_of(name, source).all(|xattr| self.attributes.contains(&xattr));
         match (same, attributes) {
             (true, true) => Difference::None,
-            // A link or special file is made again, since it cannot be opened to set its attributes.
+            // A link or special file is recreated, because it cannot be opened to set its attributes.
             _ if source.is_special() || source.is_link() => Difference::Contents,
             (false, _) if !source.is_directory() => Difference::Contents,
             _ => Difference::Attributes,
         }
     }
 
-    /// The destination has a directory where the source has a file, or the reverse.
+    /// Returns whether the destination has a directory where the source has a file, or the reverse.
     pub(crate) fn has_other_kind(&self, name: &[u8], is_directory: bool) -> bool {
         let names = if is_directory { &self.others } else { &self.directories };
         names.contains(&self.hasher.hash_one(name))
@@ -406,7 +411,7 @@ mod tests {
     #[test]
     fn times_count_as_far_as_the_file_system_keeps_them() {
         let at = |time: i64| file(3, time.cast_unsigned());
-        // The second one is before 1970.
+        // The second time is before 1970.
         for (time, time_step) in
             [8 * SECOND, -8 * SECOND].into_iter().flat_map(|time| TIME_STEPS.map(|step| (time, step)))
         {

@@ -27,17 +27,17 @@ use crate::transfer::{Transfer, blocking};
 use crate::xattrs::Mirrored;
 use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 
-/// Copies with the code of `put`, `get` and `copy`.
+/// Copies entries using the code of `put`, `get` and `copy`.
 pub(crate) struct Copier {
     pub(crate) transfer: Transfer,
     /// Checks the files of a destination in the cluster.
     pub(crate) damage: DamageCheck,
     put: Uploader,
-    /// Its view is the tree in which a source in the cluster is.
+    /// The downloader, whose view is also used to read any source in the cluster.
     get: Downloader,
     copy: CopyTree,
     keeps_owners: bool,
-    /// Copies belong to this uid and gid, whatever their originals have.
+    /// The uid and gid that all copies get, regardless of their originals.
     owner: Option<(u32, u32)>,
     checksum: bool,
     mirrored: Mirrored,
@@ -69,8 +69,8 @@ impl Copier {
         }
     }
 
-    /// For a local source. If the cluster's user has a uid and gid, copies get those, and another owner is no
-    /// difference.
+    /// Configures the copier for a local source. If the cluster's user has a uid and gid, copies get those,
+    /// and a different owner does not count as a difference.
     pub(crate) fn uploading(self) -> Copier {
         let owner = self.transfer.client().owner();
         Copier { owner, keeps_owners: self.keeps_owners && owner.is_none(), ..self }
@@ -80,7 +80,8 @@ impl Copier {
         self.get.view.client()
     }
 
-    /// The directory itself. With `make` it is made, with these attributes; otherwise it may not exist.
+    /// Resolves a destination directory. If `make` is set, the directory is created with those attributes.
+    /// Otherwise it may turn out not to exist.
     pub(crate) async fn arrive(&self, to: &WriteEnd, make: Option<&State>) -> Result<WriteEnd> {
         Ok(match (to, make) {
             (WriteEnd::Nothing | WriteEnd::Cluster(..), _) => to.clone(),
@@ -111,7 +112,7 @@ impl Copier {
         })
     }
 
-    /// Whether the directory exists with these attributes.
+    /// Returns whether the directory exists with these attributes.
     pub(crate) async fn has(&self, to: &WriteEnd, state: &State) -> bool {
         let found = match to {
             WriteEnd::Nothing => None,
@@ -127,7 +128,7 @@ impl Copier {
         there.difference(b"", state, None) == Difference::None
     }
 
-    /// The contents of a directory that is written.
+    /// Lists a destination directory and returns the fingerprints of its entries.
     pub(crate) async fn list(&self, to: &WriteEnd) -> Result<Fingerprints> {
         let mut there = Fingerprints::new(self.keeps_owners, self.checksum).mirroring(self.mirrored);
         let Some(mut reader) = self.read(to) else { return Ok(there) };
@@ -141,8 +142,7 @@ impl Copier {
         Ok(there)
     }
 
-    /// Compares the contents of a file or link with those of the one at the other end that has its name and
-    /// size.
+    /// Compares the contents of a file or link with the destination entry that has the same name and size.
     pub(crate) async fn same_contents(
         &self,
         to: &WriteEnd,
@@ -165,11 +165,12 @@ impl Copier {
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
     }
 
-    /// Whether a file that has the contents of `item` must be replaced, to make a hard link or to split one.
+    /// Returns whether a file that already has the contents of `item` must be replaced, in order to create or
+    /// break a hard link.
     ///
-    /// Links to names outside the copy stay, as between backups made with `cp -al`. A file that has one name
-    /// in the source loses them if its new attributes would reach them, or if a past state is restored within
-    /// the cluster.
+    /// Hard links to names outside the copy are kept, such as those between backups made with `cp -al`.
+    /// However, a file with a single name in the source is separated from such links if its new attributes
+    /// would affect them, or if a historical state is being restored within the cluster.
     pub(crate) async fn has_wrong_links(
         &self,
         to: &WriteEnd,
@@ -197,7 +198,7 @@ impl Copier {
         self.transfer.lacks_link(original, name).await
     }
 
-    /// Lets its owner write into a local directory; [`Copier::finish`] gives it its permissions back.
+    /// Makes a local directory writable by its owner. [`Copier::finish`] restores its permissions.
     pub(crate) fn open_up(&self, to: &WriteEnd) -> Result {
         let WriteEnd::Local(path) = to else { return Ok(()) };
         let open = || -> std::io::Result<()> {
@@ -212,7 +213,7 @@ impl Copier {
         open().about(path.display())
     }
 
-    /// Reads a directory of the destination. `None` if it does not exist.
+    /// Starts reading a destination directory. Returns `None` if it does not exist.
     pub(crate) fn read(&self, to: &WriteEnd) -> Option<PageReader> {
         let from = match to {
             WriteEnd::Nothing | WriteEnd::Named(..) => return None,
@@ -226,7 +227,7 @@ impl Copier {
         PageReader::new(&self.get.view, from, &self.transfer.run)
     }
 
-    /// The attributes of a directory of a source in the cluster.
+    /// Returns the attributes of a source directory in the cluster.
     pub(crate) async fn source_state(&self, directory: InodeId, path: &ClusterPath) -> Result<State> {
         Ok(State::of(&self.get.view.stat_inode(directory).await.about(path)?))
     }
@@ -249,7 +250,8 @@ impl Copier {
                 let short = ShortPath::to(local).about(local.display())?;
                 for entry in &entries {
                     let there = short.path().join(OsStr::from_bytes(&entry.name));
-                    // `get` refuses to replace a link to a directory; one to a file it replaces in one step.
+                    // `get` replaces a link to a file atomically, but refuses to replace a link to a
+                    // directory, so remove that first.
                     if there.is_symlink() && there.is_dir() {
                         std::fs::remove_file(&there).about(there.display())?;
                     }
@@ -263,7 +265,8 @@ impl Copier {
         }
     }
 
-    /// Sets only attributes. Returns false if that changes nothing, as on disks that keep none.
+    /// Updates only the attributes. Returns false if that changed nothing, as on disks that do not store
+    /// them.
     pub(crate) async fn give(&self, to: &WriteEnd, item: &Item) -> Result<bool> {
         match to {
             WriteEnd::Local(path) => {
@@ -341,8 +344,8 @@ impl Copier {
         Ok(refused)
     }
 
-    /// Removes a directory of the cluster with everything in it. Returns false if it must be removed piece by
-    /// piece.
+    /// Removes a cluster directory recursively. Returns false if the directory is not in the cluster and must
+    /// be removed entry by entry.
     pub(crate) async fn remove_whole(&self, to: &WriteEnd, name: &[u8]) -> Result<bool> {
         let WriteEnd::Cluster(parent, path) = to else { return Ok(false) };
         let tree = (&path.join(name)).into();

@@ -1,7 +1,7 @@
-//! Removes what the source does not have, after everything was copied.
+//! Removes destination entries that the source does not have, after everything has been copied.
 //!
-//! The names were noted while the source was read, so nothing is removed because the source was removed or
-//! renamed later.
+//! The names are collected while the source is read, so a later removal or rename of the source causes no
+//! extra deletions.
 
 use std::sync::Arc;
 
@@ -54,7 +54,8 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
     Ok(())
 }
 
-/// Removes a directory, except excluded entries, what a rollback keeps, and the directories that hold them.
+/// A visitor that removes a directory, except for excluded entries, entries that a rollback keeps, and the
+/// directories that contain them.
 struct RemoveExcept(Arc<SyncTree>);
 
 struct Node {

@@ -1,11 +1,11 @@
-//! Lets a sync between two clusters skip what has changed at neither end since an earlier one.
+//! Lets a sync between two clusters skip whatever is unchanged at both ends since an earlier sync.
 //!
-//! A directory of the destination is *known* if the earlier sync has left it as the copy of its original. Two
-//! directories with one name in a known one are known, too, if both have had that name since. Only the totals
-//! are read for this, not the history.
+//! A destination directory is *known* if the earlier sync left it as the copy of its original. Within a known
+//! directory, a pair of subdirectories with the same name is also known if both have had that name ever
+//! since. This check reads only the totals, not the history.
 //!
-//! Both ends are asked. So whatever an interrupted sync or another program has done to the destination is
-//! compared again.
+//! Both ends are checked for changes, so anything that an interrupted sync or another program has done to the
+//! destination is compared again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -17,45 +17,47 @@ use parking_lot::Mutex;
 use crate::transfer::Transfer;
 use crate::transfer::hard_links::LinkedFile;
 
-/// With more new hard links than this, the whole tree is searched without a look at each.
+/// Maximum number of pending hard links that are tracked individually. Beyond this, the whole tree is
+/// searched without checking each one.
 const WAITING_LINKS_MAX: usize = 1 << 16;
 
-/// One end, and the instant after which its changes count.
+/// One end of the sync, and the instant after which its changes count.
 pub(crate) struct Since {
     pub(crate) census: Census,
     pub(crate) time: Time,
 }
 
-/// What is known of the earlier sync.
+/// Information about the earlier sync.
 pub(crate) struct Earlier {
-    /// The instant that it has copied.
+    /// The source, with the instant that the earlier sync copied.
     source: Since,
-    /// The instant at which it began.
+    /// The destination, with the instant at which the earlier sync began.
     destination: Since,
-    /// Known directories by their originals, whatever their names are: the top, and those that were moved at
-    /// both ends.
+    /// Maps source directories to their known copies, regardless of their names. Contains the top directory
+    /// and those that were moved at both ends.
     copies: HashMap<InodeId, InodeId>,
     pass: Mutex<Pass>,
     waiting_links: Mutex<HashSet<LinkedFile>>,
 }
 
-/// A new hard link does not count as a change of the directories with the other names of its file. So it
-/// waits until one of those is found, or else it would become a file of its own.
+/// One pass over the tree. Several may be needed, because a new hard link does not mark the directories with
+/// the file's other names as changed. The link is deferred until one of those names is found, or else it
+/// would be copied as a separate file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pass {
-    /// Visits what has changed.
+    /// Visits the changed directories.
     First,
     /// Visits the whole tree, to find the other names.
     Search,
-    /// Visits what has changed, and no link waits.
+    /// Visits the changed directories, without deferring any links.
     Last,
 }
 
-/// What has changed in a known directory.
+/// The changes in a known directory.
 pub(crate) struct Known {
-    /// Its names or files have changed at one of the ends, so it must be listed.
+    /// Whether the directory's names or files have changed at either end, so that it must be listed.
     pub(crate) is_changed: bool,
-    /// The known directories in it, by name.
+    /// The known subdirectories, by name.
     pub(crate) pairs: BTreeMap<Bytes, Pair>,
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct Known {
 pub(crate) struct Pair {
     pub(crate) original: InodeId,
     pub(crate) copy: InodeId,
-    /// Something in or below one of them has changed.
+    /// Whether anything in or below either directory has changed.
     pub(crate) has_changes: bool,
 }
 
@@ -82,8 +84,8 @@ impl Earlier {
         }
     }
 
-    /// `paired` is the copy that the [`Pair`] of `original` names. `None`: the two must be compared with all
-    /// that is below them.
+    /// Returns the changes in a known directory, or `None` if the two directories must be compared
+    /// recursively. `paired` is the copy named by the [`Pair`] of `original`.
     pub(crate) async fn known(
         &self,
         original: InodeId,
@@ -101,8 +103,8 @@ impl Earlier {
         Ok(from.zip(to).map(|(from, to)| Known::of(from, to)))
     }
 
-    /// Whether a file that must be copied waits for [`Pass::Last`], because the destination may have it under
-    /// another name.
+    /// Returns whether copying a file is deferred to [`Pass::Last`], because the destination may have it
+    /// under another name.
     pub(crate) fn holds_back(&self, transfer: &Transfer, entry: &Entry) -> bool {
         let is_old = entry.metadata.as_ref().is_some_and(|file| file.created_at <= self.source.time);
         let Some(file) = LinkedFile::of_entry(entry).filter(|_| is_old) else { return false };

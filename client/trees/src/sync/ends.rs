@@ -1,4 +1,4 @@
-//! The source and the destination of a sync, local or in the cluster, read and written in the same way.
+//! A uniform interface to the source and the destination of a sync, whether local or in the cluster.
 
 use std::ffi::OsStr;
 use std::fs::ReadDir;
@@ -38,7 +38,7 @@ impl FromStr for Location {
 }
 
 impl Location {
-    /// `eggs:/path` is in the cluster, and every other path is local.
+    /// Parses a location. `eggs:/path` is in the cluster, and every other path is local.
     pub fn typed(typed: &OsStr) -> Result<Location> {
         if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
             ClusterPath::typed(typed)
@@ -51,14 +51,14 @@ impl Location {
         }
     }
 
-    /// The directory that becomes like `source`. If this end was typed with a `/` at its end, that is in it,
-    /// under the name of the source.
+    /// Returns the destination directory for `source`. If this location was typed with a trailing `/`, the
+    /// result is its subdirectory with the source's name.
     pub(crate) fn for_source(&self, source: &Location) -> Result<Location> {
         Ok(match self {
             Location::Local(path) if path.as_os_str().as_bytes().ends_with(b"/") => {
                 Location::Local(path.join(OsStr::from_bytes(&source.name()?)))
             }
-            // A link that was named is followed.
+            // Follow an explicitly named link.
             Location::Local(path) => Location::Local(path.canonicalize().unwrap_or_else(|_| path.clone())),
             Location::Cluster(path) if path.means_directory() && !path.is_root() => {
                 Location::Cluster(path.join(&source.name()?))
@@ -88,8 +88,8 @@ pub(crate) enum ReadEnd {
 }
 
 impl ReadEnd {
-    /// Refuses a directory above the user's grants. It lists only the way to them, so all else would seem to
-    /// be deleted.
+    /// Fails for a directory above the user's grants. Such a directory lists only the entries that lead to
+    /// the grants, so everything else would appear to be deleted.
     pub(crate) async fn check_whole(&self, client: &Client) -> Result {
         let ReadEnd::Cluster(inode, path) = self else { return Ok(()) };
         if client.reads_all_of(*inode).await.about(path)? {
@@ -117,16 +117,16 @@ impl ReadEnd {
 /// A directory that is written.
 #[derive(Debug, Clone)]
 pub(crate) enum WriteEnd {
-    /// It does not exist, and a dry run does not make it.
+    /// The directory does not exist, and a dry run does not create it.
     Nothing,
     Local(PathBuf),
     Cluster(Directory, ClusterPath),
-    /// The directory with this name in another one, whether it exists or not.
+    /// A directory identified by its parent and its path, which may not exist.
     Named(Directory, ClusterPath),
 }
 
 impl WriteEnd {
-    /// `self` must come from [`super::copier::Copier::arrive`].
+    /// Returns the subdirectory `name`. `self` must come from [`super::copier::Copier::arrive`].
     pub(crate) fn below(&self, name: &[u8]) -> WriteEnd {
         match self {
             WriteEnd::Local(path) => WriteEnd::Local(path.join(OsStr::from_bytes(name))),
@@ -136,7 +136,7 @@ impl WriteEnd {
     }
 }
 
-/// Something in a directory that is read.
+/// An entry of a directory that is being read.
 pub(crate) struct Item {
     pub(crate) name: Bytes,
     pub(crate) state: State,
@@ -170,8 +170,8 @@ pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, Stat
     }
 }
 
-/// Refuses ends between which a mount leads. Returns the local file system that the copy stays in, if it must
-/// stay in one.
+/// Fails if a mount leads from one end into the other. Returns the local file system to which the copy is
+/// confined, if any.
 pub(crate) async fn check_mounts(
     view: &View,
     source: &Location,
@@ -190,8 +190,8 @@ pub(crate) async fn check_mounts(
     Ok(one_file_system.then(|| local::device(&local::real_path(local))).flatten())
 }
 
-/// Checks the destination, and makes the directories above it. `from` is the source, unless that is in
-/// another cluster.
+/// Validates the destination and creates its ancestors. `from` is the source, unless the source is in another
+/// cluster.
 pub(crate) async fn destination(
     view: &View,
     end: &Location,
@@ -208,7 +208,7 @@ pub(crate) async fn destination(
         Location::Cluster(path) => path,
     };
     let client = view.client();
-    // Writing now does not change the past.
+    // Overlap with the source is only a problem for the current view, because writes do not change history.
     if let Some(ReadEnd::Cluster(source, _)) = from
         && view.time().is_unset()
     {
@@ -242,9 +242,9 @@ fn make_local(directory: &Path) -> std::io::Result<()> {
     })
 }
 
-/// The directory at a path and true, or else the one in which its missing part would be made and false.
+/// Returns the directory at `path` and true, or its nearest existing ancestor and false.
 async fn nearest_directory(client: &Client, path: &ClusterPath) -> Result<(InodeId, bool)> {
-    // A link at the end may lead to a directory that is still to be made.
+    // A link at the end may point to a directory that has yet to be created.
     let mut nearest = match behind_links(&client.at(Time::ZERO), path).await {
         Err(error) if !error.is_final() => path.clone(),
         real => real?,
@@ -260,7 +260,7 @@ async fn nearest_directory(client: &Client, path: &ClusterPath) -> Result<(Inode
     }
 }
 
-/// A directory that is read, page by page.
+/// Reads a directory page by page.
 pub(crate) struct PageReader {
     cursor: Cursor,
     is_past: bool,
@@ -269,14 +269,15 @@ pub(crate) struct PageReader {
 }
 
 enum Cursor {
-    /// In a deep tree, the paths of the files lead through the open directory ([`ShortPath`]).
+    /// A local directory. In a deep tree, the paths of its files go through the open directory
+    /// ([`ShortPath`]).
     Local(PathBuf, Option<ReadDir>, Option<OwnedFd>),
     Cluster(Box<Listing>, ClusterPath),
 }
 
 pub(crate) struct Page {
     pub(crate) items: Vec<Item>,
-    /// Something could not be read, and that was reported.
+    /// Whether some entry could not be read. The error has already been reported.
     pub(crate) broken: bool,
     pub(crate) not_kept: Vec<(String, NotKept)>,
 }
@@ -307,8 +308,9 @@ impl PageReader {
                 let mut not_kept = Vec::new();
                 for entry in page.into_iter().flatten() {
                     let Some(found) = &entry.metadata else {
-                        // Now it was removed since it was listed. In the past it was there, and was purged
-                        // after it had been moved: it must not be removed from the destination.
+                        // In the current view, the entry was simply removed after the listing. In a
+                        // historical view, it did exist, but was later moved and purged, so it must not be
+                        // removed from the destination.
                         if self.is_past {
                             let reason = "that version is not kept any more";
                             self.run.tolerate(Error::refused(path.join(&entry.name), reason))?;
@@ -320,7 +322,7 @@ impl PageReader {
                         let lacks = NotKept { former_attributes: 1, ..NotKept::default() };
                         not_kept.push((path.join(&entry.name).to_string(), lacks));
                     }
-                    // Its name may not be valid for a local file.
+                    // Skip names that are not valid for a local file.
                     if eggs_proto::names::validate(&entry.name).is_ok() {
                         let state = State::of(found);
                         let is_placeholder = listing.is_placeholder(entry.target);
@@ -343,7 +345,7 @@ impl PageReader {
                 })
                 .await?;
                 let (page, opened) = read.about(path.display())?;
-                // The paths of all pages lead through that of the first one.
+                // Keep the directory opened for the first page, because the paths of all pages go through it.
                 *open = open.take().or(opened);
                 let broken = !page.unreadable.is_empty();
                 page.unreadable.into_iter().try_for_each(|error| self.run.tolerate(error))?;

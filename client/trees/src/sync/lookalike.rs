@@ -1,6 +1,6 @@
-//! Finds the files that a rollback or a follower must copy although size, time and CRC-32 agree. Files that
-//! end with their own CRC, as gzip's do, often have the same one. History says which files may have changed,
-//! and only those are read.
+//! Finds files that a rollback or a follower must copy although their size, time and CRC-32 match. Files that
+//! end with their own CRC, as gzip files do, often have the same CRC-32. History shows which files may have
+//! changed, and only those are read.
 
 use eggs_client::{Directory, Entry, Metadata};
 use eggs_proto::{InodeId, Time};
@@ -13,7 +13,8 @@ use crate::{About as _, Result};
 
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// Takes an item that looks like the file of its name at the destination.
+/// Returns whether an item's contents differ from the destination file with its name, although their metadata
+/// matches.
 pub(super) async fn differs(
     syncer: &SyncTree,
     ends: (&ReadEnd, &WriteEnd),
@@ -37,11 +38,13 @@ pub(super) async fn differs(
     if !is_suspect {
         return Ok(false);
     }
-    // If either cannot be read, the copy says why, or mends it.
+    // If either file cannot be read, copy it anyway. The copy either reports the error or repairs the
+    // destination.
     Ok(!Box::pin(has_same_bytes(syncer, file.inode, to, &item.name)).await.unwrap_or(false))
 }
 
-/// Whether the source had another file that looks the same under this name.
+/// Returns whether the source had a different file with the same size, time and CRC under this name at
+/// `then`.
 async fn had_lookalike(
     syncer: &SyncTree,
     directory: InodeId,

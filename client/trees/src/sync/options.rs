@@ -1,4 +1,4 @@
-//! The options of a sync, and the names that they leave out.
+//! Sync options and exclusion patterns.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -14,8 +14,8 @@ use crate::{ClusterPath, Error, Result, TreePath};
 options! {
     /// Options of [`Trees::sync`](crate::Trees::sync). All are off by default.
     pub struct SyncOptions {
-        /// Removes what the source does not have, after everything was copied. Nothing is removed if a part
-        /// of the source could not be read or copied, or if the source is empty.
+        /// Removes destination entries that the source does not have, after everything has been copied.
+        /// Nothing is removed if part of the source could not be read or copied, or if the source is empty.
         delete: bool,
         /// Compares the checksums of files of the same size, not their modification times. Also reads the
         /// files of a destination in the cluster, to find damage that the cluster does not know yet.
@@ -37,17 +37,18 @@ options! {
 }
 
 impl SyncOptions {
-    /// At a lower rate, a span of a large file would take longer than a writer may be silent.
+    /// The minimum rate. At a lower rate, one span of a large file would take longer than a writer may stay
+    /// idle.
     pub const BYTES_PER_SECOND_MIN: u64 = 100 << 10;
 
-    /// Neither copies nor removes what matches. Each call adds a pattern.
+    /// Excludes matching entries from both copying and removal. Each call adds a pattern.
     pub fn exclude(mut self, pattern: SyncPattern) -> SyncOptions {
         self.exclude.push(pattern);
         self
     }
 
-    /// Copies what matches, even if it is excluded. Excluded directories are not searched. Each call adds a
-    /// pattern.
+    /// Copies matching entries even if they are excluded. Excluded directories are not searched. Each call
+    /// adds a pattern.
     pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
         self.include.push(pattern);
         self
@@ -58,7 +59,7 @@ impl SyncOptions {
         is_uploads(name, is_directory) || any(&self.exclude) && !any(&self.include)
     }
 
-    /// Whether a directory below the ends, or one on the way to it, is left out.
+    /// Returns whether the directory at this relative path, or one of its ancestors, is excluded.
     pub(crate) fn leaves_out_path(&self, path: &Path) -> bool {
         let mut above = TreePath::from(&ClusterPath::root());
         path.iter().any(|name| {
@@ -69,8 +70,9 @@ impl SyncOptions {
     }
 }
 
-/// A pattern such as `*.tmp`, made with `parse`. One with a `/` is for the path below the source, and others
-/// are for names. One that ends with a `/` is for directories.
+/// A pattern such as `*.tmp`, created with `parse`. A pattern that contains a `/` matches the path relative
+/// to the source, and any other pattern matches names. A pattern that ends with a `/` matches only
+/// directories.
 #[derive(Debug, Clone)]
 pub struct SyncPattern {
     pattern: Pattern,

@@ -46,8 +46,8 @@ pub(super) async fn damaged_copies(
 /// Reports that the damaged copy of `item` will be replaced.
 ///
 /// # Errors
-/// If the source has lost data, too. Within a cluster, a new copy would borrow the damaged blocks and seem to
-/// succeed.
+/// Fails if the source has also lost data. Within a cluster, a new copy would share the damaged blocks and
+/// appear to succeed.
 pub(super) async fn begin(copier: &Copier, to: &WriteEnd, item: &Item) -> Result {
     let WriteEnd::Cluster(_, directory) = to else { return Ok(()) };
     let path = &directory.join(&item.name).to_string();

@@ -1,5 +1,5 @@
-//! A rollback is a sync of a directory from its own history. It changes contents, and ends no setting of a
-//! directory (ADR 0058).
+//! Rollbacks, which sync a directory from its own history. A rollback changes contents, but never removes a
+//! directory's settings (ADR 0058).
 
 use std::fmt::Display;
 
@@ -14,7 +14,7 @@ use crate::error::{unless_missing, unless_refused};
 use crate::run::Run;
 use crate::{About, ClusterPath, DirectoryPaths, Error, Event, Result, TreePath};
 
-/// Directories are moved back one at a time, because a move changes the paths of those below.
+/// Serializes moving directories back, because a move changes the paths of the directories below it.
 static MOVING: Mutex<()> = Mutex::const_new(());
 
 pub(super) fn is_rollback(source: &Location, destination: &Location, at: Time) -> bool {
@@ -24,8 +24,8 @@ pub(super) fn is_rollback(source: &Location, destination: &Location, at: Time) -
     !at.is_unset() && source.as_bytes() == destination.as_bytes()
 }
 
-/// Gives a directory of the source its name again, so that its settings come back with it. Reports those that
-/// cannot. `below`: its path below the top of the rollback.
+/// Restores a source directory to its old name, so that its settings come back with it. Reports settings that
+/// cannot be restored. `below` is the directory's path relative to the top of the rollback.
 pub(super) async fn bring_back(
     run: &Run,
     options: &SyncOptions,
@@ -58,17 +58,17 @@ pub(super) async fn bring_back(
     }
 }
 
-/// A directory of the source, or its successor, that is not at its path.
+/// A source directory, or its successor, that is no longer at its path.
 struct Absent<'a> {
     run: &'a Run,
     options: &'a SyncOptions,
     found: Metadata,
-    /// Its path in the source.
+    /// The directory's path in the source.
     source: &'a ClusterPath,
-    /// Where it belongs.
+    /// The parent that the directory belongs in.
     parent: &'a Directory,
     path: &'a ClusterPath,
-    /// How far that is below the top of the rollback.
+    /// The depth of `path` below the top of the rollback.
     depth: usize,
 }
 
@@ -77,8 +77,8 @@ impl Absent<'_> {
         self.found.parent.is_none_or(InodeId::is_null)
     }
 
-    /// It comes back empty. This does not depend on its settings, because they cannot all be read while it is
-    /// deleted.
+    /// Undeletes the directory without its contents. This is done regardless of its settings, because they
+    /// cannot all be read while it is deleted.
     async fn undelete(&self) -> Result {
         let undelete = async {
             let death = self.death().await?;
@@ -91,13 +91,13 @@ impl Absent<'_> {
             Ok(true) => Ok(()),
             Ok(false) => self.report(&self.settings().await?, "was deleted elsewhere"),
             Err(error) if error.refusal().is_none() => Err(Error::of(self.path, error)),
-            // The directory is then made or found as in any sync.
+            // The directory is then created or found as in any other sync.
             Err(error) => self.report(&self.settings().await?, format!("cannot be undeleted ({error})")),
         }
     }
 
-    /// A directory that was deleted elsewhere belongs to the history of that place. Its parent may have been
-    /// replaced by `publish`.
+    /// Returns whether the directory was deleted at this path. If it was deleted elsewhere, it belongs to the
+    /// history of that location. Its parent may have been replaced by `publish`.
     async fn died_in_place(&self, death: &Death) -> eggs_client::Result<bool> {
         if death.name != self.path.name().unwrap_or_default() {
             return Ok(false);
@@ -109,7 +109,8 @@ impl Absent<'_> {
         Ok(death.directory == then.directory)
     }
 
-    /// Most directories have died where they were, and that is quicker to look up.
+    /// Finds the directory's deletion. Tries the original path first, because most directories are deleted in
+    /// place and that lookup is faster.
     async fn death(&self) -> eggs_client::Result<Death> {
         let client = self.run.client();
         let death = unless_refused(client.death_of(self.source, self.options.at).await)?;
@@ -119,7 +120,7 @@ impl Absent<'_> {
         }
     }
 
-    /// Moves a directory with settings, if the rollback would otherwise empty it.
+    /// Moves a directory back if it has settings and the rollback would otherwise empty it.
     async fn move_back(&self) -> Result {
         let client = self.run.client();
         let settings = self.settings().await?;
@@ -144,8 +145,8 @@ impl Absent<'_> {
         Ok(found.and_then(|found| ClusterPath::parse(&found).ok()))
     }
 
-    /// Whether the rollback removes all that is at this path. Then its walk does not enter that directory
-    /// either.
+    /// Returns whether the rollback removes everything at the path `now`. In that case its walk does not
+    /// enter that directory either.
     async fn would_empty(&self, now: &ClusterPath) -> Result<bool> {
         let top_of = |path: &ClusterPath| (0..self.depth).fold(path.clone(), |path, _| path.parent());
         let top = top_of(self.path);
@@ -161,8 +162,8 @@ impl Absent<'_> {
         }
     }
 
-    /// Reports the settings that the directory which has the name lacks. A `publish` may have copied the
-    /// others.
+    /// Reports the settings that the directory now at this path lacks. A `publish` may have copied the other
+    /// settings to it.
     async fn report_replaced(&self, other: InodeId) -> Result {
         let mut settings = self.settings().await?;
         if settings.is_empty() {
@@ -174,8 +175,8 @@ impl Absent<'_> {
         self.report(&settings, "was replaced by another one")
     }
 
-    /// Of a deleted directory, only the quota and the retention are found. `doctor` names its grants, exports
-    /// and access keys.
+    /// Returns the directory's settings. For a deleted directory, only the quota and the retention can be
+    /// found. `doctor` reports its grants, exports and access keys.
     async fn settings(&self) -> Result<Vec<Setting>> {
         if !self.is_deleted() {
             let settings = self.run.client().settings_of(self.found.inode).await;
@@ -190,7 +191,7 @@ impl Absent<'_> {
     }
 
     fn report(&self, settings: &[Setting], fate: impl Display) -> Result {
-        // These two are still found by the path.
+        // Snapshots and mounts are not lost, because they are still found by path.
         let lost = settings.iter().filter(|setting| !matches!(setting, Setting::Snapshots | Setting::Mount));
         let names = lost.map(|setting| setting.name()).collect::<Vec<_>>();
         if names.is_empty() {
@@ -201,7 +202,8 @@ impl Absent<'_> {
     }
 }
 
-/// Whether a directory that the source lacks must stay. That is reported.
+/// Returns whether a directory that the source lacks must be kept because it has settings, and reports it if
+/// so.
 pub(super) async fn keeps_directory(run: &Run, to: &WriteEnd) -> Result<bool> {
     let WriteEnd::Cluster(directory, path) = to else { return Ok(false) };
     let settings = unless_missing(run.client().settings_of(directory.inode()).await).about(path)?;
@@ -213,13 +215,14 @@ pub(super) async fn keeps_directory(run: &Run, to: &WriteEnd) -> Result<bool> {
     Ok(!names.is_empty())
 }
 
-/// Whether a name that was noted for removal is gone, as after [`bring_back`] has moved its directory.
+/// Returns whether a name that was marked for removal is gone, for example because [`bring_back`] has moved
+/// its directory.
 pub(super) async fn is_gone(above: &WriteEnd, name: &[u8]) -> Result<bool> {
     let WriteEnd::Cluster(parent, path) = above else { return Ok(false) };
     Ok(unless_missing(parent.lookup(name).await).about(path.join(name))?.is_none())
 }
 
-/// Whether any directory in the tree with this name has a setting.
+/// Returns whether any directory in the tree with this name has a setting.
 pub(super) async fn has_settings(client: &Client, above: &WriteEnd, name: &[u8]) -> Result<bool> {
     let WriteEnd::Cluster(parent, path) = above else { return Ok(false) };
     let path = path.join(name);

@@ -1,4 +1,5 @@
-//! Compares each directory of the source with that of the destination, and copies what differs.
+//! Compares each source directory with its counterpart in the destination, and copies the entries that
+//! differ.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
@@ -24,23 +25,24 @@ use crate::{About, Event, Result, SyncChange, Synced, TreePath, local, placehold
 pub(crate) struct SyncTree {
     pub(crate) options: SyncOptions,
     pub(crate) copier: Copier,
-    /// The local file system that the copy stays in, if it must stay in one.
+    /// The local file system to which the copy is confined, if any.
     pub(crate) device: Option<u64>,
-    /// The source is the history of the destination.
+    /// Whether the source is the destination's own history.
     pub(crate) is_rollback: bool,
-    /// Lets the walk skip what has not changed.
+    /// The earlier sync, which lets the walk skip unchanged directories.
     pub(crate) earlier: Option<Earlier>,
-    /// Its `copied` is what a dry run would copy. In other runs, the [`Transfer`] counts what was copied.
+    /// The summary so far. Its `copied` field counts what a dry run would copy. In real runs, the
+    /// [`Transfer`] counts what was copied.
     pub(crate) summary: Mutex<Synced>,
-    /// The source has an entry.
+    /// Whether the source has at least one entry.
     pub(crate) has_entries: AtomicBool,
-    /// What is removed after everything was copied.
+    /// The removals to perform after everything has been copied.
     pub(crate) removals: Mutex<Vec<Removal>>,
-    /// Some files wait until directories with their names are removed, or the reverse.
+    /// Whether some files are waiting for the removal of directories with their names, or the reverse.
     pub(crate) in_the_way: AtomicBool,
-    /// The removal is done, and what is still there stays.
+    /// Whether the removals are done, so that any remaining entries stay.
     pub(crate) has_removed: AtomicBool,
-    /// A quota is full, so this walk copies nothing, and only notes the removals.
+    /// Set when a quota is full. The walk then copies nothing and only collects the removals.
     pub(crate) makes_room: AtomicBool,
 }
 
@@ -48,29 +50,30 @@ pub(crate) struct SyncTree {
 pub(crate) struct Node {
     pub(crate) from: ReadEnd,
     pub(crate) to: WriteEnd,
-    /// The path below the source.
+    /// The path relative to the source.
     pub(crate) path: TreePath,
     /// Attributes the directory should get.
     pub(crate) state: State,
-    /// The destination has the directory with these attributes, and nothing in it has been changed.
+    /// Whether the destination already has the directory with these attributes, and nothing in it has been
+    /// changed.
     pub(crate) is_same: bool,
-    /// The directory that an [`Earlier`] sync has left as its copy under this name.
+    /// The copy that an [`Earlier`] sync left under this name.
     pub(crate) copy: Option<InodeId>,
 }
 
-/// What is removed from one directory of the destination.
+/// The entries to remove from one destination directory.
 pub(crate) struct Removal {
     pub(crate) to: WriteEnd,
-    /// Below the destination.
+    /// The path relative to the destination.
     pub(crate) path: TreePath,
-    /// The attributes that the directory gets back afterwards.
+    /// The attributes to restore on the directory afterwards.
     pub(crate) state: State,
     pub(crate) files: Vec<Bytes>,
     pub(crate) directories: Vec<Bytes>,
 }
 
 impl SyncTree {
-    /// Reports a change in a dry run. Returns true if it is one.
+    /// Reports a change if this is a dry run. Returns true in a dry run.
     pub(crate) fn planned(
         &self,
         change: SyncChange,
@@ -86,12 +89,12 @@ impl SyncTree {
         Ok(self.options.dry_run)
     }
 
-    /// Whether a local directory is on a file system that the copy must not enter.
+    /// Returns whether a local directory is on a file system that the copy must not enter.
     fn is_elsewhere(&self, directory: &Path) -> bool {
         self.device.is_some_and(|device| local::device(directory) != Some(device))
     }
 
-    /// Whether the destination keeps what it has under the name of `item`, whatever the source has.
+    /// Returns whether the destination keeps its entry with the name of `item`, regardless of the source.
     pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, item: &Item) -> bool {
         let is_directory = item.state.is_directory();
         self.options.leaves_out(above, &item.name, is_directory)
@@ -99,7 +102,8 @@ impl SyncTree {
                 && matches!(to.below(&item.name), WriteEnd::Local(path) if self.is_elsewhere(&path))
     }
 
-    /// Whether something of another kind has the name in the destination, and must be removed first.
+    /// Returns whether the destination has an entry of another kind with this name, which must be removed
+    /// first.
     fn has_to_wait(&self, there: &Fingerprints, item: &Item) -> bool {
         let waits = self.options.delete
             && !self.has_removed.load(Relaxed)
@@ -110,7 +114,7 @@ impl SyncTree {
         waits && !self.options.dry_run
     }
 
-    /// Whether a hard link waits until another name of its file is found.
+    /// Returns whether a hard link is deferred until another name of its file is found.
     fn waits_for_link(&self, to: &WriteEnd, item: &Item) -> bool {
         match (&self.earlier, to, &item.source) {
             (Some(earlier), WriteEnd::Cluster(directory, _), Origin::Cluster(entry)) => {
@@ -120,7 +124,7 @@ impl SyncTree {
         }
     }
 
-    /// What has changed in a directory since an earlier sync, if that can be told without a listing.
+    /// Returns the changes in a directory since an earlier sync, if they can be determined without a listing.
     async fn known(&self, node: &Node, to: &WriteEnd) -> Result<Option<Known>> {
         match (&self.earlier, &node.from, to) {
             (Some(earlier), ReadEnd::Cluster(original, path), WriteEnd::Cluster(copy, _)) => {
@@ -130,7 +134,7 @@ impl SyncTree {
         }
     }
 
-    /// The directories with changes in one whose own entries have none.
+    /// Returns the subdirectories with changes, for a directory whose own entries are unchanged.
     async fn changed_children(&self, node: &Node, to: &WriteEnd, known: Known) -> Result<Vec<Node>> {
         let ReadEnd::Cluster(_, above) = &node.from else { return Ok(Vec::new()) };
         self.has_entries.fetch_or(!known.pairs.is_empty(), Relaxed);
@@ -153,7 +157,7 @@ impl SyncTree {
         Ok(children)
     }
 
-    /// The node for a directory of the source. `None`: it is not visited.
+    /// Returns the node for a subdirectory of the source, or `None` to skip it.
     fn child(
         &self,
         node: &mut Node,
@@ -187,8 +191,8 @@ impl SyncTree {
         Ok(Some(Node { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
     }
 
-    /// Copies some entries of a directory that differ, or sets their attributes. Returns true if something
-    /// was refused.
+    /// Copies the entries of a page that differ, or sets their attributes. Returns true if something was
+    /// refused.
     async fn page(
         &self,
         node: &mut Node,
@@ -221,8 +225,8 @@ impl SyncTree {
                 None
             };
             let mut difference = there.difference(&item.name, &item.state, same);
-            // This comes before the check of hard links, which would make the damaged file the target of new
-            // links.
+            // Check for damage before checking hard links, which would make the damaged file the target of
+            // new links.
             if matches!(difference, Difference::None | Difference::Attributes) && damaged.contains(&item.name)
             {
                 if run.is_refused(Box::pin(repair::begin(&self.copier, to, &item)).await)? {
@@ -264,7 +268,7 @@ impl SyncTree {
         }
         node.is_same = false;
         self.copier.open_up(to)?;
-        // A locked version keeps its metadata, so the name gets a new version.
+        // The metadata of a locked version cannot be changed, so such files are copied as a new version.
         let locked = &Mutex::new(Vec::new());
         let give = |item| async move {
             let is_changed = match self.copier.give(to, &item).await {
@@ -283,14 +287,16 @@ impl SyncTree {
         broken |= run.each(given, give).await?;
         copied.append(&mut locked.lock());
         if matches!(node.from, ReadEnd::Local(_)) {
-            // What comes out of the cluster is expected where it is copied.
+            // Only local sources are added to the expected bytes here. For cluster sources, the copying code
+            // does that.
             progress.expect_bytes(copied.iter().map(|item| item.state.bytes()).sum());
         }
         let copying = Box::pin(self.copier.copy(&node.from, to, copied));
         Ok(broken | progress.copying(copying).await?)
     }
 
-    /// Notes what a directory of the source does not have. `names` are the [`name_hash`]es of those it has.
+    /// Collects the destination entries that the source directory does not have. `names` holds the
+    /// [`name_hash`]es of the source's entries.
     async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &HashSet<u64>) -> Result {
         let Some(mut reader) = self.copier.read(to) else { return Ok(()) };
         let mut files = Vec::new();
@@ -314,7 +320,7 @@ impl SyncTree {
     }
 }
 
-/// What a set of names holds for an item, however long its name is.
+/// Returns the fixed-size hash that represents an item in a set of names.
 fn name_hash(names: &HashSet<u64>, item: &Item) -> u64 {
     names.hasher().hash_one((&item.name[..], item.state.is_directory()))
 }
@@ -323,8 +329,8 @@ impl Visitor for SyncTree {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        // Equal attributes do not show that it is the same directory, unless the walk before the removal has
-        // been here.
+        // Equal attributes do not prove that this is the same directory, unless the walk before the removals
+        // has already visited it.
         let was_visited = node.is_same && self.has_removed.load(Relaxed);
         if self.is_rollback && !was_visited && !self.options.dry_run {
             let run = &self.copier.transfer.run;
@@ -332,7 +338,7 @@ impl Visitor for SyncTree {
         }
         let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
         let mut names = HashSet::new();
-        // The source itself may be a link to its file system.
+        // Exempt the top directory, because the source itself may be a link to its file system.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
         {
             return Ok(());
@@ -356,7 +362,7 @@ impl Visitor for SyncTree {
                     names.insert(name_hash(&names, &item));
                 }
                 let is_directory = item.state.is_directory();
-                // Earlier versions have copied partial files into the cluster. They are not copied on.
+                // Skip partial files, which earlier versions used to copy into the cluster.
                 if self.options.leaves_out(&node.path, &item.name, is_directory) || is_partial(&item.name) {
                     continue;
                 }

@@ -1,5 +1,5 @@
-//! Durations as people type and read them. `tests/fuzz` compiles this file by itself, so it imports nothing
-//! of this crate.
+//! Parsing and formatting of human-readable durations. `tests/fuzz` compiles this file on its own, so it
+//! imports nothing from this crate.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let words = text.as_bytes().chunk_by(|one, next| one.is_ascii_alphabetic() == next.is_ascii_alphabetic());
     let known = words.flat_map(|word| if matches!(word, b"mo" | b"mos") { b"months" } else { word });
     let text = known.copied().collect::<Vec<_>>();
-    // humantime 2.4 panics if its terms add up to exactly 2^64 seconds, so it gets one at a time.
+    // humantime 2.4 panics if the terms add up to exactly 2^64 seconds, so pass it one term at a time.
     let terms =
         text.trim_ascii_end().chunk_by(|one, next| !one.is_ascii_alphabetic() || next.is_ascii_alphabetic());
     let mut sum = None;
@@ -20,7 +20,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     sum.ok_or_else(|| humantime::DurationError::Empty.to_string())
 }
 
-/// A duration as [`parse_duration`] reads it back, in one unit if there is one: `30d`, `6mo`, `1y`.
+/// Formats a duration so that [`parse_duration`] reads it back, using a single unit if possible: `30d`,
+/// `6mo`, `1y`.
 pub fn duration_text(time: Duration) -> String {
     const UNITS: [(u64, &str); 6] =
         [(31_557_600, "y"), (2_630_016, "mo"), (86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];

@@ -1,4 +1,4 @@
-//! The time zone that a typed time names: `+0100`, `UTC`, `CET`, `Europe/Berlin`.
+//! The time zone given in a typed time: `+0100`, `UTC`, `CET`, `Europe/Berlin`.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -7,17 +7,17 @@ use jiff::tz::TimeZone;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Zone {
-    /// None was named.
+    /// No zone was given.
     Local,
     Named(TimeZone),
-    /// As `date` prints it. `CST` and `IST` mean several zones each, so it is understood only if it is that
-    /// of the user's zone.
+    /// An abbreviation, as `date` prints it. Abbreviations such as `CST` and `IST` are ambiguous, so one is
+    /// accepted only if it matches the user's own zone.
     Abbreviated(String),
 }
 
 impl Zone {
-    /// Takes the zone out of a text. It is in brackets at the end, or the last word, or the word before the
-    /// year, as `date` prints it.
+    /// Splits the zone off a text. The zone is in brackets at the end, or is the last word, or is the word
+    /// before the year, as `date` prints it.
     pub fn split(text: &str) -> Option<(String, Zone)> {
         if let Some((rest, name)) = text.strip_suffix(']').and_then(|text| text.split_once('[')) {
             let named = TimeZone::get(name).ok().map(Zone::Named);
@@ -45,7 +45,7 @@ impl Zone {
         }
     }
 
-    /// The zone in which days and hours count, for a user in `local`.
+    /// Returns the zone in which days and hours are interpreted, for a user in `local`.
     pub fn or<'a>(&'a self, local: &'a TimeZone) -> &'a TimeZone {
         match self {
             Zone::Named(zone) => zone,
@@ -53,11 +53,12 @@ impl Zone {
         }
     }
 
-    /// The instant of a date in this zone. The error continues a sentence about the typed text.
+    /// Converts a date in this zone to an instant. The error message is meant to follow the typed text in a
+    /// sentence.
     pub fn timestamp(&self, date: DateTime, local: &TimeZone) -> Result<Timestamp, String> {
         let both = self.or(local).to_ambiguous_timestamp(date);
         let Zone::Abbreviated(name) = self else { return both.compatible().map_err(super::out_of_range) };
-        // When clocks are set back, the abbreviation tells which of two hours is meant.
+        // When clocks are set back, the abbreviation determines which of the two hours is meant.
         let mut both = [both.earlier(), both.later()].into_iter().flatten();
         both.find(|&at| local.to_offset_info(at).abbreviation() == name).ok_or_else(|| {
             format!("has {name}, which is not your time zone at that time; write the zone as in +0100 or Europe/Berlin")

@@ -1,4 +1,4 @@
-//! Finds and makes the places in the cluster that copies go to.
+//! Finds and creates the destinations of copies in the cluster.
 
 use eggs_client::internal::Internal;
 use eggs_client::{
@@ -12,15 +12,16 @@ use crate::{ClusterPath, Result};
 
 pub(crate) const INTO_ITSELF: &str = "cannot copy a directory into itself";
 
-/// Attributes of a new file or directory of this process. [`Client::own_attributes`] also knows the uid and
-/// gid of the cluster's user.
+/// Returns the attributes for a new file or directory owned by this process's user.
+/// [`Client::own_attributes`] also considers the uid and gid of the cluster's user.
 pub fn own_attributes(mode: u32) -> NewAttributes {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
     NewAttributes { mode: mode & 0o7777, uid, gid, mtime: None }
 }
 
-/// The destination of a file whose whole path was named. A copy that may replace files follows links.
+/// Resolves the destination of a file whose full path was given. Links are followed if the copy may replace
+/// files.
 pub(crate) async fn named_file(client: &Client, path: &ClusterPath, replace: Replace) -> Result<ClusterPath> {
     match replace {
         Replace::Refuse => Ok(path.clone()),
@@ -28,7 +29,7 @@ pub(crate) async fn named_file(client: &Client, path: &ClusterPath, replace: Rep
     }
 }
 
-/// The directory `name` in `parent`, made when it is not there.
+/// Returns the directory `name` in `parent`, creating it if it does not exist.
 pub(crate) async fn make_or_find(
     parent: &Directory,
     name: &[u8],
@@ -41,7 +42,7 @@ pub(crate) async fn make_or_find(
     }
 }
 
-/// As [`make_or_find`], but an existing directory gets the attributes, too.
+/// Like [`make_or_find`], but also applies the attributes to an existing directory.
 pub(crate) async fn make_or_update(
     client: &Client,
     parent: &Directory,
@@ -59,13 +60,13 @@ pub(crate) async fn make_or_update(
     Ok(directory)
 }
 
-/// The directory that could not be made because of `error`.
+/// Looks up an existing directory after creating it has failed with `error`.
 pub(crate) async fn find_instead(
     parent: &Directory,
     name: &[u8],
     error: ClientError,
 ) -> eggs_client::Result<Directory> {
-    // It may be an area, which its users cannot make.
+    // The directory may be an area, which its users cannot create.
     if error.is_outside_grants() {
         return parent.directory(name).await.or(Err(error));
     }
@@ -88,7 +89,7 @@ pub(crate) async fn update(
     client.set_attributes_inode(found.inode, changes).await
 }
 
-/// Gives a new link, pipe, socket or device what it could not get with its name.
+/// Sets the attributes of a new link, pipe, socket or device that could not be set when it was created.
 pub(crate) async fn give_more(
     client: &Client,
     made: InodeId,
@@ -102,7 +103,7 @@ pub(crate) async fn give_more(
     client.set_attributes_inode(made, changes).await
 }
 
-/// Whether `directory` is `above`, or somewhere in it.
+/// Returns whether `directory` is `above` or one of its descendants.
 pub(crate) async fn is_below(
     client: &Client,
     directory: InodeId,

@@ -1,5 +1,5 @@
-//! Keeps hard links in a copy. The first name of a file that is reached is copied, and the others wait for
-//! that and become links to it. Where no link can be made, they are copied too.
+//! Preserves hard links in a copy. The first name of a file that the walk reaches is copied. Its other names
+//! wait for that copy and become links to it. Where a link cannot be created, the name is copied too.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,16 +20,16 @@ use crate::Result;
 use crate::local::partial::Partial;
 use crate::local::write::check_replaceable;
 
-/// Files with several names that one copy remembers, at some 300 bytes each. Links of further ones are not
-/// kept.
+/// Maximum number of hard-linked files that one copy tracks, at about 300 bytes each. Hard links of further
+/// files are not preserved.
 const FILES_MAX: usize = 1 << 20;
 
 /// Device and inode number of a local file, or version and identity of one in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FileId(u64, u64);
 
-/// A file with several names that is copied. During a copy a local file may be rewritten, or leave its number
-/// to another one.
+/// A hard-linked file that is being copied. The size and time are included because, during a copy, a local
+/// file may be rewritten or its inode number reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct LinkedFile {
     file: FileId,
@@ -38,7 +38,7 @@ pub(crate) struct LinkedFile {
 }
 
 impl LinkedFile {
-    /// `None`: the file has one name. So for the others.
+    /// Returns `None` if the file has only one name, as do the other constructors.
     pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<LinkedFile> {
         (file.nlink() > 1).then(|| LinkedFile {
             file: FileId::of_local(file),
@@ -83,7 +83,7 @@ pub(crate) enum CopyName {
 }
 
 impl CopyName {
-    /// The name is copied, since it may be part of a whole page.
+    /// Copies `name`, because it may be a slice that would keep a whole listing page alive.
     pub(crate) fn in_cluster(directory: &Directory, name: &[u8]) -> CopyName {
         CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
     }
@@ -103,17 +103,18 @@ type First = tokio::sync::Mutex<Option<(CopyName, FileId)>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct HardLinks {
-    /// By the original.
+    /// The first copy of each original.
     firsts: Mutex<HashMap<LinkedFile, Arc<First>>>,
-    /// Files with several names that the destination had already, and the original of which each stays the
-    /// copy.
+    /// Maps each hard-linked file that already existed at the destination to the original whose copy it
+    /// remains.
     claims: Mutex<HashMap<FileId, FileId>>,
-    /// The local disk has no hard links.
+    /// Whether the local disk has turned out not to support hard links.
     are_unsupported: AtomicBool,
 }
 
 impl HardLinks {
-    /// `None`: no link can be kept at `to`.
+    /// Returns the slot for the first copy of `original`, or `None` if a hard link cannot be preserved at
+    /// `to`.
     fn first(&self, original: LinkedFile, to: &CopyName) -> Option<Arc<First>> {
         let mut firsts = self.firsts.lock();
         let can_link = match to {
@@ -124,13 +125,14 @@ impl HardLinks {
         (can_link && has_room).then(|| firsts.entry(original).or_default().clone())
     }
 
-    /// Returns false if `to` is not linked, as when another file has taken the name of the first copy.
+    /// Links `to` to the first copy. Returns false on failure, for example if another file has taken the
+    /// first copy's name.
     async fn link(&self, (first, file): &(CopyName, FileId), to: &CopyName, replace: Replace) -> bool {
         match (first, to) {
             (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
                 let version = InodeId(file.0);
-                // A file that replaces the copy continues its identity, so that counts only where the version
-                // cannot be linked itself.
+                // A file that replaces the copy inherits its identity, so the identity is used only where the
+                // version itself cannot be linked.
                 let identity = if version.shard() == from.inode().shard() { 0 } else { file.1 };
                 from.link_to((name, Some((version, identity))), to, new_name, replace).await.is_ok()
             }
@@ -154,8 +156,8 @@ impl HardLinks {
 }
 
 impl Transfer {
-    /// Runs `copy`, which makes a file of `size` bytes at `to`, unless another name of the same `original`
-    /// was copied before.
+    /// Runs `copy`, which creates a file of `size` bytes at `to`. If another name of the same `original` has
+    /// already been copied, creates a hard link instead.
     pub(crate) async fn copy_or_link(
         &self,
         (original, size): (Option<LinkedFile>, u64),
@@ -180,25 +182,25 @@ impl Transfer {
         copy.await.map(|()| self.summary().not_kept.hard_links += 1)
     }
 
-    /// Whether the destination is known to have a name of `original`, or is getting one.
+    /// Returns whether the destination is known to have a name for `original`, or is about to get one.
     pub(crate) fn has_met(&self, original: LinkedFile) -> bool {
         let firsts = self.hard_links.firsts.lock();
         let Some(first) = firsts.get(&original) else { return false };
-        // An entry that is empty and unlocked has no name yet: a caller that went on would copy the file
+        // An entry that is empty and unlocked has no name yet, so a caller that proceeded would copy the file
         // again.
         first.try_lock().map_or(true, |name| name.is_some())
     }
 
-    /// Whether `existing`, a file with several names, can stay as the copy of `original`. It can for one
-    /// original only.
+    /// Returns whether the hard-linked file `existing` can remain as the copy of `original`. It can be
+    /// claimed for only one original.
     pub(crate) fn claim(&self, existing: FileId, original: FileId) -> bool {
         let mut claims = self.hard_links.claims.lock();
         let has_room = claims.len() < FILES_MAX || claims.contains_key(&existing);
         !has_room || *claims.entry(existing).or_insert(original) == original
     }
 
-    /// Notes that `to` has the contents of `original` already. Returns whether it must become a link to
-    /// another copy all the same.
+    /// Records that `to` already has the contents of `original`. Returns whether it must nevertheless be
+    /// replaced by a link to another copy.
     pub(crate) async fn lacks_link(&self, original: LinkedFile, to: CopyName) -> bool {
         let Some(first) = self.hard_links.first(original, &to) else {
             self.summary().not_kept.hard_links += 1;

@@ -1,4 +1,5 @@
-//! What `put` and plain copies inherit at their destination. `eggs_proto::properties` has the rules.
+//! The permissions that `put` and plain copies inherit at their destination. `eggs_proto::properties` has the
+//! rules.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,14 @@ use parking_lot::Mutex;
 
 const SETUID: u32 = 0o4000;
 
-/// The attributes that a copy is made with.
+/// The attributes with which a copy is created.
 pub(crate) struct Carried {
     pub(crate) attributes: NewAttributes,
     pub(crate) more: MoreAttributes,
 }
 
 impl Carried {
-    /// With the group and the default ACL of a directory.
+    /// Applies the group and the default ACL that are inherited from a directory.
     pub(crate) fn below(self, client: &Client, directory: &Permissions, kind: InodeType) -> Carried {
         let NewAttributes { mode, uid, gid, .. } = self.attributes;
         let original = Permissions { mode, uid, gid, xattrs: self.more.xattrs.clone() };
@@ -31,8 +32,8 @@ impl Carried {
     }
 }
 
-/// The attributes of the copy of a local entry, for a user with the uid and gid `owner`. A program that runs
-/// as its owner must not run as another user.
+/// Returns the attributes for the copy of a local entry, for a user with the uid and gid `owner`. Clears
+/// setuid or setgid if the owner or group changes, so that a program does not run as a different user.
 pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_directory: bool) -> NewAttributes {
     let Some((uid, gid)) = owner else { return local };
     let mut mode = local.mode;
@@ -45,8 +46,8 @@ pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_direc
     NewAttributes { mode, uid, gid, ..local }
 }
 
-/// The permissions of the directories that a copy has found empty and is filling. Their entries need no
-/// look-up.
+/// Cached permissions of the destination directories that were empty when the copy entered them. Their new
+/// entries need no lookup.
 #[derive(Default)]
 pub(crate) struct Filling(Mutex<BTreeMap<InodeId, Permissions>>);
 
@@ -54,7 +55,7 @@ impl Filling {
     pub(crate) async fn enter(&self, client: &Client, directory: InodeId) -> Result<()> {
         let mut listing = client.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
         let (found, first) = tokio::join!(client.stat_inode(directory), listing.next());
-        // A user with a grant further down may not list it.
+        // Ignore a listing error, because a user whose grant is further down may not list this directory.
         if matches!(first, Ok(None)) {
             self.0.lock().insert(directory, found?.permissions());
         }
@@ -65,7 +66,8 @@ impl Filling {
         self.0.lock().remove(&directory);
     }
 
-    /// As with cp(1), a file that is replaced keeps its permissions.
+    /// Applies the permissions that a new entry inherits. As with cp(1), a file that is replaced keeps its
+    /// permissions.
     pub(crate) async fn inherit(
         &self,
         client: &Client,

@@ -1,8 +1,7 @@
-//! Copies into the cluster, of files of this host or of the cluster. Large ones continue where an interrupted
-//! run stopped.
+//! Copies local files or cluster files into the cluster. Large files resume where an interrupted run stopped.
 //!
 //! The cluster keeps an unfinished file for an hour after its writer was last seen. A note
-//! ([`crate::local::notes`]) holds the file's id and cookie, and the identity of its source. If the source
+//! ([`crate::local::notes`]) holds the file's id and cookie, and a fingerprint of its source. If the source
 //! has changed, the copy starts over.
 
 use std::fmt::Display;
@@ -21,43 +20,43 @@ use crate::local::notes::{Begun, Identity, Note};
 use crate::local::read::LocalFile;
 use crate::{About, Error, Event, Restart, Result};
 
-/// What a copy is made from.
+/// The source of a copy.
 pub(crate) enum Original<'a> {
     Local(&'a LocalFile, File),
-    /// A file of the cluster, whose contents never change, and its path for people.
+    /// A file in the cluster, whose contents never change, and its human-readable path.
     Cluster(&'a FileReader, &'a (dyn Display + Sync)),
 }
 
-/// A file that is sent.
+/// The upload of one file.
 pub(crate) struct Sending<'a> {
     pub(crate) transfer: &'a Transfer,
     pub(crate) source: Original<'a>,
     pub(crate) directory: &'a Directory,
     pub(crate) name: &'a [u8],
-    /// The whole path of the copy, for people.
+    /// The full human-readable path of the copy.
     pub(crate) to: &'a (dyn Display + Sync),
     pub(crate) options: CreateOptions,
     pub(crate) more: MoreAttributes,
-    /// Which part of its bytes are not holes.
+    /// The fraction of the file's bytes that are not holes.
     pub(crate) share: f64,
 }
 
-/// The size of the largest spans of files in a directory; 0 if it has no rule for them.
+/// Returns the maximum span size for files in a directory, or 0 if it has no span rule.
 pub(crate) fn span_bytes_max(directory: &Directory) -> u64 {
     let rule = directory.policies().span.as_ref().and_then(|span| span.rules.last());
     rule.map_or(0, |rule| rule.max_size.into())
 }
 
-/// What an interrupted run has left in the cluster.
+/// The state that an interrupted run left in the cluster.
 enum Remains {
     Nothing,
     Part(Box<FileWriter>, Unfinished),
-    /// The file is complete: the run was killed after giving it its name.
+    /// The file is complete, because the run was killed after publishing it.
     Whole,
 }
 
 impl Sending<'_> {
-    /// Boxed, because this future is part of those of whole operations.
+    /// Sends the file. The future is boxed, because it is embedded in the futures of whole operations.
     pub(crate) fn run(&self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             let bytes = match &self.source {
@@ -72,8 +71,7 @@ impl Sending<'_> {
         })
     }
 
-    /// Makes a copy that borrows the bytes of its original. That takes no time, so there is nothing to
-    /// resume.
+    /// Makes a copy that shares the bytes of its original. This is immediate, so there is nothing to resume.
     pub(crate) fn borrow<'a>(&'a self, original: &'a FileReader) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let mut count = self.transfer.progress.counter(0, self.share);
@@ -83,7 +81,8 @@ impl Sending<'_> {
         })
     }
 
-    /// `Ok(Err(…))`: the local file has changed while it was read.
+    /// Sends the file so that a later run can resume it. Returns `Ok(Err(…))` if the local file changed while
+    /// it was read.
     async fn resumable(&self) -> eggs_client::Result<Result> {
         let taken = Note::take_put(self.transfer.client().cluster_id(), self.directory.inode(), self.name);
         let Some((mut note, begun)) = taken else { return self.at_once().await };
@@ -132,15 +131,15 @@ impl Sending<'_> {
         }
         underway.end();
         if sent.is_err() {
-            // The cluster would refuse it again, so give its space back now.
+            // The cluster would refuse the file again, so free its space now.
             self.transfer.client().abandon(unfinished).await;
         }
         note.remove();
         sent.map(Ok)
     }
 
-    /// Sends the file so that its space is given back when this is interrupted. Returns the same as
-    /// [`Sending::resumable`].
+    /// Sends the file without support for resuming, so that its space is freed on interruption. The result
+    /// has the same meaning as for [`Sending::resumable`].
     async fn at_once(&self) -> eggs_client::Result<Result> {
         let mut count = self.transfer.progress.counter(0, self.share);
         let mut writer = self.create().await?;
@@ -197,8 +196,8 @@ impl Sending<'_> {
         }
     }
 
-    /// Whether some of the bytes that were taken in are in the cluster. A copy within it takes in a whole
-    /// span before it sends it.
+    /// Returns whether some of the `bytes` read so far have reached the cluster. A copy within the cluster
+    /// reads a whole span before it sends it.
     fn has_sent_some(&self, bytes: u64) -> bool {
         match self.source {
             Original::Local(..) => bytes > 0,
@@ -207,7 +206,7 @@ impl Sending<'_> {
     }
 
     async fn create(&self) -> eggs_client::Result<FileWriter> {
-        // Otherwise it would be refused only after all of it was sent.
+        // Check early, because otherwise the file would be refused only after all of it was sent.
         if matches!(self.options.replace, Replace::Refuse) && self.directory.lookup(self.name).await.is_ok() {
             let reason = "file exists".to_owned();
             let path = self.to.to_string();
@@ -228,7 +227,7 @@ impl Sending<'_> {
         Ok(writer.with(self.more.clone()))
     }
 
-    /// Writes what comes after [`FileWriter::written`].
+    /// Writes the rest of the file, starting at [`FileWriter::written`].
     async fn write(
         &self,
         writer: &mut FileWriter,
@@ -253,7 +252,7 @@ impl Sending<'_> {
         }
     }
 
-    /// Names the file that the error is about: the source or the copy.
+    /// Attributes an error to the file that it concerns, which is either the source or the copy.
     async fn error(&self, error: ClientError) -> Error {
         match &self.source {
             Original::Local(file, _) => Error::of_copy(file.path.display(), self.to, error),
@@ -273,7 +272,7 @@ impl Sending<'_> {
         let client = self.transfer.client();
         match &self.transfer.remote {
             None => Error::of_contents(client, file, path, error).await,
-            // Either cluster may be the one that is away.
+            // Either cluster may be the one that is unreachable.
             Some(_) if error.is_unreachable() && client.stat_inode(self.directory.inode()).await.is_err() => {
                 Error::of(self.to, error)
             }

@@ -1,4 +1,4 @@
-//! Finds entries that were moved to other names: where they died, or where they live.
+//! Locates entries that were moved to other names, whether they are still alive or were deleted there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use crate::{About, Result, TreePath};
 
 #[derive(Debug, Default)]
 pub(super) struct Whereabouts {
-    /// The deaths that own the dead ones.
+    /// The owning dead entry of each deleted inode.
     pub(super) deaths: BTreeMap<InodeId, Death>,
-    /// The paths of the living ones.
+    /// The current path of each living inode.
     pub(super) living: BTreeMap<InodeId, TreePath>,
-    /// How many entries were read.
+    /// Number of entries read so far.
     entries: usize,
 }
 
-/// Looks for the wanted inodes in a directory and everything below it: dead ones that died since that
-/// instant, and living ones. Reads at most the given number of entries.
+/// Searches a directory tree for the `wanted` inodes, among living entries and those that died after `since`.
+/// Reads at most `entries_max` entries.
 pub(super) async fn search(
     run: &Run,
     (directory, path): (InodeId, &TreePath),
@@ -39,7 +39,7 @@ pub(super) async fn search(
     Ok(std::mem::take(&mut *search.found.lock()))
 }
 
-/// The target of an entry, and of a hard link also the present version, if the listing has it.
+/// Returns the target of an entry. For a hard link, also returns the current version, if the listing has it.
 pub(super) fn leads_to(entry: &Entry) -> impl Iterator<Item = InodeId> {
     std::iter::once(entry.target).chain(entry.metadata.as_ref().map(|version| version.inode))
 }
@@ -59,7 +59,7 @@ impl Search {
         self.wanted.iter().all(is_found) || found.entries >= self.entries_max
     }
 
-    /// Takes the wanted inodes of a page. Returns its directories, each of which appears only once.
+    /// Records the wanted inodes in a page. Returns the page's directories, each of which appears only once.
     fn take(&self, directory: InodeId, path: &TreePath, page: Vec<Entry>) -> Vec<(InodeId, TreePath)> {
         let mut found = self.found.lock();
         found.entries += page.len();
@@ -92,7 +92,7 @@ impl Visitor for Search {
         let dead = ListOptions { dead: true, since: self.since, ..ListOptions::default() };
         for options in [dead, ListOptions::default()] {
             let mut listing = self.run.client().list_inode(*directory, options).with_links();
-            // The directory may have been removed or purged meanwhile.
+            // The directory may have been removed or purged in the meantime.
             while !self.is_over()
                 && let Some(page) = unless_missing(listing.next_page().await).about(&*path)?.flatten()
             {

@@ -1,10 +1,10 @@
-//! Brings back the contents of a directory.
+//! Restores the contents of a directory.
 //!
-//! Entries that died under the name that they had come back first, from the top down. Others were moved to
-//! other names before. They are searched for afterwards, since they may have died there. Then their contents
-//! come back, and so on.
+//! Entries that were deleted under their original name are restored first, top-down. The remaining entries
+//! were moved to other names. They are searched for afterwards, because they may have been deleted there.
+//! Then their contents are restored, and so on.
 //!
-//! A dry run does the same, but changes nothing.
+//! A dry run takes the same steps, but changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,33 +27,33 @@ use crate::transfer::Transfer;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
 
-/// Names in one request.
+/// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
-/// Directories of one directory that come back at the same time. Each takes a transaction of the coordinator,
-/// which syncs logs four times in a row. Those that run together share the syncs.
+/// Maximum number of subdirectories of one directory that are restored concurrently. Each takes a coordinator
+/// transaction, which syncs logs four times in a row. Concurrent transactions share those syncs.
 const DIRECTORIES_AT_ONCE: usize = 32;
-/// The search for entries that were moved out of the tree reads at most this many entries of the cluster,
-/// which takes some seconds.
+/// Maximum number of entries read when searching the whole cluster for entries that were moved out of the
+/// tree. Reading this many takes a few seconds.
 pub(super) const ENTRIES_MAX: usize = 1_000_000;
 
 pub(super) struct UndeleteTree {
     pub(super) run: Run,
     pub(super) contents: Contents,
-    /// Delete what has a name that is needed.
+    /// Whether to delete existing entries whose names are needed.
     pub(super) replace: bool,
-    /// Copies what lives elsewhere. `None`: it is only named.
+    /// Copies back entries that now live elsewhere. If `None`, they are only reported.
     pub(super) copier: Option<Arc<CopyTree>>,
     pub(super) dry_run: bool,
     pub(super) done: Mutex<Undeleted>,
     pub(super) moved: Mutex<Vec<Node>>,
 }
 
-/// An entry at its former place.
+/// An entry to restore, with its former location.
 pub(super) struct Node {
-    /// The directory …
+    /// The former parent directory.
     pub(super) directory: InodeId,
     pub(super) inode: InodeId,
-    /// … and the whole path.
+    /// The full former path.
     pub(super) path: TreePath,
 }
 
@@ -62,7 +62,7 @@ impl Node {
         self.path.name().unwrap_or_default()
     }
 
-    /// What a copier needs to make a copy at this place.
+    /// Builds the entry that a copier needs to make a copy at this location.
     fn entry(&self, metadata: Metadata) -> Entry {
         Entry {
             name: Bytes::copy_from_slice(self.name()),
@@ -74,14 +74,14 @@ impl Node {
         }
     }
 
-    /// The former place of something that died in this directory.
+    /// Returns the former location of an entry that died in this directory.
     fn below(&self, death: &Death) -> Node {
         Node { directory: self.inode, inode: death.target, path: self.path.join(&death.name) }
     }
 }
 
 impl UndeleteTree {
-    /// Brings back everything that was in a living directory.
+    /// Restores the former contents of a living directory, recursively.
     pub(super) async fn all(self: &Arc<Self>, root: Node) -> Result {
         let top = (root.inode, root.path.clone());
         let mut directories = vec![root];
@@ -100,7 +100,8 @@ impl UndeleteTree {
             let died = |node: &Node| {
                 here.deaths.contains_key(&node.inode) || elsewhere.deaths.contains_key(&node.inode)
             };
-            // These may replace what others lead to, so the others are searched for once more.
+            // Restoring the dead entries may replace the inodes that the others refer to, so in that case the
+            // others are searched for again.
             let (dead, others): (Vec<_>, Vec<_>) = moved.into_iter().partition(died);
             let (now, later) = if self.replace && !dead.is_empty() {
                 (dead, others)
@@ -115,8 +116,8 @@ impl UndeleteTree {
                     None => {
                         let lives = here.living.get(&node.inode);
                         let named = self.elsewhere(&node, lives.or(elsewhere.living.get(&node.inode))).await;
-                        // It lives in this tree, so its contents come back at its present place. A copy has
-                        // them already.
+                        // If the entry lives in this tree, restore its contents at its current location. A
+                        // copy already has them.
                         let lives = lives.filter(|_| self.copier.is_none());
                         named.map(|()| lives.map(|path| Node { path: path.clone(), ..node }))
                     }
@@ -133,7 +134,7 @@ impl UndeleteTree {
         if broken { Err(Error::incomplete()) } else { Ok(()) }
     }
 
-    /// Undoes a death, under the name that the entry had. Returns what has that name now.
+    /// Restores one dead entry under its former name. Returns the inode that now has that name.
     pub(super) async fn one(&self, death: &Death, node: &Node) -> Result<InodeId> {
         if self.is_version_elsewhere(death, node).await? {
             return Box::pin(self.copy_version(node)).await;
@@ -151,7 +152,7 @@ impl UndeleteTree {
     }
 
     async fn is_version_elsewhere(&self, death: &Death, node: &Node) -> Result<bool> {
-        // A copy of a hard link would not be that link.
+        // Hard links are not copied, because the copy would no longer be the same link.
         if !death.target.is_file() || death.target.is_link() {
             return Ok(false);
         }
@@ -160,8 +161,8 @@ impl UndeleteTree {
             || self.would_be_twin(death, node).await.about(&node.path)?)
     }
 
-    /// Whether a newer version of the file keeps its name. Both would have one identity, by which mounts know
-    /// inode numbers and locks.
+    /// Returns whether a newer version of the file still has its original name. The restored file would then
+    /// have the same identity, which mounts use for inode numbers and locks.
     async fn would_be_twin(&self, death: &Death, node: &Node) -> eggs_client::Result<bool> {
         if death.directory == node.directory && death.name == node.name() {
             return Ok(false);
@@ -173,7 +174,8 @@ impl UndeleteTree {
         }
     }
 
-    /// Gives the path a copy of a deleted file, which stays a version of its own key. Returns the copy.
+    /// Restores a deleted file as a copy, so that the original stays a version of its own key. Returns the
+    /// copy.
     async fn copy_version(&self, node: &Node) -> Result<InodeId> {
         let client = self.run.client();
         let metadata = client.stat_inode(node.inode).await.about(&node.path)?;
@@ -193,8 +195,8 @@ impl UndeleteTree {
         Ok(copy)
     }
 
-    /// Removes only a directory. A file stays until the copy replaces it, so a copy that fails deletes
-    /// nothing.
+    /// Frees the name for a copy, but only if a directory has it. A file stays until the copy replaces it, so
+    /// that a failed copy deletes nothing.
     async fn make_way_for_copy(&self, node: &Node) -> Result {
         let directory = self.run.client().names_in(node.directory, "").about(&node.path)?;
         let there = directory.lookup(node.name()).await.about(&node.path)?;
@@ -204,7 +206,7 @@ impl UndeleteTree {
         self.run.report(Event::Displaced { path: &node.path, inode: node.inode })
     }
 
-    /// A dry run only looks.
+    /// Undeletes one entry. A dry run only checks whether that would succeed.
     async fn undelete(&self, death: &Death, node: &Node) -> eggs_client::Result<()> {
         let client = self.run.client();
         if self.dry_run {
@@ -224,7 +226,8 @@ impl UndeleteTree {
         self.run.report(Event::Undeleted { path: &node.path, inode: node.inode })
     }
 
-    /// For a dry run: checks whether the name is free, with the errors of the cluster.
+    /// Checks whether the name is free, returning the errors that the cluster would return. Used for dry
+    /// runs.
     async fn look(&self, node: &Node) -> eggs_client::Result<()> {
         let prefix = Bytes::copy_from_slice(node.name());
         let options = ListOptions { prefix, page: 1, ..ListOptions::default() };
@@ -234,25 +237,25 @@ impl UndeleteTree {
                 reason: "file exists".to_owned(),
                 path: node.path.to_string(),
             }),
-            // Nothing lives in a dead directory.
+            // "Not found" is fine, because a deleted directory has no living entries.
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Refuses to displace a directory whose settings would end with it (ADR 0058).
+    /// Refuses to displace a directory whose settings would be lost with it (ADR 0058).
     async fn check_settings(&self, node: &Node) -> Result {
         let client = self.run.client();
         let there = client.names_in(node.directory, "").about(&node.path)?.lookup(node.name()).await;
         let there = unless_missing(there).about(&node.path)?;
         let Some(there) = there.filter(|there| there.inode.is_directory()) else { return Ok(()) };
         let would_end = |setting: &Setting| match setting {
-            // A tree that `publish` has replaced has kept its own.
+            // A tree that `publish` has replaced still has its own quota and policies.
             Setting::Quota | Setting::Policies => !there.metadata.replaces(node.inode),
             Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Keys => true,
-            // These are found by their path, too.
+            // Snapshots and mounts are also found by path.
             Setting::Snapshots | Setting::Mount => false,
-            // Every reader can make one, so it must not stop a writer.
+            // Any reader can create a share link, so it must not block a writer.
             Setting::ShareLinks => false,
         };
         let settings = client.settings_in_tree(there.inode).await.about(&node.path)?;
@@ -263,7 +266,7 @@ impl UndeleteTree {
         Err(Error::refused(&node.path, why))
     }
 
-    /// Removes what has the name now.
+    /// Removes the entry that currently has the name.
     async fn remove(&self, node: &Node) -> Result {
         self.check_settings(node).await?;
         self.run.report(Event::Displaced { path: &node.path, inode: node.inode })?;
@@ -310,7 +313,8 @@ impl UndeleteTree {
         self.run.report(Event::Undeleted { path: &node.path, inode: node.inode })
     }
 
-    /// Brings back what died in a directory: files many in one request, directories many at the same time.
+    /// Restores the dead entries of a directory. Files are batched into requests, and directories are
+    /// restored concurrently.
     async fn many(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
         let (directories, files): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.target.is_directory());
@@ -325,8 +329,7 @@ impl UndeleteTree {
         Ok(())
     }
 
-    /// Undoes deaths with a request for each, all at the same time. The results are in the order of the
-    /// deaths.
+    /// Restores entries concurrently, with one request each. The results are in the order of `deaths`.
     async fn each(&self, node: &Node, deaths: &[Death]) -> Vec<eggs_client::Result<()>> {
         let undeletes = deaths.iter().cloned().map(|death| async move {
             let place = node.below(&death);
@@ -335,7 +338,7 @@ impl UndeleteTree {
         join_all(undeletes).await
     }
 
-    /// Counts what is back, and names what is not. Continues in the directories that are back.
+    /// Counts the restored entries and reports the failed ones. Queues the restored directories for visiting.
     async fn are_back(
         &self,
         node: &Node,
@@ -362,8 +365,8 @@ impl UndeleteTree {
         Ok(())
     }
 
-    /// Refuses a file with hard links that was written since it was `then`. All its names lead to the present
-    /// version.
+    /// Fails for a hard-linked file that has been written since the version `then`, because all its names
+    /// point to the current version.
     pub(super) async fn check_unwritten(&self, then: &Metadata, path: &TreePath) -> Result {
         let Some(anchor) = then.anchor() else { return Ok(()) };
         let now = self.run.client().names_in(anchor, "").about(path)?.lookup(ANCHORED).await.about(path)?;
@@ -377,14 +380,15 @@ impl UndeleteTree {
         }
     }
 
-    /// Reports if the past lacks some of the names that should come back: those that the directory had at the
-    /// instant, or that the removal took. What is left of them comes back all the same.
+    /// Reports an error if history lacks some of the names to restore, which are those that the directory had
+    /// at the instant, or that the removal deleted. The remaining names are still restored.
     async fn check_whole(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
         let client = self.run.client();
         let checked = match self.contents {
             Contents::Removed { since, until } => client.check_deaths(node.inode, since, until).await,
             Contents::AsOf(at) => {
-                // A directory is refused at the first page, and single names are missing at the last one.
+                // Read all pages: an incomplete directory is refused at the first page, but individual
+                // missing names are reported at the last.
                 let mut listing = client.list_inode(node.inode, ListOptions { at, ..ListOptions::default() });
                 loop {
                     match listing.next_page().await {
@@ -410,8 +414,8 @@ impl UndeleteTree {
         self.note(Error::of(&node.path, error).reworded(|reason| format!("{reason}{rest}")))
     }
 
-    /// Continues in the directories that existed then and exist now, or that were brought back. Returns the
-    /// part of `moved` that is left, which has other names now.
+    /// Queues the directories that existed at `at` and still exist, or that were restored. Returns the
+    /// entries of `moved` that still have other names.
     async fn living(
         &self,
         node: &Node,
@@ -425,7 +429,7 @@ impl UndeleteTree {
             let page = match listing.next_page().await {
                 Ok(Some(page)) => page,
                 Ok(None) => break,
-                // In a dry run the directory is still dead, so nothing lives in it.
+                // In a dry run the directory is still deleted, so it has no living entries.
                 Err(error) if error.is_not_found() && self.dry_run => break,
                 Err(error) => return Err(Error::of(&node.path, error)),
             };
@@ -451,8 +455,8 @@ impl UndeleteTree {
 impl Visitor for UndeleteTree {
     type Node = Node;
 
-    /// Brings back the files and then the directories. Continues in these, and in those that were not
-    /// deleted.
+    /// Restores the files and then the directories. Queues both the restored directories and those that were
+    /// never deleted.
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let mut moved = BTreeMap::new();
         let since = self.contents.since();
@@ -478,14 +482,14 @@ impl Visitor for UndeleteTree {
             let moved = self.living(node, at, moved, entered).await?;
             self.moved.lock().extend(moved);
         } else if !moved.is_empty() {
-            // An earlier undelete may have brought back only a part.
+            // An earlier undelete may have restored only some of the entries.
             self.living(node, Time::ZERO, moved, entered).await?;
         }
         Ok(())
     }
 }
 
-/// Finds the death to undo for each name in a listing of the dead.
+/// Selects the dead entry to restore for each name in a listing of dead entries.
 struct DeathFinder {
     directory: InodeId,
     contents: Contents,
@@ -493,11 +497,13 @@ struct DeathFinder {
 }
 
 impl DeathFinder {
-    /// Returns the death of the previous name, once an entry has another name.
+    /// Processes the next entry. When the name changes, returns the dead entry selected for the previous
+    /// name.
     fn next(&mut self, entry: &Entry) -> Option<Death> {
         let before = self.found.take_if(|found| found.name != entry.name);
         let death = Death::of(self.directory, entry)?;
-        // The deaths of a name come in order. Here an inode returned to its name and died once more.
+        // A name's dead entries are listed in order. This detects an inode that returned to its name and then
+        // died again.
         let again =
             |found: &Death| !found.owned && death.owned && leads_to(entry).any(|inode| inode == found.target);
         let is_it = match self.contents {

@@ -1,5 +1,5 @@
-//! Finds the files that only history has: deleted ones and earlier versions, also in deleted directories and
-//! in anchors.
+//! Finds the files that exist only in history: deleted files and earlier versions, including those in deleted
+//! directories and in anchors.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use crate::path::{behind_links, find_behind_links};
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, ClusterPath, Error, Hint, Result, TreePath};
 
-/// The most versions of a named path that are in memory.
+/// Maximum number of versions of a named path that are held in memory.
 const VERSIONS_AT_ONCE: usize = 256;
 
 /// A directory, or the anchor of a file with hard links.
 pub(super) struct Node {
     inode: InodeId,
-    /// Of an anchor: the first name by which it was found.
+    /// The directory's path or, for an anchor, the first name by which it was found.
     path: TreePath,
-    /// Whether it is a directory that exists, so that living entries lead to more history.
+    /// Whether this is an existing directory, whose living entries may lead to more history.
     lives: bool,
 }
 
@@ -32,14 +32,14 @@ impl VerifyTree {
         walk::visit(self.clone(), roots, &self.run).await
     }
 
-    /// Verifies the files that have had the name of `path`, and returns the directories and anchors that it
-    /// has led to.
+    /// Verifies the files that have had the name of `path`, and returns the directories and anchors that the
+    /// name has pointed to.
     async fn roots(&self, path: &ClusterPath) -> Result<Vec<Node>> {
         let view = self.run.client().at(Time::ZERO);
         let mut roots = Entered::new();
         let named = unless_missing(view.stat(path.as_bytes()).await).about(path)?;
         let is_symlink = named.is_some_and(|named| named.inode.is_symlink());
-        // This comes first, because the link may lead nowhere.
+        // Check the link's own versions first, because the link may be dangling.
         let mut has_versions = is_symlink && self.versions(path, &mut roots).await?;
         let real = behind_links(&view, path).await?;
         let found = find_behind_links(&view, &real).await?;
@@ -75,8 +75,8 @@ impl VerifyTree {
         Ok(has_versions)
     }
 
-    /// The directory or anchor that holds more history of `found`. An anchor is returned only for the first
-    /// of its names.
+    /// Returns the directory or anchor that holds more history of `found`. An anchor is returned only for the
+    /// first of its names.
     fn node(&self, found: &Metadata, path: TreePath) -> Option<Node> {
         if found.is_directory() {
             return Some(Node { inode: found.inode, path, lives: true });
@@ -85,8 +85,8 @@ impl VerifyTree {
         self.anchors.lock().insert(inode).then_some(Node { inode, path, lives: false })
     }
 
-    /// Verifies the files among dead entries, and notes their directories and anchors. An entry that owns
-    /// nothing was moved elsewhere.
+    /// Verifies the files among dead entries, and queues the directories and anchors. Entries that do not own
+    /// their target are skipped, because it was moved elsewhere.
     async fn deaths(&self, mut deaths: Vec<(TreePath, Death)>, entered: &mut Entered<Node>) -> Result {
         deaths.retain(|(_, death)| death.owned);
         for (path, death) in deaths.extract_if(.., |(_, death)| death.target.is_directory()) {
@@ -108,7 +108,7 @@ impl VerifyTree {
         Ok(())
     }
 
-    /// A directory that was purged meanwhile, or is refused, has no more pages.
+    /// Returns the next page, or `None` if the directory is refused or has been purged in the meantime.
     async fn next_page(
         &self,
         node: &Node,
@@ -119,7 +119,7 @@ impl VerifyTree {
         Ok(self.unless_refused(&node.path, page, entered)?.flatten())
     }
 
-    /// Reports a refusal, after which the walk goes on.
+    /// Reports a refusal and converts it to `None`, so that the walk continues.
     fn unless_refused<T>(
         &self,
         path: &TreePath,
@@ -150,7 +150,7 @@ impl Visitor for VerifyTree {
         let path = |death: &Death| if is_anchor { node.path.clone() } else { node.path.join(&death.name) };
         let mut dead = client.list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
         while let Some(page) = self.next_page(node, &mut dead, entered).await? {
-            // A link in an anchor is on its way to a name.
+            // Skip links in an anchor, because they are about to be given a name.
             let entries = page.iter().filter(|entry| !(is_anchor && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry));
             self.deaths(deaths.map(|death| (path(&death), death)).collect(), entered).await?;

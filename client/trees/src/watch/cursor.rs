@@ -1,7 +1,7 @@
-//! The file in which a watch keeps its cursor (docs/internals/formats.md).
+//! The file in which a watch stores its cursor (docs/internals/formats.md).
 //!
-//! It is replaced as a whole, and is locked with flock(2) while a watch uses it. A new file is locked before
-//! it gets the name.
+//! The file is replaced atomically, and is locked with flock(2) while a watch uses it. A new file is locked
+//! before it is renamed into place.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -17,7 +17,7 @@ use crate::path::escape_exactly;
 use crate::transfer::blocking;
 use crate::{About, ClusterPath, Error, Hint, Result};
 
-/// More than any cursor file has.
+/// Read limit, larger than any valid cursor file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 const IN_USE: &str = "another watch uses this cursor file";
 
@@ -25,7 +25,7 @@ const IN_USE: &str = "another watch uses this cursor file";
 pub(super) struct Cursor {
     /// All changes up to this instant are committed.
     pub(super) at: Time,
-    /// The end of the batch that was handed out, and is not committed.
+    /// The end of the batch that has been returned but not yet committed.
     pub(super) next: Option<Time>,
 }
 
@@ -40,7 +40,7 @@ struct Stored {
 
 #[derive(Debug)]
 pub(super) struct CursorFile {
-    /// Without links, so that a link to it stays a link.
+    /// The file's path with links resolved, so that replacing the file does not overwrite a link to it.
     place: PathBuf,
     locked: Arc<Mutex<File>>,
     cluster: String,
@@ -48,7 +48,7 @@ pub(super) struct CursorFile {
 }
 
 impl CursorFile {
-    /// Locks the file, and returns the cursor in it. A file that is missing or empty has none.
+    /// Locks the file and returns the cursor in it. A missing or empty file has no cursor.
     pub(super) async fn take(
         place: &Path,
         cluster: ClusterId,
@@ -81,7 +81,7 @@ impl CursorFile {
         Ok((file, Some(Cursor { at: Time(stored.at_ns), next: stored.next_ns.map(Time) })))
     }
 
-    /// Returns when the cursor is on the disk.
+    /// Saves the cursor and syncs it to disk.
     pub(super) async fn save(&self, cursor: Cursor) -> Result {
         let stored = Stored {
             cluster: self.cluster.clone(),
@@ -95,7 +95,7 @@ impl CursorFile {
     }
 }
 
-/// Returns the path without links, the locked file, and its contents.
+/// Returns the path with links resolved, the locked file, and its contents.
 fn lock_and_read(place: &Path) -> io::Result<(PathBuf, File, Vec<u8>)> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(place)?;
     let opened = file.metadata()?;
@@ -108,7 +108,7 @@ fn lock_and_read(place: &Path) -> io::Result<(PathBuf, File, Vec<u8>)> {
     })?;
     let real = place.canonicalize()?;
     let there = real.metadata()?;
-    // The other watch has just replaced the file.
+    // Another watch has just replaced the file.
     if (there.dev(), there.ino()) != (opened.dev(), opened.ino()) {
         return Err(io::Error::other(IN_USE));
     }
@@ -120,11 +120,11 @@ fn lock_and_read(place: &Path) -> io::Result<(PathBuf, File, Vec<u8>)> {
 fn replace(place: &Path, locked: &mut File, stored: &Stored) -> io::Result<()> {
     let mut temporary = place.as_os_str().to_owned();
     temporary.push(".eggsctl-new");
-    // A watch that was killed may have left it.
+    // A killed watch may have left the temporary file behind.
     let _ = fs::remove_file(&temporary);
     let mut file = File::create_new(&temporary)?;
     file.lock()?;
-    // Some file systems have no permissions.
+    // Ignore errors, because some file systems do not support permissions.
     let _ = file.set_permissions(locked.metadata()?.permissions());
     let mut line = serde_json::to_vec(stored)?;
     line.push(b'\n');

@@ -10,7 +10,7 @@ use rustix::fs::{Mode, OFlags, mkdirat, openat};
 
 use crate::{World, path};
 
-/// A local directory with two files of 5 bytes together, and a link.
+/// Creates a local directory with a link and two files that total 5 bytes.
 fn photos(world: &World) -> PathBuf {
     let photos = world.folder.path().join("photos");
     fs::create_dir_all(photos.join("below")).unwrap();

@@ -1,4 +1,4 @@
-//! A few changes in a large directory.
+//! Tests for a few changes in a large directory.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{World, path};
 async fn a_diff_reads_only_the_names_that_have_changed() {
     let world = World::start().await;
     let client = &world.client;
-    // Shards refuse holds until they have switched to the cluster's level.
+    // Shards refuse keep-alives until they have switched to the cluster's level.
     let switched = async {
         for shard in ShardId::all() {
             while client.hold_files(&[InodeId::new(InodeType::File, shard, 1 << 39)]).await.is_err() {
@@ -44,12 +44,12 @@ async fn a_diff_reads_only_the_names_that_have_changed() {
     let found = world.trees.diff(&path("/d"), since, Time::ZERO).await.unwrap();
     assert_eq!((found.added, found.removed, found.modified), (2, 1, 0));
 
-    // These take several requests.
+    // Listing this many names takes several requests.
     let some = SomeNames::new(names.iter().step_by(3).cloned().collect());
     let listing = client.at(since).list_inode(directory, ListOptions::default()).only(Some(some));
     assert_eq!(listing.all().await.unwrap().len(), names.len().div_ceil(3));
 
-    // The index does not name this file, so the directory is listed.
+    // The index does not record this file's change, so the whole directory is listed.
     let mode = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
     client.set_attributes("/d/f8", mode).await.unwrap();
     assert_eq!(world.trees.diff(&path("/d"), since, Time::ZERO).await.unwrap().modified, 1);

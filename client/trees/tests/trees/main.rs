@@ -1,4 +1,4 @@
-//! The operations against a whole cluster in this process.
+//! Tests the tree operations against a full in-process cluster.
 
 mod copy;
 mod large;
@@ -22,10 +22,10 @@ eggs_testkit::isolate_process!();
 struct World {
     client: Client,
     trees: Trees,
-    /// All that the observer got as refused.
+    /// All refusals that the observer has received.
     refused: Arc<Mutex<Vec<Error>>>,
     cluster: Cluster,
-    /// Has the cluster's data in `cluster/`.
+    /// Temporary directory that holds the cluster's data in `cluster/`.
     folder: TempDir,
 }
 
@@ -54,7 +54,7 @@ impl World {
         World { client, trees, refused, cluster, folder }
     }
 
-    /// Makes files, and the directories above them. Each file contains its own path.
+    /// Creates files and their parent directories. Each file contains its own path.
     async fn files(&self, paths: &[&str]) {
         for file in paths {
             self.client.mkdir_all(path(file).parent().as_bytes()).await.unwrap();

@@ -11,7 +11,7 @@ use eggs_trees::{
 
 use crate::{World, path};
 
-/// GC-14. Each round but the first begins just after this client has read the snapshots.
+/// GC-14. Every round after the first begins just after this client has read the snapshots.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_spares_the_snapshot_that_another_client_has_just_made() {
     let world = World::start().await;
@@ -93,7 +93,7 @@ async fn a_policy_says_how_long_the_versions_of_a_name_are_kept() {
     let due = trees.collectable(&directory).await.unwrap();
     assert_eq!((due.names, due.next), (0, Some(until)));
 
-    // A policy that keeps less waits for a day, and by then the file is due.
+    // A policy that keeps less takes effect after a day, and by then the file is due.
     let less = PolicyChange::new().set("keep=1s".parse().unwrap()).unwrap();
     assert_eq!(trees.change_policies(&directory, &less).await.unwrap().collectable.unwrap().names, 1);
     assert_eq!(trees.former_policies(&directory).await.unwrap()[0].text, "2h");

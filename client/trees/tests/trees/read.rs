@@ -13,7 +13,7 @@ use crate::{World, path};
 
 const FILES: [&str; 4] = ["/d/a", "/d/e/b.log", "/d/e/f/c.log", "/d/zzz"];
 
-/// Operations whose events become words, and a function that takes the words so far.
+/// Returns a `Trees` that records its events as strings, and a function that drains the recorded strings.
 fn recorded(world: &World) -> (Trees, impl Fn() -> Vec<String> + use<>) {
     let words = Arc::new(Mutex::new(Vec::new()));
     let seen = words.clone();

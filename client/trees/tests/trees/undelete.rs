@@ -47,7 +47,7 @@ async fn a_directory_is_restored_by_its_inode_whatever_became_of_its_path() {
         let [top, old, aside, back] = ["", "/d", "/aside", "-back"].map(|end| format!("/{case}{end}"));
         world.files(&[&format!("{old}/e/f")]).await;
         let found = client.resolve_at(&old, Time::ZERO).await.unwrap();
-        // A refused removal leaves this mark, and the directory.
+        // Simulate a refused removal, which leaves this mark on the directory.
         client.begin_removal(&found).await.unwrap();
         assert_eq!(client.removal_state(found.inode).await.unwrap(), RemovalState::Begun);
         let removed = match case {
@@ -57,7 +57,7 @@ async fn a_directory_is_restored_by_its_inode_whatever_became_of_its_path() {
         };
         world.trees.remove(&path(removed), &recursive).await.unwrap();
         assert_eq!(client.removal_state(found.inode).await.unwrap(), RemovalState::Gone);
-        // The last deletion of the path is that of another directory.
+        // Make the most recent deletion at this path belong to another directory.
         world.files(&[&format!("{old}/other")]).await;
         world.trees.remove(&path(&old), &recursive).await.unwrap();
 

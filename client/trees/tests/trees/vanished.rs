@@ -1,4 +1,4 @@
-//! An entry is removed after its parent was listed, and before it is read itself.
+//! Tests for entries that are removed after their parent was listed, but before they are read.
 
 use std::fs;
 use std::sync::Once;
@@ -14,7 +14,8 @@ use crate::{World, path};
 
 const GONE: &str = "/d/gone";
 
-/// Creates [`GONE`], and returns operations that remove it at the first event for which `is_due` holds.
+/// Creates [`GONE`], and returns a `Trees` that removes it at the first event for which `is_due` returns
+/// true.
 async fn removing(world: &World, is_due: fn(Event<'_>) -> bool) -> Trees {
     world.client.mkdir(GONE, None).await.unwrap();
     let client = world.client.clone();
@@ -76,7 +77,8 @@ async fn copies_never_take_a_vanished_directory_for_an_empty_one() {
     let trees = removing(&world, |event| matches!(event, Event::WouldSync { .. })).await;
     let source = Location::Cluster(path("/d"));
     let destination = Location::Local(local.clone());
-    // Only a dry run has an event at the right moment. It finds its removals as a real run does.
+    // Use a dry run, because only it emits an event at the right moment. It finds its removals in the same
+    // way as a real run.
     let options = SyncOptions::new().delete(true).dry_run(true);
     let failed = trees.sync(&source, &destination, &options).await.unwrap_err();
     assert_missing(failed.error());
@@ -84,7 +86,8 @@ async fn copies_never_take_a_vanished_directory_for_an_empty_one() {
     world.stop().await;
 }
 
-/// Makes `/d/new`. A new cluster makes ordinary files instead until it has reached its level.
+/// Creates the placeholder `/d/new`. Retries, because a new cluster creates ordinary files instead until it
+/// has reached its level.
 async fn make_placeholder(client: &Client) {
     let directory = client.directory("/d").await.unwrap();
     loop {

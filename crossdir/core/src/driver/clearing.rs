@@ -1,5 +1,5 @@
-//! Moves of directories, from the moment they have read their ancestors until the log lets them continue
-//! (XD-8).
+//! Handles directory moves from the point where they have read their ancestors until the log lets them
+//! continue (XD-8).
 
 use eggs_proto::{Time, TransactionId, pb};
 
@@ -7,8 +7,8 @@ use super::{Driver, Output, Phase, RECORD_TIMEOUT, Running, Timer, propose};
 use crate::moves::{Claim, Leave};
 
 impl Driver {
-    /// Handles a move that has read its ancestors. If it has a `reply`, it read only as far as was needed to
-    /// find that the move is not possible.
+    /// Handles a move that has read its ancestors. If `reply` is set, the move is impossible, and it read
+    /// only as far as was needed to find that out.
     pub(super) fn clear(
         &mut self,
         transaction: TransactionId,
@@ -94,7 +94,7 @@ impl Driver {
 }
 
 impl Running {
-    /// When the current proposal times out.
+    /// Returns when the current clearance proposal times out.
     fn clear_timer(&self) -> Option<Time> {
         match self.phase {
             Phase::Clearing { proposed_at: Some(proposed_at) } => {

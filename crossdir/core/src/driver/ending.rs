@@ -1,5 +1,5 @@
-//! How a transaction ends: its end is recorded, the shards forget it, and it is retired. All of this happens
-//! in batches, and no caller waits for it.
+//! The final stages of a transaction: its end is recorded, the shards forget it, and it is retired. All of
+//! this happens in batches, and no caller waits for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,15 +12,15 @@ use super::{
 };
 use crate::transaction::Outcome;
 
-/// Most transactions in one `ForgetTransactions`.
+/// Maximum number of transactions in one `ForgetTransactions`.
 pub const FORGET_BATCH: usize = 256;
-/// How long the first transaction that a shard should forget waits for others. It can be long, because no
-/// caller waits for it; and with many shards, only time fills a batch.
+/// How long the first transaction in a shard's forget batch waits for others. The delay can be long because
+/// no caller waits for it, and with many shards a batch fills only slowly.
 pub const FORGET_DELAY: Duration = Duration::from_millis(1000);
-/// The longest that a message can be delayed. After this time a finished transaction may be forgotten
-/// although an older one is stuck (XD-10). The deadlines of the shell's requests are far below it. Only
-/// transactions newer than a stuck one depend on this assumption: a shard refuses every step below the floor,
-/// however late.
+/// The longest time that a message is assumed to be delayed. After this time a finished transaction may be
+/// forgotten even though an older one is stuck (XD-10). The shell's request deadlines are far shorter. Only
+/// transactions newer than a stuck one depend on this assumption, because a shard refuses every step below
+/// the floor, however late it arrives.
 pub const LATE_MAX: Duration = Duration::from_secs(60);
 
 /// A finished transaction.
@@ -29,10 +29,10 @@ pub(super) struct Ended {
     kind: &'static str,
     started_at: Time,
     reply: pb::CrossdirReply,
-    /// The shards that may still remember it.
+    /// The shards that may still remember the transaction.
     shards: BTreeSet<ShardId>,
     told: bool,
-    /// When its retirement was last proposed.
+    /// When the transaction's retirement was last proposed.
     proposed_at: Option<Time>,
 }
 
@@ -183,7 +183,7 @@ impl Driver {
 
     // ---- forget ----
 
-    /// The floor: every transaction before it is finished.
+    /// Returns the floor: the ID below which every transaction is finished.
     fn floor(&self) -> TransactionId {
         match self.running.first_key_value() {
             Some((&oldest, _)) => oldest,
@@ -191,8 +191,8 @@ impl Driver {
         }
     }
 
-    /// Queues the transactions that the shards may forget: those of which no late step can arrive any more,
-    /// or none that a shard would run (XD-10).
+    /// Queues the transactions that the shards may forget. A transaction qualifies once no late step can
+    /// arrive for it, or a shard would refuse any that did (XD-10).
     pub(super) fn forget_what_is_safe(&mut self, now: Time, out: &mut Vec<Output>) {
         let above = self.forgetting.held.split_off(&self.floor());
         let mut safe = std::mem::replace(&mut self.forgetting.held, above);

@@ -1,4 +1,5 @@
-//! Tests of the driver alone, with handmade inputs: order of outputs, repetition, batches, limits.
+//! Tests of the driver in isolation, with handwritten inputs. They cover output order, retries, batching and
+//! limits.
 
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;
@@ -20,7 +21,7 @@ fn directory(shard: u8, counter: u64) -> InodeId {
     InodeId::new(InodeType::Directory, ShardId(shard), counter)
 }
 
-/// A driver, the machine's table, and the time.
+/// Test fixture with a driver, the state machine's table and the current time.
 struct Rig {
     driver: Driver,
     table: MemoryTable,
@@ -110,7 +111,7 @@ fn done() -> pb::write_result::Result {
     pb::write_result::Result::Done(pb::Done {})
 }
 
-/// The one write among the outputs.
+/// Returns the only write among the outputs.
 fn write(outputs: &[Output]) -> (ShardId, &Op, u64) {
     let writes: Vec<_> = outputs
         .iter()
@@ -162,7 +163,7 @@ fn mkdir_from_beginning_to_end() {
     let reply = pb::CrossdirReply { header: None, result: Some(pb::crossdir_reply::Result::Mkdir(reply)) };
     assert_eq!(out, [Output::Answer { transaction: TransactionId(1), reply: reply.clone() }]);
     assert_eq!(rig.driver.reply(TransactionId(1)), Some(&reply));
-    // The end: recorded, forgotten, retired.
+    // The transaction is then recorded, forgotten and retired.
     let finish = proposal(&rig.tick());
     assert!(matches!(&finish, Command::Finish(finish) if finish.transactions[0].reply == Some(reply)));
     assert_eq!(rig.log(finish), [], "XD-3: only now may the shards forget, and they can wait");
@@ -236,7 +237,7 @@ fn what_is_uncertain_is_repeated_with_growing_pauses() {
         assert!(rig.driver.next_deadline().unwrap().since(rig.now) <= BACKOFF_MAX);
         rig.tick();
     }
-    // No answer at all.
+    // The step times out without any reply.
     assert_eq!(rig.driver.next_deadline(), Some(rig.now.saturating_add(STEP_TIMEOUT)));
     assert_eq!(write(&rig.tick()).2, tag);
     assert!(rig.driver.list(1)[0].step.contains("no answer"), "{:?}", rig.driver.list(1));
@@ -290,7 +291,7 @@ fn read(rig: &mut Rig, out: Vec<Output>, ancestors: &[InodeId]) -> Vec<Output> {
     out
 }
 
-/// Runs a move that has read its ancestors to its end.
+/// Runs a move to completion after it has read its ancestors.
 fn carry_through(rig: &mut Rig, out: &[Output], target: InodeId) -> Vec<Output> {
     let mut tag = write(&rig.log(proposal(out))).2;
     let mut out = Vec::new();
@@ -361,7 +362,7 @@ fn a_move_waits_for_one_of_its_ancestors_and_reads_again() {
     let other = rig.begin(move_directory(second));
     let late = rig.begin(move_directory(third));
     let one = read(&mut rig, one, &[directory(2, TO)]);
-    // The first move is about to take its directory elsewhere. If it did not, the second would make a loop.
+    // The first move is about to relocate its directory. If it does not, the second move would create a loop.
     assert_eq!(read(&mut rig, other, &[directory(2, TO), first, third]), []);
     assert!(rig.driver.list(9)[1].step.contains("waiting for moves"), "{:?}", rig.driver.list(9));
     assert_eq!(read(&mut rig, late, &[directory(2, TO)]), [], "it would change what the second relies on");
@@ -463,7 +464,7 @@ fn a_host_drives_only_if_no_other_has_taken_over_since() {
         rig.log(Driver::take_over().command.unwrap());
         Driver::taken_over(&rig.table, number, rig.now).unwrap().map(|(driver, _)| driver.number())
     };
-    // The rig has taken over once.
+    // The fixture has already taken over once.
     assert_eq!(drives(2), Some(2));
     assert_eq!(drives(2), None, "XD-8");
     assert_eq!(drives(4), Some(4));

@@ -1,24 +1,25 @@
-//! Exchanges what two names in different directories lead to: files, symlinks and directories in any mix.
+//! Exchanges the targets of two names in different directories. The targets may be any mix of files, symlinks
+//! and directories.
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. for directories: Stat, from each new parent up to the root: neither is among the ancestors | theirs | |
-//! | 1. if one is: Stat that new parent again. If it is gone, there was no loop | its | |
-//! | 2. LockEdge name → target (it exists, and stays) | directory's | 4. |
-//! | 3. ExchangeEdge other name: other target → target; this decides | other directory's | |
+//! | 1. for directories: Stat from each new parent up to the root, to check that neither target is an ancestor | each ancestor's | |
+//! | 1. if one is: Stat that new parent again. If it is gone, there was no loop | new parent's | |
+//! | 2. LockEdge name → target (checks that it exists, and keeps it) | directory's | 4. |
+//! | 3. ExchangeEdge other name: other target → target; this is the deciding step | other directory's | |
 //! | 4. if 3 was refused: UnlockEdge name | directory's | |
-//! | 4. else, for directories: SetOwners | theirs | |
+//! | 4. else, for directories: SetOwners | targets' | |
 //! | 5. SettleEdge name: target → other target, with the time of 3 | directory's | |
 //!
 //! Locks: both edges exclusive, both parents and the exchanged directories shared.
 //!
-//! The exchange happens at the time of step 3. Step 5 records that time for the locked name too, and a reader
-//! that finds the name locked before that asks the coordinator. So at any time each inode has one name, and
-//! each name leads to one inode. An exchange is answered before step 5, like a move ([`super::move_inode`]);
-//! a refused one after the name is unlocked.
+//! The exchange takes effect at the time of step 3. Step 5 records that time for the locked name too, and a
+//! reader that finds the name locked before then asks the coordinator. At any time, therefore, each inode has
+//! one name and each name points to one inode. A successful exchange is answered before step 5, like a move
+//! ([`super::move_inode`]). A refused one is answered after the name is unlocked.
 //!
-//! An exchange of directories is cleared between steps 1 and 2, like a move of a directory
-//! ([`super::move_inode`]): it is two such moves at once ([`crate::moves`]).
+//! An exchange of directories is cleared between steps 1 and 2, like a directory move
+//! ([`super::move_inode`]), because it amounts to two simultaneous moves ([`crate::moves`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -43,7 +44,8 @@ pub(super) struct Exchange {
 #[derive(Debug)]
 enum State {
     Checking(Check),
-    /// The directories that were read, and the answer if the new parent is still there.
+    /// Re-reading the new parent. Holds the directories that were read, the new parent, and the reply to give
+    /// if it still exists.
     LookingAgain(Vec<InodeId>, InodeId, pb::CrossdirReply),
     Locking,
     Exchanging,
@@ -58,11 +60,11 @@ enum State {
 #[derive(Debug, Default)]
 struct Check {
     read: Vec<InodeId>,
-    /// The new parent from which the reading began.
+    /// The new parent at which the walk started.
     from: InodeId,
     /// The directory that is being read.
     at: InodeId,
-    /// How many levels it is above the new parent.
+    /// The number of levels between the new parent and `at`.
     height: usize,
     /// The other new parent, if it is still to be read.
     then: Option<InodeId>,
@@ -81,7 +83,7 @@ impl Exchange {
         InodeId(self.op.other_directory)
     }
 
-    /// The directories among the two targets, each with its new parent.
+    /// Returns the targets that are directories, each with its new parent.
     fn moved_directories(&self) -> impl Iterator<Item = (InodeId, InodeId)> {
         let both = [
             (InodeId(self.op.target), self.other_directory()),
@@ -106,7 +108,8 @@ impl Exchange {
             Some(owner) if owner.is_null() => refuse(CrossdirError::NotFound, at),
             Some(owner) if self.owned().contains(&owner) => refuse(CrossdirError::Loop, owner),
             Some(_) if check.height >= DEPTH_MAX => refuse(CrossdirError::TooDeep, at),
-            // The ancestors from there on were read already. If they have changed since, all are read again.
+            // The remaining ancestors were read already. If they have changed since, the whole check is
+            // repeated.
             Some(owner) if check.read.contains(&owner) => None,
             Some(owner) if owner == root => {
                 check.read.push(root);
@@ -121,7 +124,8 @@ impl Exchange {
             (None, Some(next)) if !check.read.contains(&next) => {
                 self.look_at(Check { from: next, at: next, height: 0, ..check })
             }
-            // As in a move of one directory ([`super::move_inode`]).
+            // Re-read the new parent before refusing, as a single directory move does
+            // ([`super::move_inode`]).
             (Some(refusal), _) if check.height > 0 && !owner.is_none_or(InodeId::is_null) => {
                 self.state = State::LookingAgain(check.read, check.from, refusal);
                 Next::Step(Request::Stat(check.from))
@@ -158,7 +162,7 @@ impl Exchange {
         Request::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
     }
 
-    /// One request for each shard, as a shard takes a second step of the same kind for a repetition of the
+    /// Builds one request per shard, because a shard treats a second step of the same kind as a retry of the
     /// first.
     fn set_owners(&self) -> VecDeque<Request> {
         let mut shards: BTreeMap<ShardId, Vec<pb::DirectoryOwner>> = BTreeMap::new();
@@ -285,7 +289,7 @@ impl Steps for Exchange {
                 let rest = std::mem::take(rest);
                 self.go_on(at, rest)
             }
-            // Continue, so that each name leads to one inode. fsck finds the wrong owner.
+            // Continue anyway, so that each name points to one inode. fsck will find the wrong owner.
             (&mut State::SettingOwners(at, _), outcome) => {
                 let answer = impossible(self.transaction, self.step(), &outcome);
                 self.answer_then_settle(answer, at)

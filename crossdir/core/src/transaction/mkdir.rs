@@ -59,7 +59,7 @@ impl Mkdir {
         Mkdir { transaction, new, parent: InodeId(parent), name, shard, state: State::Creating }
     }
 
-    /// The ids of the new directories, which follow each other.
+    /// Returns the IDs of the new directories, which are consecutive.
     fn inodes(&self, first: InodeId) -> Range<u64> {
         match &self.new {
             New::One(_) => first.0..first.0 + 1,
@@ -173,13 +173,13 @@ impl Steps for Mkdir {
     }
 }
 
-/// The answer if the parent of a new directory is one that the first step has made: it was not there when it
-/// was asked for.
+/// Returns the reply for when the parent is one of the directories that the first step has just created. Such
+/// a parent did not exist when the request was made.
 fn no_parent(parent: InodeId) -> pb::CrossdirReply {
     refused(ShardError::NotFound, format!("directory {parent}"))
 }
 
-/// The names of the directories below the first.
+/// Returns the names of the directories below the first.
 fn below(op: &pb::MkdirPath) -> Vec<Bytes> {
     op.names.iter().skip(1).cloned().collect()
 }
@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// A client may name a parent that will be there only after the first step.
+    /// A client may name a parent ID that comes into existence only with the first step.
     #[test]
     fn a_directory_is_not_its_own_parent() {
         let made = InodeId::new(InodeType::Directory, ShardId(5), 1);

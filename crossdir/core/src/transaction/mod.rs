@@ -1,9 +1,9 @@
-//! What all transactions share: the requests and outcomes of steps, and what can come next.
+//! Types shared by all transactions: step requests, step outcomes, and next actions.
 //!
-//! Each kind of transaction has its own file, with its steps and their undo at the top. Each is a small state
-//! machine that makes no decision of its own: its result depends only on the shards' answers, and a shard
-//! answers a repeated step as it did the first time (XD-1). The driver repeats steps; a transaction sees only
-//! their outcomes.
+//! Each kind of transaction has its own file, with its steps and their undo described at the top. Each is a
+//! small state machine that makes no decision of its own: its result depends only on the shards' replies, and
+//! a shard replies to a retried step as it did the first time (XD-1). The driver handles retries, and a
+//! transaction sees only the outcomes.
 
 mod exchange;
 mod mkdir;
@@ -31,7 +31,8 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Names the caller in a step that can end an entry, and the areas in one that depends on them.
+    /// Adds the caller's login to a step that can end an entry, and the area list to a step that depends on
+    /// it.
     pub fn sign(&mut self, login: &str, of_directories: &[u64]) {
         if let Request::Write(
             _,
@@ -73,12 +74,12 @@ pub(crate) enum Next {
     /// Answer the caller, then run a step that cleans up. The caller cannot see what that step changes.
     AnswerThen(pb::CrossdirReply, Request),
     Finish(pb::CrossdirReply),
-    /// A move of a directory has read the ancestors of its new parent (XD-8). It asks whether it may
-    /// continue, or, with a reply, whether it may end with that reply.
+    /// A directory move has read the ancestors of its new parent (XD-8). It requests permission to continue
+    /// or, if a reply is given, to end with that reply.
     Clear(Claim, Option<pb::CrossdirReply>),
 }
 
-/// What became of a move.
+/// The progress of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Moved {
     /// The deciding step has not been sent.
@@ -89,7 +90,7 @@ pub(crate) enum Moved {
     Perhaps,
     /// Both names changed at this time.
     At(Time),
-    /// Since this time the locked name leads to this inode.
+    /// The locked name has pointed to the given inode since the given time.
     Exchanged(Time, InodeId),
 }
 
@@ -97,22 +98,23 @@ pub(crate) enum Moved {
 pub(crate) trait Steps: Debug {
     fn kind(&self) -> &'static str;
     fn locks(&self) -> LockSet;
-    /// Every shard that could have to remember the transaction.
+    /// Returns every shard that may have to remember the transaction.
     fn shards(&self) -> BTreeSet<ShardId>;
-    /// The first request, once the transaction has its locks. Also used to begin again, if what it has read
-    /// may have changed.
+    /// Returns the first request, once the transaction has its locks. This is also used to restart the
+    /// transaction if the data it has read may have changed.
     fn first(&mut self) -> Request;
-    /// The first request of a move of a directory after it is cleared. `None` for all other transactions.
+    /// Returns the first request of a directory move after it is cleared, or `None` for all other
+    /// transactions.
     fn clear(&mut self) -> Option<Request> {
         None
     }
-    /// The directories that get another owner. If there are any, the transaction must be cleared.
+    /// Returns the directories that get a new owner. If there are any, the transaction must be cleared.
     fn owned(&self) -> Vec<InodeId> {
         Vec::new()
     }
-    /// Takes the outcome of the last request, and says what comes next.
+    /// Processes the outcome of the last request and returns the next action.
     fn next(&mut self, outcome: Outcome) -> Next;
-    /// For a move: which of its names is visible now.
+    /// Returns the progress of a move, which determines the name that is currently visible.
     fn moved(&self) -> Moved {
         Moved::Never
     }
@@ -120,7 +122,7 @@ pub(crate) trait Steps: Debug {
     fn step(&self) -> &'static str;
 }
 
-/// The steps of a transaction, or `None` if this build does not know the operation.
+/// Creates the state machine for a transaction, or returns `None` if this build does not know the operation.
 pub(crate) fn steps_of(
     transaction: TransactionId,
     begin: &pb::BeginTransaction,
@@ -138,12 +140,12 @@ pub(crate) fn steps_of(
     })
 }
 
-/// One name of a moved inode, as it is stored with the other.
+/// Encodes one name of a moved inode, to be stored with the inode's other name.
 fn other_name(directory: u64, name: &Bytes) -> Option<pb::OtherName> {
     Some(pb::OtherName { directory, name: name.clone(), died_at: 0 })
 }
 
-/// The step that makes a free name lead to `target`.
+/// Builds the step that links an unused name to `target`.
 fn link_edge(
     transaction: TransactionId,
     (directory, name): (InodeId, &Bytes),
@@ -164,7 +166,7 @@ fn link_edge(
     Request::Write(directory.shard(), Op::LinkEdge(step))
 }
 
-/// The step that keeps a name leading to `target`, until the transaction changes or unlocks it.
+/// Builds the step that keeps a name pointing to `target` until the transaction changes or unlocks it.
 fn lock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes, target: u64) -> Request {
     let step = pb::LockEdge {
         transaction: transaction.0,
@@ -193,8 +195,8 @@ fn refusal(error: CrossdirError, what: impl std::fmt::Display) -> pb::CrossdirRe
     reply(pb::crossdir_reply::Result::Error(error.with(what)))
 }
 
-/// The answer if a step was refused that cannot be refused. This is a bug or a damaged shard, so it is
-/// reported, never ignored.
+/// Returns the reply for a step that failed although it should never fail. This indicates a bug or a damaged
+/// shard, so it is always reported.
 fn impossible(transaction: TransactionId, step: &str, outcome: &Outcome) -> pb::CrossdirReply {
     let what = match outcome {
         Outcome::Refused(_, message) => message.as_str(),
@@ -203,7 +205,7 @@ fn impossible(transaction: TransactionId, step: &str, outcome: &Outcome) -> pb::
     refusal(CrossdirError::Internal, format!("transaction {}, {step}: {what}", transaction.0))
 }
 
-/// The error that the caller gets for a shard's refusal.
+/// Maps a shard's refusal to the error that the caller gets.
 fn crossdir_error(error: ShardError) -> CrossdirError {
     match error {
         ShardError::Malformed => CrossdirError::Malformed,
@@ -248,14 +250,14 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
     }
 }
 
-/// Whether the refusal only means that the step did not run *now*. The driver then repeats the step until it
-/// has an outcome.
+/// Returns whether the refusal only means that the step did not run *this time*. The driver then retries the
+/// step until it has an outcome.
 ///
-/// Some errors are repeated although the protocol does not call them retryable: a clock too far ahead,
-/// another version, a wrong secret. They concern the sender, not the step. StaleSession is the answer to a
-/// driver that was replaced without knowing it, and whose transactions are finished and forgotten. It must
-/// not draw any conclusion from that. Locked, on the other hand, is an outcome: the shard remembers it like
-/// any other refusal (XD-1), so every repetition would get it again.
+/// Some errors are retried even though the protocol does not mark them retryable: a clock too far ahead, a
+/// different version, a wrong secret. They concern the sender, not the step. `StaleSession` is returned to a
+/// driver that was replaced without knowing it, and whose transactions are finished and forgotten. Such a
+/// driver must not draw any conclusion from it. `Locked`, on the other hand, is an outcome: the shard
+/// remembers it like any other refusal (XD-1), so every retry would get it again.
 pub(crate) fn waits(error: ShardError) -> bool {
     error != ShardError::Locked && error.retry() != eggs_proto::Retry::Never
         || matches!(

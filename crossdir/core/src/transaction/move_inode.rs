@@ -4,58 +4,60 @@
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. LockEdge old/name → target (it exists, and stays) | old directory's | 3. |
-//! | 2. LinkEdge new/name → target; this decides | new directory's | |
+//! | 1. LockEdge old/name → target (checks that it exists, and keeps it) | old directory's | 3. |
+//! | 2. LinkEdge new/name → target; this is the deciding step | new directory's | |
 //! | 3. if 2 was refused: UnlockEdge old/name | old directory's | |
-//! | 3. else: UnlinkEdge old/name (not owned: the file lives on) | old directory's | |
+//! | 3. else: UnlinkEdge old/name (not owned, as the file still exists) | old directory's | |
 //!
 //! Locks: both edges exclusive, both directories shared.
 //!
-//! The move happens at the time of step 2. Step 3 records that time as the death of the old name, and a
-//! reader that finds the old name locked before that asks the coordinator. So no reader ever sees the file
-//! twice, or nowhere. That is why a successful move is answered before step 3. A refused one is answered
-//! after it, so that the caller finds the old name unlocked.
+//! The move takes effect at the time of step 2. Step 3 records that time as the death of the old name, and a
+//! reader that finds the old name locked before then asks the coordinator. No reader therefore ever sees the
+//! file under both names or under neither, so a successful move can be answered before step 3. A refused move
+//! is answered after step 3, so that the caller finds the old name unlocked.
 //!
 //! # A directory
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. Stat, from the new parent up to the root: the moved directory is not among its ancestors | theirs | |
+//! | 1. Stat from the new parent up to the root, to check that the moved directory is not an ancestor | each ancestor's | |
 //! | 1. if it is: Stat the new parent again. If it is gone, there was no loop | new parent's | |
 //! | 2. LockEdge old/name → target | old parent's | 4. |
-//! | 3. LinkEdge new/name → target (the name is free); this decides | new parent's | |
+//! | 3. LinkEdge new/name → target (the name is free); this is the deciding step | new parent's | |
 //! | 4. if 3 was refused: UnlockEdge old/name | old parent's | |
 //! | 4. else: SetOwner target → new parent | target's | |
 //! | 5. UnlinkEdge old/name (not owned) | old parent's | |
 //!
-//! Locks: both edges exclusive, both parents and the moved directory shared. A shard may remove any of them
-//! all the same, but none comes back before the move is over (XD-13).
+//! Locks: both edges exclusive, both parents and the moved directory shared. A shard may still remove any of
+//! these directories, but none can reappear before the move ends (XD-13).
 //!
-//! Between steps 1 and 2 the move is cleared ([`crate::moves`], XD-8), so that it makes no loop together with
-//! other moves. Only moves need this. A directory gets another owner by SetOwner, which only moves and
-//! exchanges use, by its removal, or by its undeletion. If step 3 finds the new parent, it was there all the
-//! time, and so were its ancestors, as each contains a directory.
+//! Between steps 1 and 2 the move is cleared ([`crate::moves`], XD-8), so that it cannot form a loop together
+//! with other moves. Only moves need this. A directory's owner changes through SetOwner, which only moves and
+//! exchanges use, through its removal, or through its undeletion. If step 3 finds the new parent, that parent
+//! existed the whole time, and so did its ancestors, because each contains a directory.
 //!
-//! If it is not there, one of these may have been removed too, and have come back below the moved directory
-//! while the ancestors were read. Therefore the second look in step 1.
+//! If the new parent is gone, one of its ancestors may have been removed too, and then undeleted below the
+//! moved directory while the ancestors were being read. This is why step 1 reads the new parent a second
+//! time.
 //!
-//! Step 1 is the only step that no shard remembers. So the clearance is recorded before step 2: after a crash
+//! Step 1 is the only step that no shard remembers, so the clearance is recorded before step 2. After a crash
 //! the move does not read the ancestors again, but continues with what it found. If step 1 refuses the move,
-//! the caller is answered after that is recorded.
+//! the caller is answered after the refusal is recorded.
 //!
-//! The move happens at the time of step 3, and is answered before step 5, like that of a file.
+//! The move takes effect at the time of step 3, and is answered before step 5, like a file move.
 //!
-//! # A directory over an empty one
+//! # A directory that replaces an empty one
 //!
-//! The steps of an rmdir go around step 3, which replaces exactly that directory. It is locked exclusive.
+//! The steps of an rmdir are added around step 3, which replaces exactly that directory. The replaced
+//! directory is locked exclusively.
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | before 3: LockDirectory (it is empty, and stays so); if refused, 4. | replaced one's | UnlockDirectory, before 4. |
-//! | after 5: RemoveDirectory | replaced one's | |
+//! | before 3: LockDirectory (checks that it is empty, and keeps it so); if refused, 4. | replaced directory's | UnlockDirectory, before 4. |
+//! | after 5: RemoveDirectory | replaced directory's | |
 //!
-//! Both names may be in one directory. Then SetOwner is left out: the owner is right from step 3 on, so a
-//! shard may have removed the moved directory already.
+//! Both names may be in the same directory. SetOwner is then skipped: the owner is correct from step 3 on, so
+//! a shard may already have removed the moved directory.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +84,8 @@ pub(super) struct Move {
 enum State {
     /// The directories that were read already, and the one that is being read.
     Checking(Vec<InodeId>, InodeId),
-    /// The directories that were read, and the answer if the new parent is still there.
+    /// Re-reading the new parent. Holds the directories that were read, and the reply to give if the new
+    /// parent still exists.
     LookingAgain(Vec<InodeId>, pb::CrossdirReply),
     Locking,
     LockingReplaced,
@@ -113,7 +116,7 @@ impl Move {
         InodeId(self.op.target)
     }
 
-    /// The empty directory that has the new name.
+    /// Returns the empty directory that the move replaces, if any.
     fn replaced(&self) -> Option<InodeId> {
         Some(InodeId(self.op.replaced_directory)).filter(|replaced| !replaced.is_null())
     }
@@ -191,7 +194,7 @@ impl Move {
         Next::Clear(Claim { targets: vec![self.target()], ancestors }, reply)
     }
 
-    /// Reads the new parent again, unless it was the last that was read.
+    /// Reads the new parent again, unless it was the last directory read.
     fn look_again(&mut self, read: Vec<InodeId>, reply: pb::CrossdirReply) -> Next {
         if read.len() == 1 {
             return self.checked(read, Some(reply));

@@ -1,31 +1,32 @@
-//! Purges a dead edge together with what it owns: a file or symlink of another shard, or a removed directory
-//! that has no entries any more, living or dead.
+//! Purges a dead edge together with the inode that it owns. That inode is either a file or symlink on another
+//! shard, or a removed directory with no remaining entries, living or dead.
 //!
 //! # A file or symlink
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. PurgeDeadEdge directory/name → target (it died there, and owns it); this decides | directory's | |
-//! | 2. PurgeFile: its blocks may be erased | target's | |
+//! | 1. PurgeDeadEdge directory/name → target (the edge must own the target); this is the deciding step | directory's | |
+//! | 2. PurgeFile: the file's blocks may now be erased | target's | |
 //!
 //! Locks: the edge exclusive, the directory shared.
 //!
-//! After step 1 the file cannot be found any more, living or dead, nor undeleted. That step 2 must follow is
-//! recorded. If directory and file are on one shard, that shard purges them alone.
+//! After step 1 the file can no longer be found, living or dead, and cannot be undeleted. The need to run
+//! step 2 is recorded. If the directory and the file are on the same shard, that shard purges them without a
+//! transaction.
 //!
 //! # A directory
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. LockDirectory (it is removed and has no entries; it cannot be undeleted from here on) | target's | 3. |
-//! | 2. PurgeDeadEdge parent/name → target (it died there, and owns it); this decides | parent's | |
+//! | 1. LockDirectory (must be removed and have no entries; it cannot be undeleted from here on) | target's | 3. |
+//! | 2. PurgeDeadEdge parent/name → target (the edge must own the target); this is the deciding step | parent's | |
 //! | 3. if 2 was refused: UnlockDirectory | target's | |
 //! | 3. else: PurgeDirectory | target's | |
 //!
 //! Locks: the edge exclusive, the parent shared, the target exclusive.
 //!
-//! The steps are like those of rmdir ([`super::rmdir`]), which removed the directory before. The caller is
-//! answered after step 3, when nothing of the directory is left.
+//! The steps mirror the rmdir ([`super::rmdir`]) that removed the directory earlier. The caller is answered
+//! after step 3, when the directory is completely gone.
 
 use std::collections::BTreeSet;
 

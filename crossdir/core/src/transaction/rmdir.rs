@@ -65,7 +65,7 @@ impl Rmdir {
     }
 }
 
-/// The step that keeps a directory of `owner` empty.
+/// Builds the step that locks a directory owned by `owner`, so that it stays empty.
 pub(super) fn lock_directory(transaction: TransactionId, directory: InodeId, owner: InodeId) -> Request {
     let step = pb::LockDirectory {
         transaction: transaction.0,

@@ -1,37 +1,37 @@
-//! Undeletes a file or symlink under another directory than the one where it died, or a removed directory,
-//! which comes back empty, with its dead entries.
+//! Undeletes a file or symlink into a different directory from the one it was deleted in, or undeletes a
+//! removed directory. A directory is restored empty, with its dead entries.
 //!
 //! # A file or symlink
 //!
 //! | step | shard | undo |
 //! |---|---|---|
-//! | 1. LockDeadEdge old/name → target (it died there, and owns it) | old directory's | 3. |
-//! | 2. LinkEdge new/name → target (never replaces anything); this decides | new directory's | |
-//! | 3. FreeDeadEdge old/name (it no longer owns the target; if 2 was refused, it still does) | old directory's | |
+//! | 1. LockDeadEdge old/name → target (the edge must own the target) | old directory's | 3. |
+//! | 2. LinkEdge new/name → target (never replaces anything); this is the deciding step | new directory's | |
+//! | 3. FreeDeadEdge old/name (the edge stops owning the target, unless 2 was refused) | old directory's | |
 //!
 //! Locks: both edges exclusive, both directories shared.
 //!
-//! From the time of step 2 the file exists again, and the past does not change, so no reader has to ask the
-//! coordinator. The caller is answered after step 3, so that it finds the dead edge changed too. Within one
-//! directory the shard undeletes alone.
+//! The file exists again from the time of step 2, and history does not change, so no reader has to ask the
+//! coordinator. The caller is answered after step 3, so that it also sees the change to the dead edge. An
+//! undelete within one directory is handled by the shard without a transaction.
 //!
 //! # A directory
 //!
 //! | step | shard | undo |
 //! |---|---|---|
 //! | 1. ReviveDirectory (owner: the new parent; locked and invisible) | target's | 4. |
-//! | 2. into the directory where it died: UndeleteEdge old/name → new/name; this decides | old parent's | |
-//! | 2. else: LockDeadEdge old/name → target (it died there, and owns it) | old parent's | 3. |
-//! | 2b. LinkEdge new/name → target (never replaces anything); this decides | new parent's | |
-//! | 3. after LockDeadEdge: FreeDeadEdge old/name (it no longer owns the target; if 2b was refused, it still does) | old parent's | |
-//! | 4. UnlockDirectory; if it was refused: RemoveDirectory | target's | |
+//! | 2. into the directory it was deleted in: UndeleteEdge old/name → new/name; this is the deciding step | old parent's | |
+//! | 2. else: LockDeadEdge old/name → target (the edge must own the target) | old parent's | 3. |
+//! | 2b. LinkEdge new/name → target (never replaces anything); this is the deciding step | new parent's | |
+//! | 3. after LockDeadEdge: FreeDeadEdge old/name (the edge stops owning the target, unless 2b was refused) | old parent's | |
+//! | 4. UnlockDirectory, or RemoveDirectory if the undelete was refused | target's | |
 //!
 //! Locks: both edges exclusive, both parents shared, the target exclusive.
 //!
-//! The directory is invisible until its one edge exists, and complete from then on. A client that puts
-//! something into it before step 4 waits. The caller is answered after step 4, when the directory is
-//! unlocked, or removed as it was before. An undelete makes no loop: a removed directory contains nothing
-//! living, so the new parent is not below it.
+//! The directory is invisible until its single edge exists, and complete from then on. A client that adds an
+//! entry to it before step 4 has to wait. The caller is answered after step 4, when the directory is either
+//! unlocked or removed again. An undelete cannot create a loop: a removed directory has no living entries, so
+//! the new parent is not below it.
 
 use std::collections::BTreeSet;
 
@@ -108,7 +108,7 @@ impl Undelete {
         Request::Write(self.old_directory().shard(), Op::FreeDeadEdge(step))
     }
 
-    /// The single step for an undelete where both edges are in one directory.
+    /// Builds the single step used when both edges are in the same directory.
     fn undelete(&self) -> Request {
         let step = pb::UndeleteEdge {
             transaction: self.transaction.0,

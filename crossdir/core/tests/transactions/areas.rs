@@ -1,6 +1,6 @@
-//! Two trees are marked as areas while names are moved, exchanged, deleted and undeleted everywhere, on a bad
-//! network and with a driver that is killed. No inode may ever list an area that it is not in (AR-1), and
-//! when all is quiet, marking finds every inode that is.
+//! Marks two trees as areas while names are moved, exchanged, deleted and undeleted everywhere, with an
+//! unreliable network and driver crashes. No inode may ever list an area that it is not in (AR-1). Once
+//! activity stops, marking must find every inode that is in an area.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +18,17 @@ use crate::world::{
 const ROOT: u64 = InodeId::ROOT.0;
 const SEEDS: u64 = 500;
 
-/// A planted bug.
+/// A deliberately injected bug.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bug {
-    /// The janitor also marks what locked entries lead to.
+    /// The janitor also marks the targets of locked entries.
     MarksLocked,
 }
 
 struct Run {
     world: World,
     bug: Option<Bug>,
-    /// The tops of the areas 1 and 2.
+    /// The root directories of areas 1 and 2.
     tops: [u64; 2],
     names: u64,
 }
@@ -67,7 +67,7 @@ impl Run {
         self.world.write(InodeId(at).shard(), pb::WriteOp { op: Some(op) }).result
     }
 
-    /// As the coordinator's host does.
+    /// Begins a transaction the way the coordinator's host does.
     fn begin(&mut self, op: &Request) {
         let lists = areas::directories(op).into_iter().map(|directory| self.list(directory.0)).collect();
         if let Ok(areas) = areas::agreed(op, &Caller::Anybody, lists) {
@@ -134,7 +134,7 @@ impl Run {
         })
     }
 
-    /// Returns whether the marking is over.
+    /// Runs one wave of marking steps, and returns whether the marking is complete.
     fn mark(&mut self, marking: &mut Marking, between: impl Fn(&mut Run)) -> bool {
         let wave = marking.next_wave();
         let is_over = wave.is_empty();
@@ -157,7 +157,8 @@ impl Run {
         is_over
     }
 
-    /// The inodes whose lists are not what their places say, with both. Nothing may be under way.
+    /// Returns the inodes whose area list does not match their position in the tree, each with its actual and
+    /// expected list. No transaction may be in progress.
     fn differences(&mut self) -> Vec<(u64, Vec<u64>, Vec<u64>)> {
         let living = self.world.edges().into_iter().map(|((directory, _), edge)| (edge.target, directory));
         let dead = tables::dead(&self.world.shards).into_iter().filter(|(_, row)| row.owned);

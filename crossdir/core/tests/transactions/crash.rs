@@ -10,8 +10,8 @@ use eggs_proto::{CrossdirError, InodeId, ServiceError, pb};
 
 const ROOT: u64 = InodeId::ROOT.0;
 
-/// The directories `/a`, `/b` and `/a/d` and the files `/a/f` and `/b/g`: inode ids, with fields named after
-/// them.
+/// Inode IDs of the directories `/a`, `/b` and `/a/d` and the files `/a/f` and `/b/g`, in fields of the same
+/// names.
 struct Tree {
     a: u64,
     b: u64,
@@ -44,7 +44,7 @@ fn plant(world: &mut World) -> Tree {
     let f = world.lookup(a, b"f").unwrap();
     let g = world.lookup(b, b"g").unwrap();
     world.settle();
-    // Making the dead entries must not change what the seed draws later.
+    // Creating the dead entries must not change the random numbers drawn later.
     let rng = world.rng.clone();
     let x = make(world, b, b"x");
     let y = make(world, b, b"y");
@@ -189,8 +189,8 @@ fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// The namespace without times, and the answer, after one scenario whose driver was killed before output
-/// `kill_at`.
+/// Runs one scenario, killing the driver before output `kill_at`. Returns the resulting namespace without
+/// times, the number of outputs and the number of kills.
 fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: Weather) -> (Vec<String>, u64, u64) {
     let mut world = World::new(7, Weather::default());
     let tree = plant(&mut world);
@@ -316,9 +316,9 @@ fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
     world.check();
 }
 
-/// XD-8: from the moment a move has linked the new name, the name is free, and its shard may rename it alone.
-/// A second move of the directory, under that name, must wait until the first has set the owner. Otherwise a
-/// repetition of the first could come last.
+/// XD-8: once a move has linked the new name, that name is unlocked, and its shard may rename it without a
+/// transaction. A second move of the directory, under the renamed entry, must wait until the first has set
+/// the owner. Otherwise a retry of the first move's step could be applied last.
 #[test]
 fn a_directory_that_is_moved_on_has_its_last_owner() {
     for wait in 1..20 {
@@ -385,7 +385,7 @@ fn a_move_run_again_finds_the_tree_as_it_was() {
     world.check();
 }
 
-/// XD-10, and SH-13 on the shards' side.
+/// Checks XD-10, and SH-13 on the shards' side.
 #[test]
 fn a_step_that_comes_after_the_end_does_not_run() {
     let mut world = World::new(3, Weather::default());

@@ -1,57 +1,57 @@
-//! Explores everything that can happen to a few transactions on the real cores: every order of all messages,
-//! with a driver that can die at any moment.
+//! Exhaustively explores a few concurrent transactions on the real cores: every order of all messages, with a
+//! driver that can crash at any moment.
 //!
-//! Each pair of operations on one small tree ([`scenario`]) is run in every possible way ([`state`]), from
-//! each state only once ([`canon`], [`search`]). [`judge`] checks that
+//! Each pair of operations on one small tree ([`scenario`]) is run in every possible way ([`state`]),
+//! visiting each state only once ([`canon`], [`search`]). [`judge`] checks that:
 //! - at every moment a reader finds one name for a moved inode (XD-12),
-//! - an answer is true when it is given (XD-9) and does not change (XD-2),
-//! - at the end the namespace is whole (XD-11), and everything is forgotten and retired (XD-4),
-//! - messages that come after that change nothing (XD-10),
-//! - answers and tree are those of running the calls in some order, in which a call that was answered before
+//! - a reply is true when it is given (XD-9) and does not change (XD-2),
+//! - at the end the namespace is consistent (XD-11), and everything is forgotten and retired (XD-4),
+//! - messages that arrive after that change nothing (XD-10),
+//! - the replies and the tree match some serial order of the calls, in which a call that was answered before
 //!   another began comes first.
 //!
 //! In each state one of these can happen next:
 //! - a call begins,
 //! - a request is executed,
-//! - an answer reaches the driver,
+//! - a reply reaches the driver,
 //! - a proposal is applied,
-//! - the driver's next timer runs out, if it is a short one or no message is on its way,
-//! - the driver dies and another takes over. The answers on their way are lost. The requests come late or
-//!   never, and all come once more at the end. The proposals are applied before the new driver takes over, or
-//!   are ignored after it.
+//! - the driver's next timer fires, if it is a short one or no message is in flight,
+//! - the driver crashes and another takes over. Replies in flight are lost. Requests arrive late or never,
+//!   and all are delivered once more at the end. Proposals are applied before the new driver takes over, or
+//!   are ignored afterwards.
 //!
-//! Messages are lost in no other case, unless [`Bounds::losses`] says so, and are doubled only by repetition.
-//! With [`Bounds::lives_on`] the driver does not die: it continues with what the shards answer, but learns
-//! nothing from the log.
+//! Messages are not lost in any other case, unless [`Bounds::losses`] allows it, and are duplicated only by
+//! retries. With [`Bounds::lives_on`] the replaced driver keeps running: it still receives the shards'
+//! replies, but learns nothing from the log.
 //!
-//! An operation of a single shard, such as a rename within a directory, is one step. It can come at any
-//! moment at which it meets no lock ([`local`]). On a tree that is on one shard ([`together`]), most
-//! operations are run both ways: by the coordinator, and by the shard beside it.
+//! A single-shard operation, such as a rename within a directory, is one step. It can run at any moment at
+//! which no lock blocks it ([`local`]). On a tree that is on one shard ([`together`]), most operations are
+//! run both ways: by the coordinator, and concurrently by the shard itself.
 //!
-//! By default this covers, within seconds, all pairs, an eighth of those that conflict with one crash, and a
-//! part of everything else. `EGGS_EXPLORE=crashes` adds a crash to every pair that conflicts.
+//! By default this takes seconds and covers all pairs, an eighth of the conflicting pairs with one crash, and
+//! a subset of everything else. `EGGS_EXPLORE=crashes` adds a crash to every conflicting pair.
 //! `EGGS_EXPLORE=full cargo xtask test explore::` covers all pairs without the reductions of
 //! [`Bounds::brief`], triples with a crash, and pairs with two crashes, with a lost message, or with two
-//! drivers. It takes many minutes.
+//! drivers. That takes many minutes.
 //!
-//! # Bugs that it found
-//! To test the explorer, these bugs were put into the cores by hand. It found each of them.
-//! - Moves of directories: a move that does not wait for clear ones, or does not read again; clear moves that
-//!   the next driver does not continue, or that are not recorded; a loop that is answered, or whose locks are
-//!   released, before it is recorded; clearances or ends of a replaced driver that count.
+//! # Injected bugs that the explorer found
+//! To test the explorer, these bugs were added to the cores by hand. It found each of them.
+//! - Directory moves: a move that does not wait for clear ones, or does not re-read its ancestors; clear
+//!   moves that the next driver does not resume, or that are not recorded; a loop that is reported, or whose
+//!   locks are released, before it is recorded; clearances or ends from a replaced driver that are accepted.
 //! - Exchanges: one that claims only one of its two targets, reads only one of its two new parents, or does
 //!   not lock what it moves; a locked name that is reported as gone, or as unchanged, while the exchange is
-//!   being decided; a name that changes at a time of its own.
-//! - Before moves were cleared: no check for loops; a file move answered before its link; a refused move not
-//!   unlocked; an old name that dies at a time of its own; a recovered driver that says "not made"; no locks
-//!   for mkdir or for moves; the target of rmdir locked shared; rmdir not undone; no exclusive lock on a
-//!   directory that is undeleted or purged; a file undeleted into another directory and answered before its
-//!   dead edge is freed; the newest transaction continued first; the floor not raised; transactions above the
-//!   floor forgotten at once.
+//!   being decided; a name that changes at a different time from the other.
+//! - Before move clearance was introduced: no check for loops; a file move answered before its link; a
+//!   refused move not unlocked; an old name that dies at a different time from the move; a recovered driver
+//!   that says "not made"; no locks for mkdir or for moves; the target of rmdir locked shared; rmdir not
+//!   undone; no exclusive lock on a directory that is undeleted or purged; a file undeleted into another
+//!   directory and answered before its dead edge is freed; the newest transaction resumed first; the floor
+//!   not raised; transactions above the floor forgotten immediately.
 //!
-//! It did not find these two, because no driver can cause harm with them: an UnlockEdge that does not forbid
-//! a later LockEdge, and cleared moves continued in the order they began (an older move that is not clear
-//! shares no lock with them).
+//! The explorer did not find two further injected bugs, because no driver can cause harm with them: an
+//! UnlockEdge that does not forbid a later LockEdge, and cleared moves resumed in the order they began (an
+//! older move that is not clear shares no lock with them).
 
 mod canon;
 mod judge;
@@ -68,9 +68,10 @@ use state::Bounds;
 
 const UNDISTURBED: Bounds =
     Bounds { crashes: 0, losses: 0, hasty_ms: 0, brief: true, lives_on: false, in_order: false };
-/// Longer than the timers that collect finished transactions …
+/// A duration longer than the timers that batch finished transactions.
 const HASTY_MS: u64 = 10;
-/// … and longer than those that collect transactions to forget, but shorter than those that repeat requests.
+/// A duration longer than the timers that batch transactions to forget, but shorter than those that retry
+/// requests.
 const FORGETTING_MS: u64 = 1500;
 const CRASH: Bounds = Bounds { crashes: 1, ..UNDISTURBED };
 
@@ -110,11 +111,11 @@ fn every_pair_in_every_order() {
     let explored = explore(
         &tree,
         pairs(&operations).enumerate().map(|(n, (first, second))| {
-            // Operations that do not conflict meet only in the driver.
+            // Operations that do not conflict interact only in the driver.
             let crashes = first.meets(second) && (all_crash || n.is_multiple_of(8));
             let bounds = match (full(), crashes) {
                 (true, _) => Bounds { hasty_ms: HASTY_MS, brief: false, ..CRASH },
-                // Moves of directories have enough states without this.
+                // Directory moves already produce enough states without early timers.
                 (false, true) => {
                     let late = first.moves_directory() || second.moves_directory();
                     Bounds { hasty_ms: if late { 0 } else { HASTY_MS }, ..CRASH }
@@ -149,7 +150,8 @@ fn some_triples() {
     assert!(explored.states > 20_000, "{explored:?}");
 }
 
-/// What a shard does alone beside each transaction, and beside what other clients ask the coordinator for.
+/// Runs single-shard operations concurrently with each transaction, and with other clients' requests to the
+/// coordinator.
 #[test]
 #[ignore = "in the full suite"]
 fn a_shard_alone_beside_every_transaction() {
@@ -175,7 +177,7 @@ fn a_shard_alone_beside_every_transaction() {
     assert!(explored.states > 1_000, "{explored:?}");
 }
 
-/// A move over an empty directory beside the transactions that conflict with it.
+/// Runs a move that replaces an empty directory concurrently with the transactions that conflict with it.
 #[test]
 #[ignore = "in the full suite"]
 fn a_replaced_directory_beside_other_transactions() {
@@ -206,7 +208,7 @@ fn a_move_and_those_that_turn_the_tree_round() {
     assert!(explored.states > 65_000, "{explored:?}");
 }
 
-/// Pairs that conflict. Only some of them, unless all are asked for.
+/// Returns the conflicting pairs. Only a subset is returned unless a full run is requested.
 fn conflicts(operations: &[Operation]) -> impl Iterator<Item = Vec<&Operation>> {
     let asked = |names: [&str; 2]| full() || scenario::FEW.contains(&names);
     pairs(operations)

@@ -1,6 +1,6 @@
-//! Runs many transactions at once, with a bad network and drivers killed at random. The outcome must be that
-//! of running them one after the other, in an order where a call that was answered before another began comes
-//! first (XD-1, XD-5 to XD-8, XD-11).
+//! Runs many transactions concurrently, with an unreliable network and drivers killed at random. The outcome
+//! must match some serial order in which a call that was answered before another began comes first (XD-1,
+//! XD-5 to XD-8, XD-11).
 //!
 //! `EGGS_SEEDS=100..200 cargo xtask test serial::` runs other seeds.
 
@@ -131,7 +131,7 @@ impl Drop for Seed {
     }
 }
 
-/// More than any order here needs.
+/// Limit on the search for a serial order. It is more than any test here needs.
 const TRIED_MAX: usize = 100_000;
 
 /// A transaction, as its caller saw it.
@@ -163,8 +163,8 @@ struct Stuck {
     tried: usize,
 }
 
-/// Whether the calls, run in some order, lead from `model` to `end` with these answers. They are given in the
-/// order in which they were answered, which is usually an order that fits.
+/// Returns whether some serial order of the calls leads from `model` to `end` with the same replies. The
+/// calls are given in the order in which they were answered, which usually fits.
 fn fits(model: &Model, calls: &[Call], end: &Model, stuck: &mut Stuck) -> bool {
     if calls.is_empty() {
         return model == end;
@@ -177,7 +177,7 @@ fn fits(model: &Model, calls: &[Call], end: &Model, stuck: &mut Stuck) -> bool {
     }
     let may_be_next = |call: &&(usize, &Call)| call.1.begun_at <= calls[0].answered_at;
     let calls_here: Vec<_> = calls.iter().enumerate().filter(|call| may_be_next(&call)).collect();
-    // A refused call changes nothing, so it can stand wherever it fits.
+    // A refused call changes nothing, so it can be placed wherever it fits.
     let (refusals, made): (Vec<_>, Vec<_>) = calls_here.into_iter().partition(|(_, call)| call.code != 0);
     for (n, call) in refusals.into_iter().chain(made) {
         let mut after = model.clone();
@@ -257,7 +257,7 @@ fn the_outcome_is_that_of_one_after_the_other() {
     }
 }
 
-/// A change of two directories that their shard makes alone, if they are both on it.
+/// Returns a random shard-local change to two directories, which works if both are on the same shard.
 fn alone(rng: &mut Rng, world: &World, directory: u64) -> pb::WriteOp {
     let edges = world.edges().into_iter().filter(|((of, _), _)| *of == directory);
     let entries: Vec<(Bytes, u64)> = edges.map(|((_, name), edge)| (name, edge.target)).collect();
@@ -282,8 +282,8 @@ fn alone(rng: &mut Rng, world: &World, directory: u64) -> pb::WriteOp {
     pb::WriteOp { op: Some(op) }
 }
 
-/// If clients also change the shards directly, there is no order to compare with. But the namespace must
-/// still be whole (XD-11), and each call must have one answer (XD-2; `World` checks it).
+/// If clients also change the shards directly, there is no order to compare with. The namespace must still be
+/// consistent (XD-11), and each call must have one reply (XD-2, checked by `World`).
 #[test]
 #[ignore = "in the full suite"]
 fn the_namespace_is_whole_whatever_clients_do_meanwhile() {

@@ -1,5 +1,6 @@
-//! A coordinator and its shards in one thread: the real machines, a network that delays, loses and doubles
-//! messages, and a driver that can be killed before any of its outputs is performed.
+//! A single-threaded simulation of a coordinator and its shards. It has the real state machines, a network
+//! that delays, loses and duplicates messages, and a driver that can be killed before any of its outputs is
+//! performed.
 
 pub mod model;
 pub mod tables;
@@ -19,7 +20,8 @@ use tables::{Group, Shards};
 
 const MS: u64 = 1_000_000;
 
-/// SplitMix64 (Steele, Lea, Flood 2014): enough for choices, and the same everywhere.
+/// SplitMix64 (Steele, Lea, Flood 2014). It is good enough for random choices, and gives the same sequence on
+/// every platform.
 #[derive(Debug, Clone)]
 pub struct Rng(pub u64);
 
@@ -52,12 +54,12 @@ enum Event {
     Propose(pb::CrossdirCommand),
 }
 
-/// How bad the network is, in percent of all messages.
+/// Fault injection rates, in percent of all messages.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Weather {
     pub lose: u64,
     pub double: u64,
-    /// The longest delay of the second copy of a doubled message.
+    /// The longest delay of the second copy of a duplicated message.
     pub late_ms: u64,
     /// How often the driver is killed before an output.
     pub crash: u64,
@@ -70,10 +72,10 @@ pub struct World {
     pub coordinator: Group<CrossdirMachine>,
     pub shards: Shards,
     pub driver: Driver,
-    /// The messages on their way, by time of arrival, then by number.
+    /// The messages in flight, ordered by arrival time and then by number.
     events: BTreeMap<(u64, u64), Event>,
     numbers: u64,
-    /// How many outputs were performed, and the one before which the driver is killed.
+    /// The number of outputs performed so far. The driver is killed before output number `kill_at`.
     pub outputs: u64,
     pub kill_at: Option<u64>,
     pub kills: u64,
@@ -124,7 +126,7 @@ impl World {
         self.shards.entry(shard.0).or_insert_with(|| Group::new(ShardMachine { shard }))
     }
 
-    /// Runs one write on a shard, at once.
+    /// Runs one write on a shard immediately.
     pub fn write(&mut self, shard: ShardId, op: pb::WriteOp) -> pb::WriteResult {
         self.now += 1;
         let now = self.now;
@@ -147,14 +149,14 @@ impl World {
         self.begin_in(Vec::new(), op, (session, sequence))
     }
 
-    /// The same, with the areas that were read of its directories.
+    /// Like `begin`, but with the area list that was read from the request's directories.
     pub fn begin_in(
         &mut self,
         areas: Vec<u64>,
         op: &pb::crossdir_request::Op,
         (session, sequence): (u64, u64),
     ) -> Result<TransactionId, pb::Error> {
-        // Any of four, so that most transactions are of several shards.
+        // Pick one of four shards, so that most transactions involve several shards.
         let shard = ShardId((self.rng.next() % 4) as u8);
         let table = &self.coordinator.table;
         let session = SessionId(session);
@@ -218,7 +220,7 @@ impl World {
         self.coordinator.apply(self.now, 0, 0, Driver::take_over().encode_to_vec());
         let (driver, outputs) = Driver::recover(&self.coordinator.table, Time(self.now)).unwrap();
         self.driver = driver;
-        // Waiting callers ask again.
+        // Waiting callers retry.
         for (transaction, (_, reply)) in finished_not_retired(&self.coordinator.table).unwrap() {
             assert_eq!(self.driver.reply(transaction), Some(&reply));
             self.answered(transaction, reply);
@@ -368,13 +370,13 @@ impl World {
         self.edges().get(&(directory, Bytes::copy_from_slice(name))).map(|edge| edge.target)
     }
 
-    /// Checks XD-11 when no message is on its way.
+    /// Checks XD-11. No message may be in flight.
     pub fn check(&self) {
         tables::check(&self.coordinator, &self.shards);
     }
 }
 
-/// 0 if the call was done, else the code of the refusal.
+/// Returns 0 if the call succeeded, and otherwise its error code.
 pub fn code(reply: &pb::CrossdirReply) -> u32 {
     match reply.result.as_ref().expect("an answer says something") {
         pb::crossdir_reply::Result::Error(error) => error.code,
@@ -444,7 +446,8 @@ pub fn exchange(
     })
 }
 
-/// The directory that was made, or the first of several; the time at which one was removed; else 0.
+/// Returns the ID of the (first) directory that was created, or the time at which a directory was removed, or
+/// 0 for other replies.
 pub fn made(reply: &pb::CrossdirReply) -> u64 {
     match &reply.result {
         Some(pb::crossdir_reply::Result::Mkdir(reply)) => reply.inode,

@@ -14,15 +14,15 @@ use crate::volume::is_plain_path;
 #[derive(Debug, Clone, clap::Args)]
 #[group(id = "controller")]
 pub struct Args {
-    /// The socket on which the sidecars call
+    /// The socket that the sidecars connect to
     #[arg(long, env = "EGGS_CSI_SOCKET", value_name = "PATH", default_value = SOCKET)]
     pub(super) socket: PathBuf,
 
-    /// The directory of the cluster in which volumes are made. Each driver needs its own
+    /// The cluster directory in which volumes are created. Each driver needs its own
     #[arg(long, value_name = "PATH", default_value = "/volumes", value_parser = root)]
     pub(super) root: String,
 
-    /// File with the login of an admin. It has the addresses of the cluster
+    /// File with an admin login, which includes the cluster's addresses
     #[arg(long, env = "EGGS_LOGIN_FILE", value_name = "FILE")]
     login_file: Option<PathBuf>,
 
@@ -30,7 +30,7 @@ pub struct Args {
     #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
 
-    /// Addresses of shuckle, the registry, separated by commas. A login has its own
+    /// Addresses of shuckle, the registry, separated by commas. Not needed with a login
     #[arg(long, env = "EGGS_SHUCKLE", value_name = "HOST:PORT,…", default_value = "127.0.0.1:5000", value_parser = advertised_address, value_delimiter = ',')]
     shuckle: Vec<String>,
 

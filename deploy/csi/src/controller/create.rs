@@ -1,10 +1,10 @@
-//! `CreateVolume`. Each step can be repeated:
+//! Implements `CreateVolume`. Each step is idempotent:
 //!
 //! 1. Check that the names are free and the source exists, and write the record.
-//! 2. Make the user and the Secret. The login opens nothing yet.
-//! 3. Make the directory and copy the source into it. A read-only claim of a snapshot becomes a view of that
-//!    instead, if it can.
-//! 4. Set the quota, and grant the directory.
+//! 2. Create the user and the Secret. The login has no access to anything yet.
+//! 3. Create the directory and copy the source into it. If possible, a read-only claim of a snapshot becomes
+//!    a view of the snapshot instead.
+//! 4. Set the quota, and grant the directory to the user.
 //!
 //! The copy comes before the grant, because a file in a granted directory may not borrow bytes from outside
 //! it (ADR 0055).
@@ -54,8 +54,8 @@ impl Controller {
                 }
                 Ok(pb::CreateVolumeResponse { volume: Some(volume) })
             }
-            // The source has gone, or a quota or limit is reached. After this code, deleting the claim ends
-            // the attempts.
+            // The source is gone, or a quota or limit was reached. With these error codes, deleting the claim
+            // ends the retries, so clean up now.
             Err(error)
                 if matches!(error.code, Code::NotFound | Code::ResourceExhausted | Code::AlreadyExists)
                     && volume.record.stage != Stage::Ready =>
@@ -94,7 +94,8 @@ impl Controller {
         Ok(volume)
     }
 
-    /// For a volume that is ready, this brings back a user, Secret or grant that was lost.
+    /// Runs the remaining creation steps. For a volume that is already ready, this restores a lost user,
+    /// Secret or grant.
     async fn finish_volume(&self, root: &Root, name: &Name, volume: &mut Stored<VolumeRecord>) -> Result {
         self.give_login(&root.client, name).await?;
         if volume.record.stage == Stage::Filling {
@@ -116,7 +117,7 @@ impl Controller {
         let path = volume.record.viewed().map_or_else(|| root.path_of(name), |origin| origin.path.clone());
         let role = if volume.record.claim.is_read_only { UserRole::Reader } else { UserRole::Writer };
         if volume.record.is_view && logins::grant_of(&root.client, name).await?.is_none() {
-            // Another directory may have the path by now.
+            // Do not grant the path again, because it may refer to a different directory by now.
             return Err(CallError::new(Code::Internal, format!("the grant of {} was revoked", name.user())));
         }
         logins::grant(&root.client, name, &path, role).await?;
@@ -128,9 +129,9 @@ impl Controller {
         Ok(())
     }
 
-    /// Grants a read-only claim the directory of its snapshot, and returns whether it has. A deleted
-    /// directory cannot be granted. A directory that is not the driver's is not granted either, because a
-    /// grant changes what can be moved out of it.
+    /// Tries to grant a read-only claim the directory of its snapshot, and returns whether it succeeded. A
+    /// deleted directory cannot be granted. A directory that the driver did not create is not granted either,
+    /// because a grant restricts what can be moved out of it.
     async fn try_view(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result<bool> {
         let may_view = volume.claim.is_read_only && volume.directory.is_none();
         let Some(origin) = volume.origin.as_ref().filter(|_| may_view) else { return Ok(false) };
@@ -147,7 +148,7 @@ impl Controller {
         Ok(true)
     }
 
-    /// Copies the origin, if there is one. A repeated copy skips the files that have arrived.
+    /// Copies the origin, if there is one. A retried copy skips the files that were already copied.
     async fn fill(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
         let Some(origin) = &volume.origin else { return Ok(()) };
         let instant = match &origin.snapshot {
@@ -162,8 +163,8 @@ impl Controller {
         let to = cluster_path(&root.path_of(name))?;
         let trees = Trees::new(&root.client);
         if from == to {
-            // A sync from the past of its own path is a rollback, which would undelete the directories of the
-            // earlier volume.
+            // Use a copy here. Syncing a path from its own history is a rollback, which would undelete the
+            // directories of the earlier volume.
             trees.copy(&from, &to, &CopyOptions::new().recursive(true).preserve(true).at(instant)).await?;
         } else {
             trees
@@ -174,7 +175,7 @@ impl Controller {
     }
 }
 
-/// The volume of this name. One that was just deleted gets a moment to go.
+/// Returns the volume with this name. If it was just deleted, waits briefly for it to disappear.
 async fn after_deletion(root: &Root, name: &Name) -> Result<Option<Stored<VolumeRecord>>> {
     const WAIT_MAX: Duration = Duration::from_secs(5);
     let began = Instant::now();
@@ -189,7 +190,7 @@ async fn after_deletion(root: &Root, name: &Name) -> Result<Option<Stored<Volume
     }
 }
 
-/// The directory that a source stands for, and the size of its volume.
+/// Returns the directory that a content source refers to, and the size of its volume.
 async fn find_origin(root: &Root, content: &Content) -> Result<(Origin, u64)> {
     match content {
         Content::Volume(id) => volumes::find_source(root, id).await,
@@ -197,7 +198,7 @@ async fn find_origin(root: &Root, content: &Content) -> Result<(Origin, u64)> {
             let name = Name::of_snapshot(id).ok_or_else(|| CallError::not_found(id))?;
             let found = root.snapshot(&name).await?.filter(|snapshot| !snapshot.record.is_deleted);
             let record = found.ok_or_else(|| CallError::not_found(id))?.record;
-            // An admin may have removed it with eggsctl.
+            // An admin may have removed the snapshot with `eggsctl`.
             let instant = snapshots::find_pin(root, &name.snapshot_pin(), record.directory).await?;
             let instant = instant.ok_or_else(|| CallError::not_found(id))?.0;
             let snapshot = Some(OriginSnapshot { id: id.clone(), instant });
@@ -208,11 +209,11 @@ async fn find_origin(root: &Root, content: &Content) -> Result<(Origin, u64)> {
     }
 }
 
-/// Makes the volume's directory, and notes its inode in the record.
+/// Creates the volume's directory, and stores its inode in the record.
 async fn make_directory(root: &Root, name: &Name, volume: &mut Stored<VolumeRecord>) -> Result {
     let inode = match root.inode_of(name).await? {
         Some(inode) if volume.record.directory == Some(inode.0) => return Ok(()),
-        // An earlier attempt has made it, and ended before it wrote the record.
+        // An earlier attempt created the directory, but stopped before writing the record.
         Some(inode) if is_empty_directory(root, inode).await? => inode,
         Some(_) => return Err(logins::taken(&root.path_of(name))),
         None => {

@@ -1,4 +1,4 @@
-//! Why a call failed, with the code by which Kubernetes decides whether to repeat it.
+//! The error type for CSI calls. Kubernetes uses its code to decide whether to retry.
 
 use std::fmt;
 
@@ -26,14 +26,16 @@ impl CallError {
         CallError::new(Code::NotFound, format!("{id} does not exist"))
     }
 
-    /// The same error, of a call that has made something already. After most codes the sidecars assume that
-    /// nothing was made, and would never delete it. After these they repeat the call until it succeeds.
+    /// Converts the error for a call that has already created something. For most codes the sidecars assume
+    /// that nothing was created, and would never delete it. The codes returned here make them retry until the
+    /// call succeeds.
     pub fn unfinished(self) -> CallError {
         if self.code == Code::Aborted { self } else { CallError { code: Code::Unavailable, ..self } }
     }
 }
 
-/// Never `NotFound` or `AlreadyExists`: in CSI those are about the volume, and not about some path or user.
+/// Maps a client error to a gRPC code. Never returns `NotFound` or `AlreadyExists`, because in CSI those
+/// refer to the volume, not to some path or user.
 fn code_of(error: &ClientError) -> Code {
     match error.refusal() {
         _ if error.is_unreachable() => Code::Unavailable,
@@ -44,7 +46,7 @@ fn code_of(error: &ClientError) -> Code {
     }
 }
 
-/// Takes "not found" for the answer "none".
+/// Converts a "not found" error to `Ok(None)`.
 pub(super) fn unless_missing<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     result.map(Some).or_else(|error| if error.is_not_found() { Ok(None) } else { Err(error) })
 }

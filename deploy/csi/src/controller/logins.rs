@@ -1,4 +1,4 @@
-//! The user of a volume: its login, which only the stage Secret has, and its one grant.
+//! Manages a volume's user: its login, which is stored only in the stage Secret, and its single grant.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,13 @@ use super::names::Name;
 use super::secrets::Owner;
 use super::{Controller, WAIT_MAX};
 
-/// The first pause between two looks at a grant. It doubles up to `PAUSE_MAX`.
+/// Initial delay between polls of a grant. The delay doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Controller {
-    /// Refuses a new volume whose user or Secret is somebody else's, since both would be deleted with it.
+    /// Refuses a new volume whose user or Secret belongs to something else, since both would be deleted with
+    /// the volume.
     pub(super) async fn check_login_is_free(&self, client: &Client, name: &Name) -> Result {
         if !client.cluster_map().await?.access.is_some_and(|access| access.closed) {
             let why = "the cluster is open, so a login cannot be limited to its volume: run `eggsctl close`";
@@ -27,19 +28,20 @@ impl Controller {
         self.has_secret(name).await.map(drop)
     }
 
-    /// Makes the user and the Secret, unless both exist. A login that a node may be using is never replaced.
+    /// Creates the user and the Secret, unless both exist. A login that a node may be using is never
+    /// replaced.
     pub(super) async fn give_login(&self, client: &Client, name: &Name) -> Result {
         let has_secret = self.has_secret(name).await?;
         let login = if has_user(client, name).await? {
             if has_secret {
                 return Ok(());
             } else {
-                // The cluster has only a hash of the login that never reached a Secret.
+                // The login never reached a Secret, and the cluster stores only its hash, so issue a new one.
                 client.renew_user(&name.user()).await?
             }
         } else {
-            // A Secret of an earlier installation goes first, or a retry would take it for that of the new
-            // user.
+            // Remove a Secret left by an earlier installation first. Otherwise a retry would mistake it for
+            // the new user's Secret.
             if has_secret {
                 self.secrets.remove(name).await?;
             }
@@ -76,14 +78,14 @@ pub(super) async fn grant_of(client: &Client, name: &Name) -> Result<Option<Gran
     Ok(client.grants(Some(&name.user())).await?.pop())
 }
 
-/// Grants the directory to the volume's user, and waits until the janitor has marked all that is in it.
+/// Grants the directory to the volume's user, and waits until the janitor has marked everything in it.
 pub(super) async fn grant(client: &Client, name: &Name, path: &str, role: UserRole) -> Result {
     let began = Instant::now();
     let mut pause = PAUSE_MIN;
     loop {
         let grant = match grant_of(client, name).await? {
             Some(grant) => grant,
-            // The same grant again would start the marking again.
+            // Grant only if the grant is missing, because repeating it would restart the marking.
             None => client.grant(&name.user(), path, role).await?,
         };
         if grant.is_ready {

@@ -1,9 +1,9 @@
-//! `eggs-csi controller`: makes, expands and deletes volumes and snapshots.
+//! `eggs-csi controller`: creates, expands and deletes volumes and snapshots.
 //!
-//! It keeps nothing itself. Each volume and snapshot has a [record](records) in the cluster, which is written
-//! before anything else is made and removed after everything else. So a call that was cut off can be
-//! repeated, and the [sweeper](sweep) finds what is left to delete. What a request means is decided in
-//! [`plan`], without the cluster.
+//! The controller is stateless. Each volume and snapshot has a [record](records) in the cluster, which is
+//! written before anything else is created and removed after everything else. An interrupted call can
+//! therefore be retried, and the [sweeper](sweep) finds what is left to delete. Requests are interpreted in
+//! [`plan`], without contacting the cluster.
 
 mod args;
 mod create;
@@ -37,10 +37,11 @@ use crate::grpc::{self, Routes};
 use crate::pb::controller_service_capability::{self, rpc};
 use crate::{identity, pb};
 
-/// The longest wait of a call for the cluster's first answer, or for other calls. Its caller then repeats it.
+/// Maximum time that a call waits for the cluster's first reply, or for other calls. After that the caller
+/// retries.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The paths of the calls.
+/// The gRPC paths of the calls.
 pub mod call {
     pub const CAPABILITIES: &str = "/csi.v1.Controller/ControllerGetCapabilities";
     pub const CREATE_VOLUME: &str = "/csi.v1.Controller/CreateVolume";
@@ -53,7 +54,7 @@ pub mod call {
     pub const LIST_SNAPSHOTS: &str = "/csi.v1.Controller/ListSnapshots";
 }
 
-/// Serves until `stop`. It listens at once, also while the cluster is down.
+/// Serves until `stop` is cancelled. Starts listening immediately, even while the cluster is down.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let controller = Arc::new(Controller {
         root: args.root.clone(),
@@ -112,21 +113,21 @@ fn capabilities() -> pb::ControllerGetCapabilitiesResponse {
 }
 
 struct Controller {
-    /// The directory of the volumes, without a slash at its end.
+    /// The directory of the volumes, without a trailing slash.
     root: String,
     cluster: ClientBuilder,
     client: OnceCell<Client>,
     secrets: Secrets,
     /// The ids on which a call is working.
     busy: Mutex<BTreeSet<String>>,
-    /// Held from the check that a source is not deleted until something keeps its contents, and while a
-    /// record is marked as deleted.
+    /// Lock held from checking that a source is not deleted until its contents are protected. It is also held
+    /// while a record is marked as deleted.
     references: tokio::sync::Mutex<()>,
     /// Wakes the sweeper.
     has_garbage: Notify,
 }
 
-/// The right of one call to work on an id.
+/// Guard that gives one call exclusive access to an ID.
 struct Turn<'a> {
     controller: &'a Controller,
     id: String,
@@ -139,7 +140,7 @@ impl Drop for Turn<'_> {
 }
 
 impl Controller {
-    /// Refuses with `Aborted` while another call has the id, as CSI demands.
+    /// Claims an ID for this call. Fails with `Aborted` while another call holds the ID, as CSI requires.
     fn turn(&self, id: String) -> Result<Turn<'_>> {
         if !self.busy.lock().insert(id.clone()) {
             return Err(CallError::new(Code::Aborted, format!("an earlier call is still working on {id}")));
@@ -152,7 +153,7 @@ impl Controller {
         held.map_err(|_| CallError::new(Code::Unavailable, "other calls are waiting for the cluster"))
     }
 
-    /// The directory of the volumes. It is made if it is missing.
+    /// Returns the directory of the volumes, creating it if it is missing.
     async fn root(&self) -> Result<Root> {
         let connecting = self.client.get_or_try_init(|| self.cluster.clone().connect());
         let connected = timeout(WAIT_MAX, connecting).await;

@@ -1,4 +1,4 @@
-//! The names of volumes and snapshots, and of everything that the controller makes for them.
+//! The names of volumes and snapshots, and of everything that the controller creates for them.
 
 use std::fmt;
 
@@ -7,9 +7,9 @@ use crate::volume::is_plain_path;
 
 const VOLUME: &str = "volume:";
 const SNAPSHOT: &str = "snapshot:";
-/// The limit of CSI for a name in a request.
+/// The CSI limit on the length of a name in a request.
 const REQUESTED_BYTES_MAX: usize = 128;
-/// The name of a user has 64 bytes at most, and begins with `csi-`.
+/// Maximum length of a plain name. A user name has at most 64 bytes, including the `csi-` prefix.
 const PLAIN_BYTES_MAX: usize = 60;
 const HASH_DIGITS: usize = 32;
 
@@ -18,8 +18,8 @@ const HASH_DIGITS: usize = 32;
 pub(super) struct Name(String);
 
 impl Name {
-    /// Kubernetes asks for plain names, which stay as they are. CSI allows almost any text, so others are
-    /// hashed.
+    /// Converts a requested name. Kubernetes requests plain names, which are used unchanged. CSI allows
+    /// almost any text, so other names are hashed.
     pub fn requested(text: &str) -> Result<Name> {
         let is_banned = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
         if text.is_empty() || text.len() > REQUESTED_BYTES_MAX || text.contains(is_banned) {
@@ -70,12 +70,12 @@ impl Name {
         format!("eggsfs-{self}")
     }
 
-    /// The cluster's snapshot that stands for one of CSI.
+    /// Returns the name of the cluster snapshot that backs a CSI snapshot.
     pub fn snapshot_pin(&self) -> String {
         format!("csi-{self}")
     }
 
-    /// The cluster's snapshot that holds the source still while this volume is cloned from it.
+    /// Returns the name of the cluster snapshot that freezes the source while this volume is cloned from it.
     pub fn clone_pin(&self) -> String {
         format!("clone-for-csi-{self}")
     }
@@ -87,10 +87,10 @@ impl fmt::Display for Name {
     }
 }
 
-/// What the id of a volume stands for.
+/// A parsed volume ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum VolumeId {
-    /// The controller has made it. Only these are ever deleted.
+    /// A volume that the controller created. Only these are ever deleted.
     Claimed(Name),
     /// A directory that a PersistentVolume names by its path.
     Existing(String),

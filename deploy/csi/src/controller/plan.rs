@@ -1,4 +1,4 @@
-//! What requests mean, and whether they agree with what exists. Nothing here asks the cluster.
+//! Interprets requests and checks them against existing volumes. This module does not contact the cluster.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,27 +12,28 @@ use crate::pb;
 use crate::pb::volume_content_source::{self, SnapshotSource, VolumeSource};
 use crate::volume::Usage;
 
-/// Parameters with this prefix are for the sidecars, which may also add some.
+/// Prefix of the parameters meant for the sidecars, which may also add their own.
 const OF_KUBERNETES: &str = "csi.storage.k8s.io/";
-/// Like an `emptyDir`, a volume can be written by a pod of any user.
+/// Default mode. Like an `emptyDir`, a volume is writable by pods running as any user.
 const USUAL_MODE: u32 = 0o777;
 const MODE_MAX: u32 = 0o7777;
-/// A reply with this many entries stays far below the 4 MiB that clients of gRPC accept.
+/// Maximum entries per page. This keeps a reply far below the 4 MiB that gRPC clients accept.
 const PAGE_ENTRIES_MAX: usize = 1024;
 
 /// The parameters of a StorageClass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Parameters {
-    /// Of the top directory, as are the owner and group. A clone has those of its source instead.
+    /// The mode of the volume's top directory. `uid` and `gid` also apply to that directory. A clone takes
+    /// all three from its source instead.
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// The quota of files.
+    /// The quota on the number of files.
     pub files: Option<u64>,
-    /// `None`: as much as the volume's size.
+    /// The history limit. `None` means the same as the volume's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
-    /// The policy `keep`. `None`: it is inherited.
+    /// The `keep` policy. `None` means that it is inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<Duration>,
 }
@@ -66,7 +67,7 @@ impl Parameters {
                 }
                 "history" if value == "unlimited" => parameters.history = Some(History::Unlimited),
                 "history" => {
-                    // Kubernetes writes 10Gi.
+                    // Kubernetes writes sizes like `10Gi`.
                     let bytes = sizes::typed(value.strip_suffix('i').unwrap_or(value));
                     parameters.history =
                         Some(History::Bytes(bytes.map_err(|_| wrong("a size such as 10Gi, or unlimited"))?));
@@ -93,7 +94,7 @@ pub(super) fn own(given: &HashMap<String, String>) -> impl Iterator<Item = (&Str
     given.iter().filter(|(key, _)| !key.starts_with(OF_KUBERNETES))
 }
 
-/// What a new volume is filled from, by its id.
+/// The snapshot or volume that a new volume is filled from, by ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Content {
@@ -125,12 +126,12 @@ impl Content {
     }
 }
 
-/// All of a request for a volume that never changes.
+/// The immutable parts of a volume request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub parameters: Parameters,
     pub content: Option<Content>,
-    /// It is of a snapshot, and has no access mode that writes. Its user is only a reader.
+    /// Whether the source is a snapshot and no access mode writes. The volume's user is then only a reader.
     pub is_read_only: bool,
 }
 
@@ -147,8 +148,8 @@ impl Claim {
         Ok(Claim { parameters: Parameters::parse(&request.parameters)?, content, is_read_only })
     }
 
-    /// Whether a volume that was made for this claim, and has `bytes` now, is what a repeated request asks
-    /// for.
+    /// Checks that a volume created for this claim, with a current size of `bytes`, satisfies a repeated
+    /// request.
     pub fn check_same(&self, bytes: u64, again: &Claim, range: Range) -> Result {
         let differs = if self.content != again.content {
             "another source".to_owned()
@@ -200,7 +201,7 @@ impl Range {
         bytes >= self.required && (self.limit == 0 || (1..=self.limit).contains(&bytes))
     }
 
-    /// The size of a new volume whose source has the size `source`.
+    /// Returns the size for a new volume whose source has the size `source`.
     pub fn of_new(self, source: u64) -> Result<u64> {
         let bytes = [self.required, source, self.limit].into_iter().find(|bytes| *bytes != 0).unwrap_or(0);
         if bytes < source || !self.has(bytes) {
@@ -210,7 +211,7 @@ impl Range {
         Ok(bytes)
     }
 
-    /// The size after an expansion of a volume of the size `now`. A volume never shrinks.
+    /// Returns the size after expanding a volume whose current size is `now`. A volume never shrinks.
     pub fn of_expanded(self, now: u64) -> Result<u64> {
         if self == Range::default() {
             return Err(CallError::invalid("the new size is missing"));
@@ -224,8 +225,8 @@ impl Range {
     }
 }
 
-/// A part of a list. The token of a page is the id of its first entry, so it stays valid while entries come
-/// and go.
+/// A requested page of a listing. A page's token is the ID of its first entry, so it stays valid while
+/// entries are added and removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Page<'a> {
     first: &'a str,
@@ -254,7 +255,7 @@ impl<'a> Page<'a> {
     }
 }
 
-/// A size as CSI has it.
+/// Converts a size to the signed type that CSI uses.
 pub(super) fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

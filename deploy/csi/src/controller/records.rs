@@ -1,8 +1,8 @@
-//! What the controller remembers: one key of its root directory for each volume and snapshot, named by the
-//! id, with JSON in it.
+//! The controller's persistent state. Each volume and snapshot has one key on the root directory, named by
+//! its ID and containing JSON.
 //!
-//! No user of a volume can read or change these keys. Each change names the number of the key that it has
-//! read, so two controllers cannot overwrite each other's records.
+//! Volume users cannot read or change these keys. Each write is conditional on the key's version number as
+//! last read, so two controllers cannot overwrite each other's records.
 
 use eggs_client::{Client, Directory, KeyValue};
 use eggs_proto::InodeId;
@@ -15,16 +15,16 @@ use super::error::{CallError, Result, unless_missing};
 use super::names::Name;
 use super::plan::Claim;
 
-/// How far a volume has come. It only moves forwards.
+/// The lifecycle stage of a volume. It only moves forwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
-    /// Its directory is made, and its source is copied.
+    /// The directory is being created and the source copied into it.
     Filling,
-    /// It has its contents, and gets its quota and grant.
+    /// The contents are complete, and the quota and grant are being set.
     Granting,
     Ready,
-    /// The sweeper removes what it has.
+    /// The volume is deleted, and the sweeper removes its resources.
     Deleted,
 }
 
@@ -35,9 +35,9 @@ pub(super) struct VolumeRecord {
     pub bytes: u64,
     pub claim: Claim,
     pub origin: Option<Origin>,
-    /// The inode that the controller has made for it. No other directory is deleted with it.
+    /// The inode of the directory that the controller created. No other directory is deleted with the volume.
     pub directory: Option<u64>,
-    /// It has no directory of its own, and nodes mount its origin.
+    /// Whether the volume is a view, which has no directory of its own. Nodes mount its origin instead.
     pub is_view: bool,
 }
 
@@ -46,9 +46,9 @@ pub(super) struct VolumeRecord {
 pub(super) struct Origin {
     pub path: String,
     pub directory: u64,
-    /// The id of the volume that it is or was.
+    /// The ID of the volume that the directory belongs or belonged to.
     pub volume: String,
-    /// `None`: it is cloned as it is when the copy begins.
+    /// The source snapshot. `None` means that the directory is cloned as it is when the copy begins.
     pub snapshot: Option<OriginSnapshot>,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct SnapshotRecord {
     pub volume: String,
     pub path: String,
     pub directory: u64,
-    /// The size of its volume then.
+    /// The size of the volume when the snapshot was taken.
     pub bytes: u64,
     /// `None` until the cluster has the snapshot.
     pub instant: Option<u64>,
@@ -93,7 +93,7 @@ pub(super) struct SnapshotRecord {
 pub(super) struct Stored<T> {
     pub id: String,
     pub record: T,
-    /// 0: there is no such key yet.
+    /// The key's version number, or 0 if the key does not exist yet.
     number: u64,
 }
 
@@ -111,7 +111,7 @@ impl<T: DeserializeOwned> Stored<T> {
     }
 }
 
-/// The directory of the volumes, during one call.
+/// A handle to the directory of the volumes, used for one call.
 #[derive(Debug)]
 pub(super) struct Root {
     pub client: Client,
@@ -124,7 +124,7 @@ impl Root {
         format!("{}/{name}", self.path)
     }
 
-    /// What has the name of a volume now. A link is not followed.
+    /// Returns the inode that currently has the volume's name. Symlinks are not followed.
     pub async fn inode_of(&self, name: &Name) -> Result<Option<InodeId>> {
         Ok(unless_missing(self.directory.lookup(name.as_str()).await)?.map(|found| found.inode))
     }
@@ -133,7 +133,7 @@ impl Root {
         self.get(&name.volume_id()).await
     }
 
-    /// A volume that can be used.
+    /// Returns the volume if it is ready for use, and `NotFound` otherwise.
     pub async fn ready_volume(&self, name: &Name) -> Result<Stored<VolumeRecord>> {
         let ready = self.volume(name).await?.filter(|volume| volume.record.stage == Stage::Ready);
         ready.ok_or_else(|| CallError::not_found(&name.volume_id()))
@@ -156,7 +156,8 @@ impl Root {
         self.directory.key(id)?.get().await?.as_ref().map(Stored::read).transpose()
     }
 
-    /// One damaged record does not stop the work on all others.
+    /// Reads all records of one kind. Damaged records are skipped, so that they do not block work on the
+    /// others.
     async fn all<T: DeserializeOwned>(
         &self,
         name: fn(&str) -> Option<Name>,
@@ -191,7 +192,7 @@ pub(super) fn cluster_path(path: &str) -> Result<ClusterPath> {
 mod tests {
     use super::*;
 
-    /// Later versions must read these.
+    /// Golden records that later versions must be able to read.
     const VOLUME: &str = concat!(
         r#"{"stage":"ready","bytes":1024,"claim":{"parameters":{"mode":511,"uid":0,"gid":0,"files":null},"#,
         r#""content":{"snapshot":"snapshot:s"},"is_read_only":true},"origin":{"path":"/volumes/a","directory":7,"#,

@@ -1,6 +1,6 @@
-//! Stage Secrets, through the API of Kubernetes.
+//! Manages stage Secrets through the Kubernetes API.
 //!
-//! A login must not be in a volume's context, which everybody reads who may list PersistentVolumes. The
+//! A login must not be put in a volume's context, which anyone who may list PersistentVolumes can read. The
 //! kubelet reads the Secret, and passes it only to the call that stages the volume.
 
 use std::net::IpAddr;
@@ -18,13 +18,14 @@ use super::names::Name;
 use crate::volume::LOGIN;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// A Secret is the driver's if this label has the driver's name. No other is used or deleted.
+/// A Secret belongs to the driver if this label holds the driver's name. Other Secrets are never used or
+/// deleted.
 const OWNER_LABEL: &str = "app.kubernetes.io/managed-by";
 
 /// How the controller reaches Kubernetes.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct KubernetesArgs {
-    /// The address of the API of Kubernetes [default: the one that a pod has in its environment]
+    /// The address of the Kubernetes API [default: from the pod's environment]
     #[arg(long, value_name = "URL")]
     kubernetes_api: Option<String>,
 
@@ -32,12 +33,12 @@ pub(super) struct KubernetesArgs {
     #[arg(long, value_name = "DIR", default_value = "/var/run/secrets/kubernetes.io/serviceaccount")]
     service_account: PathBuf,
 
-    /// The namespace of the Secrets with the logins of volumes [default: that of the service account]
+    /// The namespace for the Secrets that hold volume logins [default: the service account's namespace]
     #[arg(long, value_name = "NAME")]
     secret_namespace: Option<String>,
 }
 
-/// Who has the name of a volume's Secret.
+/// The owner of the Secret with a volume's Secret name, if such a Secret exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     Nobody,
@@ -48,10 +49,10 @@ pub(super) enum Owner {
 #[derive(Debug)]
 pub(super) struct Secrets {
     http: reqwest::Client,
-    /// The Secrets of the namespace.
+    /// The URL of the namespace's Secrets.
     url: String,
     namespace: String,
-    /// It is read for each request, because the kubelet replaces it.
+    /// The token file. It is read for each request, because the kubelet replaces it.
     token_file: PathBuf,
     driver: String,
 }
@@ -76,7 +77,7 @@ impl Secrets {
             }
             _ => Vec::new(),
         };
-        // This fails only if the provider is there already.
+        // This fails only if a provider is already installed.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
             .user_agent(concat!("eggs-csi/", env!("CARGO_PKG_VERSION")))
@@ -165,7 +166,8 @@ fn api_of_pod() -> anyhow::Result<String> {
     Ok(if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") })
 }
 
-/// Tokens and logins travel without encryption only on this machine, as to `kubectl proxy`.
+/// Parses the API URL. Tokens and logins may be sent unencrypted only to this machine, for example to
+/// `kubectl proxy`.
 fn api_url(text: &str) -> anyhow::Result<Url> {
     let url = Url::parse(text).with_context(|| format!("{text:?} is not the address of an API"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);

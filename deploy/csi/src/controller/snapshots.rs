@@ -1,5 +1,5 @@
-//! The calls on snapshots. Each is a named snapshot of the cluster, here called a pin, which outlives its
-//! directory.
+//! The CSI snapshot calls. Each CSI snapshot is backed by a named cluster snapshot, here called a pin, which
+//! outlives its directory.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::records::{Root, SnapshotRecord, Stored, VolumeRecord};
 use super::{Controller, volumes};
 use crate::pb;
 
-/// What `eggsctl snapshot ls` shows.
+/// The creator name shown by `eggsctl snapshot ls`.
 const MAKER: &str = "eggs-csi";
 
 impl Controller {
@@ -46,7 +46,8 @@ impl Controller {
             match self.pin(&root, &name.snapshot_pin(), source, snapshot.record.directory).await {
                 Ok(instant) => snapshot.record.instant = Some(instant.0),
                 Err(error) if matches!(error.code, Code::Unavailable | Code::Aborted) => return Err(error),
-                // Kubernetes takes the snapshot as never made, and will not delete it.
+                // Clean up, because Kubernetes assumes that the snapshot was never created and will not
+                // delete it.
                 Err(error) => {
                     self.give_up_snapshot(&root, &name, snapshot).await.map_err(CallError::unfinished)?;
                     return Err(error);
@@ -58,8 +59,8 @@ impl Controller {
         Ok(pb::CreateSnapshotResponse { snapshot: describe(&snapshot) })
     }
 
-    /// Finds or makes a pin of the directory of the volume with the id `volume`, and returns its instant. A
-    /// volume that the sweeper may have begun to empty is not found.
+    /// Finds or creates a cluster snapshot of the directory of the volume with the ID `volume`, and returns
+    /// its instant. Fails with `NotFound` if the sweeper may have started to empty the volume.
     pub(super) async fn pin(&self, root: &Root, pin: &str, volume: &str, directory: u64) -> Result<Time> {
         if let Some(instant) = find_pin(root, pin, directory).await? {
             return Ok(instant);
@@ -97,7 +98,7 @@ impl Controller {
         Ok(pb::DeleteSnapshotResponse {})
     }
 
-    /// Leaves the snapshot to the sweeper, which removes it once no volume reads it.
+    /// Marks the snapshot as deleted. The sweeper removes it once no volume reads it.
     async fn give_up_snapshot(
         &self,
         root: &Root,
@@ -109,7 +110,8 @@ impl Controller {
         let saved = root.save(&mut snapshot).await;
         self.has_garbage.notify_one();
         match saved {
-            // A full disk of metadata takes no key, and deleting is the way to make room.
+            // A full metadata disk refuses the record update. Delete directly instead, since deleting is how
+            // space is freed.
             Err(error) if error.code == Code::ResourceExhausted => {
                 if root.volumes().await?.iter().any(|(_, volume)| volume.record.needs_snapshot(&snapshot.id))
                 {
@@ -159,7 +161,7 @@ async fn begin_snapshot(root: &Root, name: &Name, volume: &str) -> Result<Stored
     Ok(snapshot)
 }
 
-/// `None` if it is not made yet, or is deleted.
+/// Converts a record to a CSI snapshot. Returns `None` if the snapshot is not created yet, or is deleted.
 fn describe(Stored { id, record, .. }: &Stored<SnapshotRecord>) -> Option<pb::Snapshot> {
     let instant = Duration::from_nanos(record.instant.filter(|_| !record.is_deleted)?);
     let time =
@@ -187,7 +189,7 @@ pub(super) async fn remove_snapshot(root: &Root, name: &Name, snapshot: &Stored<
     Ok(())
 }
 
-/// Removes the pin that a clone of a volume may have.
+/// Removes the temporary cluster snapshot that a volume clone may have.
 pub(super) async fn remove_clone_pin(root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
     match &volume.origin {
         Some(origin) if origin.snapshot.is_none() => {

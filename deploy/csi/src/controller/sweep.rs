@@ -1,8 +1,8 @@
-//! The sweeper: removes what the records of deleted volumes and snapshots name, and then those records.
+//! The sweeper, which removes the resources of deleted volumes and snapshots, and then their records.
 //!
-//! It runs at every start, so a kill loses nothing. It removes a tree only if its top is the inode that the
-//! controller made, under the name that it gave. A directory that was moved or replaced stays, and so does
-//! whatever a link in a volume leads to.
+//! The sweeper runs at every start, so killing the controller loses nothing. It removes a tree only if the
+//! tree's top is the inode that the controller created, under the name that the controller gave it. A
+//! directory that was moved or replaced is kept, and so is anything that a symlink in a volume points to.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 impl Controller {
-    /// Never ends. While nothing is deleted, it asks the cluster nothing.
+    /// Runs the sweeper forever. It does not contact the cluster while there is nothing to delete.
     pub(super) async fn sweep(&self) {
         let mut pause = PAUSE_MIN;
         loop {
@@ -36,7 +36,7 @@ impl Controller {
         }
     }
 
-    /// Goes on after a failure, and returns the first one.
+    /// Runs one sweep. Continues after failures, and returns the first one.
     async fn sweep_once(&self) -> Result {
         let root = self.root().await?;
         // A deleted snapshot that no volume needs at this moment is never needed again.

@@ -1,4 +1,4 @@
-//! The calls on volumes that exist.
+//! The CSI calls on existing volumes.
 
 use std::collections::HashMap;
 
@@ -33,8 +33,8 @@ impl Controller {
         }
     }
 
-    /// Ends the volume's login, and leaves its files to the sweeper. CSI wants success for an id that is not
-    /// known, and so an existing directory simply stays.
+    /// Removes the volume's login, and leaves its files to the sweeper. CSI requires success for an unknown
+    /// ID, so a pre-existing directory is simply kept.
     pub(super) async fn delete_volume(
         &self,
         request: pb::DeleteVolumeRequest,
@@ -61,7 +61,8 @@ impl Controller {
             let _references = self.hold_references().await?;
             volume.record.stage = Stage::Deleted;
             match root.save(&mut volume).await {
-                // A full disk of metadata takes no key, and deleting is the way to make room.
+                // A full metadata disk refuses the record update. Delete directly instead, since deleting is
+                // how space is freed.
                 Err(error) if error.code == Code::ResourceExhausted => {
                     self.remove_volume(root, name, &volume).await?;
                 }
@@ -120,7 +121,7 @@ impl Controller {
             VolumeId::Existing(_) | VolumeId::Unknown => {
                 let source = Source::of(&request.volume_id, &request.volume_context);
                 let source = source.map_err(|_| CallError::not_found(&request.volume_id))?;
-                // A directory that is mounted from its past may be gone now.
+                // A directory that is mounted at a past time may no longer exist.
                 if source.at.is_none() {
                     existing_directory(&root, &source.path).await?;
                 }
@@ -185,8 +186,8 @@ pub(super) async fn set_limits(root: &Root, name: &Name, volume: &VolumeRecord) 
     Ok(())
 }
 
-/// Raises the limits that follow the size, of the directory that nodes mount. After an `eggsctl publish` that
-/// is not the one in the record.
+/// Raises the size-dependent limits of the directory that nodes mount. After an `eggsctl publish`, that
+/// directory differs from the one in the record.
 async fn raise_limits(root: &Root, name: &Name, volume: &VolumeRecord, bytes: u64) -> Result {
     if volume.is_view {
         return Ok(());
@@ -201,7 +202,8 @@ async fn raise_limits(root: &Root, name: &Name, volume: &VolumeRecord, bytes: u6
     Ok(root.client.set_limits(directory.inode(), limits).await?)
 }
 
-/// What a snapshot or a clone of the volume with this id would read, and the size of that volume.
+/// Returns the directory that a snapshot or clone of the volume with this ID would read, and the size of that
+/// volume.
 pub(super) async fn find_source(root: &Root, id: &str) -> Result<(Origin, u64)> {
     let origin = |path, directory: InodeId| Origin {
         path,
@@ -219,7 +221,8 @@ pub(super) async fn find_source(root: &Root, id: &str) -> Result<(Origin, u64)> 
         }
         VolumeId::Existing(path) => {
             let directory = existing_directory(root, &path).await?;
-            // A snapshot keeps the names on the directory's own path, but no links that lead there.
+            // Resolve the real path, because a snapshot preserves the names on the directory's own path but
+            // not symlinks that point to it.
             let real = String::from_utf8(root.client.real_path(&path).await?);
             let real =
                 real.map_err(|_| CallError::invalid(format!("{path} leads to a name that is not UTF-8")))?;

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 const PREFACE_BYTES: usize = 24;
 /// Length (3 bytes), type, flags and stream (4 bytes).
 const FRAME_HEAD_BYTES: usize = 9;
-/// The default of HTTP/2, which the server does not raise.
+/// The default maximum frame size of HTTP/2, which the server does not raise.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
@@ -23,7 +23,7 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 /// The index of `:authority` in the static table.
 const AUTHORITY: usize = 1;
-/// A string of one letter, without Huffman's code.
+/// A one-letter HPACK string, without Huffman coding.
 const REPLACEMENT: [u8; 2] = [1, b'x'];
 
 /// Copies what a client sends, frame by frame, until either side fails or ends.
@@ -52,7 +52,8 @@ pub(super) async fn copy(
     }
 }
 
-/// Replaces the authority in the payload of a frame with headers. What cannot be read is left to h2.
+/// Replaces the authority in the payload of a HEADERS frame. A payload that cannot be parsed is left
+/// unchanged for h2 to handle.
 fn mend(payload: &mut Vec<u8>, flags: u8) {
     let is_padded = flags & PADDED != 0;
     let padding = if is_padded { payload.first().copied().unwrap_or(0) } else { 0 };
@@ -64,25 +65,25 @@ fn mend(payload: &mut Vec<u8>, flags: u8) {
     }
 }
 
-/// A position in a block of HPACK.
+/// A cursor in an HPACK header block.
 struct Fields<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
 impl Fields<'_> {
-    /// Where the value of the authority is, with its length.
+    /// Returns the byte range of the authority's value, including its length prefix.
     fn authority(mut self) -> Option<std::ops::Range<usize>> {
         loop {
             let name = match *self.bytes.get(self.at)? {
-                // A whole field from a table.
+                // An indexed field: both name and value come from a table.
                 0x80.. => {
                     self.integer(7)?;
                     continue;
                 }
                 // A field that is added to the dynamic table.
                 0x40.. => self.integer(6)?,
-                // A new size of that table.
+                // A dynamic table size update.
                 0x20.. => {
                     self.integer(5)?;
                     continue;
@@ -106,14 +107,14 @@ impl Fields<'_> {
         Some(byte)
     }
 
-    /// An integer that begins in the lowest `bits` of a byte.
+    /// Reads an integer whose prefix is the lowest `bits` bits of the next byte.
     fn integer(&mut self, bits: u32) -> Option<usize> {
         let full = (1 << bits) - 1;
         let mut value = usize::from(self.byte()?) & full;
         if value < full {
             return Some(value);
         }
-        // Three more bytes count further than a frame is long.
+        // Three continuation bytes are enough for any length that fits in a frame.
         for shift in [0, 7, 14] {
             let byte = self.byte()?;
             value += usize::from(byte & 0x7f) << shift;
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn only_the_authority_is_replaced() {
-        // A size of the table, POST, http, a path, and a field with a new name.
+        // A table size update, POST, http, a path, and a field with a new name.
         let before = b"\x3f\xe1\x1f\x83\x86\x44\x02/a\x40\x01\x41\x01\x41";
         let after = b"\x5f\x03a/b";
         let long = [&[0x7f, 73][..], &[b'/'; 200]].concat();

@@ -1,4 +1,4 @@
-//! The client's end of a socket.
+//! A gRPC client for a Unix socket.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 
 use super::codec::BytesCodec;
 
-/// The longest wait for a reply. The kubelet waits as long.
+/// Timeout for a reply. It matches the kubelet's timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Calls the server at a socket. Each call has its own connection, so the server may restart between two.

@@ -1,7 +1,7 @@
-//! Calls of gRPC with one request and one reply, over a Unix socket.
+//! Unary gRPC calls over a Unix socket.
 //!
-//! The package with the messages of CSI has stubs only for an older tonic. So ours carries plain bytes here,
-//! and a call is named by its path, such as `/csi.v1.Identity/Probe`.
+//! The crate with the CSI messages has stubs only for an older version of tonic. This module therefore passes
+//! plain bytes through our tonic, and identifies a call by its path, such as `/csi.v1.Identity/Probe`.
 
 mod authority;
 mod caller;

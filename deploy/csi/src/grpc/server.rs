@@ -1,4 +1,4 @@
-//! The server's end of a socket.
+//! A gRPC server for a Unix socket.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,13 +26,13 @@ use super::codec::BytesCodec;
 
 /// The kubelet opens a connection for each call, and a node has a few hundred volumes at most.
 const CONNECTIONS_MAX: usize = 1024;
-/// Calls that run at once, including those whose callers have given up.
+/// Maximum number of concurrent calls, including those whose callers have given up.
 const CALLS_MAX: u32 = 1024;
 /// CSI limits strings to 128 bytes and maps to 4 KiB, but Secrets may be larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// The buffer between the socket and the parser of HTTP/2.
+/// Size of the buffer between the socket and the HTTP/2 parser.
 const PIPE_BYTES: usize = 16 << 10;
-/// How long running calls may delay the end. Their callers repeat those that are cut off.
+/// How long running calls may delay shutdown. Calls that are cut off are retried by their callers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure to accept, such as a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -50,8 +50,8 @@ impl fmt::Debug for Routes {
 }
 
 impl Routes {
-    /// Adds a call, such as `async fn stage(self: Arc<Self>, request: Q) -> Result<A, Status>`. It runs to
-    /// its end even if the caller gives up, so it must bound its own waits.
+    /// Adds a call handler, such as `async fn stage(self: Arc<Self>, request: Q) -> Result<A, Status>`. The
+    /// handler runs to completion even if the caller gives up, so it must bound its own waits.
     pub fn with<S, Q, A, F>(
         mut self,
         path: &'static str,
@@ -76,8 +76,8 @@ impl Routes {
     }
 }
 
-/// Listens at `path`, in place of a socket that an earlier process has left. Only the user and the group of
-/// this process may connect.
+/// Listens at `path`, replacing any stale socket left by an earlier process. Only this process's user and
+/// group may connect.
 pub fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     let context = || format!("cannot listen at {}", path.display());
     if let Some(folder) = path.parent() {
@@ -102,7 +102,7 @@ struct Server {
     calls: Arc<Semaphore>,
 }
 
-/// Answers calls until `stop`, and then gives those that run a few seconds.
+/// Serves calls until `stop` is cancelled, then gives running calls a few seconds to finish.
 pub async fn serve(listener: UnixListener, routes: Routes, stop: CancellationToken) {
     let server = Arc::new(Server { routes, calls: Arc::new(Semaphore::new(CALLS_MAX as usize)) });
     let mut connections = JoinSet::new();
@@ -131,7 +131,7 @@ impl Server {
         let mending = async move {
             let _ = authority::copy(from_client, &mut to_parser).await;
             let _ = to_parser.shutdown().await;
-            // The parser sees the end, and then ends the connection.
+            // Keep waiting. The parser sees the end of the stream and closes the connection.
             std::future::pending::<()>().await;
         };
         let service = hyper::service::service_fn(move |request| Arc::clone(&self).answer(request));
@@ -179,7 +179,7 @@ impl tonic::server::UnaryService<Bytes> for Call {
         };
         let path = self.path;
         let running = (self.handler)(request.into_inner());
-        // In a task of its own, a call is not dropped between two steps when its caller gives up.
+        // Run the call in its own task, so that it is not cancelled halfway when its caller gives up.
         let task = tokio::spawn(async move {
             let reply = running.await;
             drop(permit);
@@ -193,7 +193,7 @@ impl tonic::server::UnaryService<Bytes> for Call {
     }
 }
 
-/// Requests are never logged, because they may have logins.
+/// Logs the result of a call. Requests are never logged, because they may contain logins.
 fn log(call: &str, reply: &Result<Bytes, Status>) {
     match reply {
         Ok(_) => tracing::debug!(call, "answered"),

@@ -1,6 +1,7 @@
-//! The one exchange between the node plugin and the mounter. The plugin names a volume, and the mounter makes
-//! its mount agree with the record and says how far it is. Both messages carry the sender's descriptors of
-//! the connection with the kernel, so each process has them when the other one ends.
+//! The protocol between the node plugin and the mounter, which is a single request and reply. The plugin
+//! names a volume, and the mounter reconciles the mount with the volume's record and reports its status. Both
+//! messages carry the sender's descriptors for the kernel connection, so each process still has them if the
+//! other one exits.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -13,16 +14,17 @@ use tokio::net::UnixStream;
 
 use crate::node::state::{Folder, StateDir};
 
-/// Neither side waits for the cluster or a mount in an exchange.
+/// Timeout for one exchange. Neither side waits for the cluster or a mount during an exchange.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far the mounter is with a volume.
+/// The status of a volume's mount, as reported by the mounter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Progress {
-    /// No process serves it yet. This is why the last one has ended, if one has.
+    /// No process serves the volume yet. The string is the reason why the last process exited, if there was
+    /// one.
     Starting(String),
     Serving,
-    /// It was unstaged, and its process still stores what programs have written.
+    /// The volume was unstaged, and its process is still storing the data that programs have written.
     Storing,
     Gone,
     /// The mounter is about to exit.
@@ -39,7 +41,7 @@ pub(super) async fn receive(stream: &UnixStream) -> io::Result<(String, Vec<Owne
     stream.async_io(Interest::READABLE, || eggs_mount::receive(stream.as_fd())).await
 }
 
-/// The plugin's side. An error means that no mounter answers.
+/// Performs an exchange from the plugin's side. An error means that no mounter is responding.
 pub(crate) async fn exchange(
     state: &StateDir,
     folder: &Folder,
@@ -54,8 +56,8 @@ pub(crate) async fn exchange(
     let has_none = descriptors.is_empty();
     held.adopt(descriptors, &folder.mountpoint());
     let progress: Progress = serde_json::from_str(&answer)?;
-    // The mounter has given the connection up, for example because its flags have changed. While a copy
-    // lives, programs wait for ever, and no new mount can replace the old one.
+    // The mounter has dropped the connection, for example because the mount's flags changed. Drop our copy
+    // too: while any copy is open, programs wait forever and no new mount can replace the old one.
     if has_none && matches!(progress, Progress::Starting(_) | Progress::Serving) {
         held.let_go();
     }

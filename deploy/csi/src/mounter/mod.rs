@@ -1,8 +1,8 @@
-//! `eggs-csi mounter`: runs one mount process for each staged volume of this machine (ADR 0072).
+//! `eggs-csi mounter`: runs one mount process for each staged volume on this machine (ADR 0072).
 //!
-//! It starts a mount only when the node plugin names the volume, because the plugin may hold the connection
-//! of a former mounter. It never unmounts: on SIGTERM its processes store what programs have written, and
-//! later calls wait for the next mounter.
+//! The mounter starts a mount only when the node plugin names the volume, because the plugin may hold the
+//! connection of a previous mounter. It never unmounts. On SIGTERM its processes store the data that programs
+//! have written, and later filesystem calls wait for the next mounter.
 
 pub(crate) mod link;
 mod volume;
@@ -26,22 +26,22 @@ use self::link::{EXCHANGE_TIMEOUT, Progress};
 use self::volume::Volume;
 use crate::node::state::{Folder, StateArgs, StateDir};
 
-/// How long a process that was asked to end waits for the other one to take the connections.
+/// How long a process that is shutting down waits for the other one to take over the connections.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a mounter that starts or ends checks whether it can go on.
+/// How often a mounter that is starting or stopping checks whether it can proceed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     state: StateArgs,
-    /// The cache of all mounts, and where written data waits
+    /// The cache directory for all mounts, which also buffers written data
     #[arg(long, value_name = "DIR", default_value = "/var/cache/eggsfs")]
     cache_dir: PathBuf,
-    /// The size of that cache, for all volumes together [default: that of `eggsctl mount`]
+    /// The total cache size for all volumes [default: same as `eggsctl mount`]
     #[arg(long, value_name = "SIZE", value_parser = eggs_trees::sizes::typed)]
     cache_size: Option<u64>,
-    /// The program that mounts
+    /// The program used for mounting
     #[arg(long, value_name = "PROGRAM", default_value = "eggsctl")]
     eggsctl: PathBuf,
     /// A flag for every `eggsctl mount`, as in --mount-arg=--meta-ttl=5s. The mount options of a volume
@@ -60,7 +60,7 @@ struct Mounter {
 struct Running {
     volume: Arc<Volume>,
     task: JoinHandle<()>,
-    /// A plugin has got the connection, and knows that this mounter ends.
+    /// Whether a plugin has received the connection and knows that this mounter is exiting.
     is_handed_over: bool,
 }
 
@@ -90,7 +90,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the former mounter has ended.
+/// Acquires the mounter lock, waiting for the previous mounter to exit.
 async fn lock(state: &StateDir) -> io::Result<File> {
     let file = File::create(state.lock())?;
     loop {
@@ -130,9 +130,9 @@ impl Mounter {
 
     /// Starts or stops the mount of a volume, as its record demands.
     fn follow(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) -> Progress {
-        // A task that has ended because the mounter does still holds a connection.
+        // Keep tasks that finished because the mounter is stopping, since they still hold a connection.
         self.running.retain(|_, running| !running.task.is_finished() || self.stop.is_cancelled());
-        // A record that cannot be read is no reason to take a mount away.
+        // An unreadable record must not cause the mount to be removed.
         let is_staged = !matches!(folder.read(), Ok(None));
         let Some(Running { volume, .. }) = self.running.get(&folder.key) else {
             if !is_staged {

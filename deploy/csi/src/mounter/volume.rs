@@ -13,15 +13,15 @@ use parking_lot::Mutex;
 use super::Args;
 use crate::node::state::{Folder, Record};
 
-/// A process that does not report for this long is replaced. Calls wait as long for one that cannot reach the
-/// cluster.
+/// A mount process that does not report for this long is replaced. Filesystem calls wait equally long for a
+/// process that cannot reach the cluster.
 const GRACE: Duration = Duration::from_secs(60);
-/// Between attempts to mount.
+/// Delay between attempts to mount.
 const PAUSE: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: u64 = 16 << 10;
-/// The reason must fit into one message to the plugin.
+/// Maximum length of a failure reason, which must fit into one message to the plugin.
 const REASON_CHARS_MAX: usize = 400;
-/// How the line begins with which `eggsctl` fails.
+/// The prefix of the error line that `eggsctl` prints when it fails.
 const FAILURE: &str = "eggsctl: ";
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Volume {
         let (reader, log) = io::pipe()?;
         let id = record.id.clone();
         let reason = Arc::clone(&self.reason);
-        // It ends with the last process that has the pipe.
+        // The relay thread exits when the last process that has the pipe does.
         std::thread::Builder::new().name("eggs-log".to_owned()).spawn(move || relay(reader, &id, &reason))?;
         let command = |program: &Path| self.command(program, args, &record, &log);
         let status =
@@ -65,7 +65,7 @@ impl Volume {
         let mut command = Command::new(program);
         command.args(["mount", "--process=kept", "--allow-other"]);
         command.arg("--cache-dir").arg(&args.cache_dir);
-        // The size belongs to the directory, so all mounts share it.
+        // The cache size is a property of the cache directory, so all mounts share it.
         if !record.flags.iter().any(|flag| flag == "--no-cache") {
             command.args(args.cache_size.iter().map(|size| format!("--cache-size={size}")));
         }

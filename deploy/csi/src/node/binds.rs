@@ -13,19 +13,19 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
 use super::state::tolerate;
 
-/// The mount of a cluster at exactly this place.
+/// Returns the EggsFS mount at exactly this path, if any.
 pub(super) fn ours_at(place: &Path) -> io::Result<Option<Mounted>> {
     Ok(Mounted::at(place)?.filter(Mounted::is_ours))
 }
 
-/// Shows `source` at `target`, instead of any mount of a cluster that is there.
+/// Bind-mounts `source` at `target`, replacing any EggsFS mount there.
 pub(super) fn bind(source: &Mounted, target: &Path, is_read_only: bool) -> io::Result<()> {
     let tree = open_tree(
         CWD,
         &source.mountpoint,
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
     )?;
-    // If the mount has just gone, this is the empty directory below it.
+    // If the mount has just disappeared, this finds the empty directory underneath it.
     let found = statx(&tree, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
     if format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) != source.device() {
         return Err(io::Error::other("the mount of the volume has just ended"));
@@ -60,7 +60,7 @@ fn make_read_only(tree: &OwnedFd) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Detaches the mounts of clusters from a place. Programs that still use them can finish.
+/// Detaches all EggsFS mounts from a path. Programs that still use them can finish.
 pub(super) fn unbind(place: &Path) -> io::Result<()> {
     while ours_at(place)?.is_some() {
         unmount(place, true)?;

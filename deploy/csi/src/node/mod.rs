@@ -1,8 +1,9 @@
-//! `eggs-csi node`: answers the kubelet of this machine (ADR 0072).
+//! `eggs-csi node`: serves this machine's kubelet (ADR 0072).
 //!
-//! Staging writes a record, by which the [mounter](crate::mounter) mounts the volume in the state directory.
-//! The kubelet's staging path stays empty, so the kubelet never waits there for a cluster that is down.
-//! Publishing makes a bind mount. This process serves no mount, so pods do not notice its restart.
+//! Staging writes a record, which the [mounter](crate::mounter) uses to mount the volume in the state
+//! directory. The kubelet's staging path stays empty, so the kubelet never blocks there on a cluster that is
+//! down. Publishing creates a bind mount. This process serves no mounts itself, so pods do not notice when it
+//! restarts.
 
 mod binds;
 mod registration;
@@ -52,7 +53,7 @@ fn socket(text: &str) -> io::Result<PathBuf> {
 struct Node {
     id: String,
     state: StateDir,
-    /// By their keys: those that have a folder, or a call in progress.
+    /// The volumes that have a folder or a call in progress, by key.
     volumes: Mutex<BTreeMap<String, Arc<Volume>>>,
 }
 
@@ -89,7 +90,8 @@ fn routes(driver: &DriverArgs, node: &Arc<Node>) -> Routes {
         .with("/csi.v1.Node/NodeGetVolumeStats", node, Node::stats)
 }
 
-/// Without `VolumeMountGroup`, so that the kubelet gives all files to a pod's `fsGroup`.
+/// Returns the node capabilities. `VolumeMountGroup` is omitted, so that the kubelet assigns all files to a
+/// pod's `fsGroup`.
 fn capabilities() -> pb::NodeGetCapabilitiesResponse {
     let all = [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::VolumeCondition];
     let all = all.map(|kind| capability::Type::Rpc(capability::Rpc { r#type: kind.into() }));
@@ -109,7 +111,7 @@ impl Node {
         Arc::clone(volume.or_insert_with(|| Arc::new(Volume::new(self.state.clone(), folder))))
     }
 
-    /// The volumes that have a folder. Forgets the others.
+    /// Returns the volumes that have a folder, and drops the other, unused ones from the map.
     fn volumes(&self) -> io::Result<Vec<Arc<Volume>>> {
         let found = self.state.folders()?.into_iter().map(|folder| self.in_folder(folder)).collect();
         self.volumes.lock().retain(|_, volume| Arc::strong_count(volume) > 1 || volume.folder.exists());

@@ -1,4 +1,4 @@
-//! Tells the kubelet of this driver: the kubelet calls every socket that appears in its registration
+//! Registers this driver with the kubelet, which calls every socket that appears in its registration
 //! directory.
 
 use std::path::Path;
@@ -26,7 +26,7 @@ struct Outcome {
     error: String,
 }
 
-/// `endpoint`: the socket of the node service, as the kubelet sees it.
+/// Returns the registration routes. `endpoint` is the socket of the node service, as the kubelet sees it.
 pub(super) fn routes(driver: &str, endpoint: &Path) -> Routes {
     let info = Arc::new(PluginInfo {
         kind: "CSIPlugin".to_owned(),

@@ -1,4 +1,4 @@
-//! Checks what the kubelet asks for.
+//! Validates the kubelet's requests.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -10,16 +10,17 @@ use super::state::Record;
 use crate::pb;
 use crate::volume::{LOGIN, Source, Usage, WRITABLE, is_plain_path};
 
-/// Mount options that are flags of `eggsctl mount`. The others name files or ports of the mounter.
+/// Mount options that are passed to `eggsctl mount` as flags. Its other flags are excluded because they refer
+/// to the mounter's files or ports.
 const FLAGS: &str = "durable gid grace lock-ttl locks max-requests meta-ttl no-cache no-exec no-holds offline uid whole-files";
-/// Mount options that say what mounts do anyway.
+/// Mount options that are ignored because they describe the default behaviour.
 const IGNORED: &str = "defaults noatime nodev nodiratime nosuid relatime rw";
 
 pub(super) fn id(id: &str) -> Result<&str, Status> {
     if id.is_empty() { Err(Status::invalid_argument("the volume id is missing")) } else { Ok(id) }
 }
 
-/// A path as the table of mounts has it. What is mounted there is not touched.
+/// Normalises a path to the form used in the mount table, without accessing whatever is mounted there.
 pub(super) fn place(path: &str, what: &str) -> Result<PathBuf, Status> {
     let typed = Path::new(path);
     let is_plain = is_plain_path(path);
@@ -47,7 +48,7 @@ pub(super) fn group(usage: &Usage<'_>) -> Result<Option<u32>, Status> {
     Some(text).filter(|text| !text.is_empty()).map(|text| text.parse().map_err(wrong)).transpose()
 }
 
-/// The record of a volume that has no targets yet, and its login.
+/// Builds the record of a newly staged volume, without targets, and returns it with the volume's login.
 pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(Record, Login), Status> {
     let id = id(&request.volume_id)?.to_owned();
     let staging = place(&request.staging_target_path, "staging path")?;

@@ -1,8 +1,8 @@
-//! What a node knows of its staged volumes. The plugin writes it, and the mounter reads it.
+//! A node's on-disk state for its staged volumes. The plugin writes it, and the mounter reads it.
 //!
-//! `volumes/KEY` in the state directory has the record `volume.json`, the `login`, and the mountpoint
-//! `mount`. A folder without a record is what an interrupted call has left. The mounter may be older than the
-//! plugin, so records only gain optional fields.
+//! `volumes/KEY` in the state directory contains the record `volume.json`, the `login`, and the mountpoint
+//! `mount`. A folder without a record was left by an interrupted call. The mounter may be older than the
+//! plugin, so only optional fields may be added to records.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -18,8 +18,8 @@ const KEY_DIGITS: usize = 32;
 /// The flag that the plugin and the mounter share.
 #[derive(Debug, Clone, clap::Args)]
 pub struct StateArgs {
-    /// A directory of the machine for mounts, logins and records. The node plugin and the mounter need the
-    /// same one, with mounts propagated in both directions
+    /// A host directory for mounts, logins and records. The node plugin and the mounter must use the same
+    /// one, with bidirectional mount propagation
     #[arg(long, value_name = "DIR", default_value = "/var/lib/eggsfs-csi")]
     state_dir: PathBuf,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Record {
     pub id: String,
     pub staging: PathBuf,
     pub path: String,
-    /// For `eggsctl mount`.
+    /// Flags for `eggsctl mount`.
     pub flags: Vec<String>,
     pub is_read_only: bool,
     pub targets: BTreeMap<PathBuf, Target>,
@@ -51,7 +51,8 @@ pub(crate) struct Record {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
     pub is_read_only: bool,
-    /// Its mount died and was replaced. Containers that ran at that time still have the dead one.
+    /// Whether the target's mount died and was replaced. Containers that were running at that time still have
+    /// the dead mount.
     pub was_lost: bool,
 }
 
@@ -59,24 +60,24 @@ impl StateDir {
     pub fn open(args: &StateArgs) -> anyhow::Result<StateDir> {
         let open = || {
             DirBuilder::new().recursive(true).mode(0o700).create(args.state_dir.join("volumes"))?;
-            // The kubelet makes it readable for all.
+            // The kubelet creates the directory world-readable.
             fs::set_permissions(&args.state_dir, Permissions::from_mode(0o700))?;
             args.state_dir.canonicalize()
         };
         open().map(StateDir).with_context(|| format!("cannot use {}", args.state_dir.display()))
     }
 
-    /// Where the mounter listens.
+    /// Returns the path of the mounter's socket.
     pub fn socket(&self) -> PathBuf {
         self.0.join("mounter.sock")
     }
 
-    /// Locked while a mounter runs.
+    /// Returns the path of the file that is locked while a mounter runs.
     pub fn lock(&self) -> PathBuf {
         self.0.join("mounter.lock")
     }
 
-    /// An id may have any characters, so its hash names the folder.
+    /// Returns a volume's folder. An ID may contain any characters, so the folder is named after its hash.
     pub fn of_volume(&self, id: &str) -> Folder {
         self.folder(&blake3::hash(id.as_bytes()).to_hex()[..KEY_DIGITS])
     }
@@ -117,13 +118,13 @@ impl Folder {
         self.path.exists()
     }
 
-    /// Never looks into the mount.
+    /// Creates the folder and its mountpoint, without accessing the mount.
     pub fn create(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
         tolerate(fs::create_dir(self.mountpoint()), ErrorKind::AlreadyExists)
     }
 
-    /// `None`: the volume is not staged.
+    /// Reads the record, or returns `None` if the volume is not staged.
     pub fn read(&self) -> io::Result<Option<Record>> {
         match fs::read(self.record()) {
             Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
@@ -139,7 +140,7 @@ impl Folder {
         fs::rename(self.new_record(), self.record())
     }
 
-    /// From now on the volume is not staged.
+    /// Deletes the record, which marks the volume as not staged.
     pub fn forget(&self) -> io::Result<()> {
         tolerate(fs::remove_file(self.record()), ErrorKind::NotFound)
     }
@@ -158,7 +159,7 @@ impl Folder {
     }
 }
 
-/// Success, if the error says that the work was done before.
+/// Treats an error of kind `done` as success, because it means that the work was already done.
 pub(crate) fn tolerate(result: io::Result<()>, done: ErrorKind) -> io::Result<()> {
     result.or_else(|error| if error.kind() == done { Ok(()) } else { Err(error) })
 }

@@ -1,4 +1,4 @@
-//! How full a volume is, and whether pods can use it.
+//! Reports a volume's usage, and whether pods can use it.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub(super) async fn of(volume: &Volume, place: &Path) -> Result<pb::NodeGetVolum
     let abnormal = problem.is_some();
     let condition =
         pb::VolumeCondition { abnormal, message: problem.unwrap_or_else(|| "mounted".to_owned()) };
-    // The kubelet discards an answer without a usage, and the condition with it.
+    // The kubelet discards a reply without usage, including its condition.
     let usage = space.map_or_else(|_| vec![usage(Unit::Bytes, 0, 0, 0)], |space| usages(&space));
     Ok(pb::NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
 }
@@ -33,7 +33,7 @@ fn usages(space: &StatVfs) -> Vec<pb::VolumeUsage> {
     let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
     let mut all =
         vec![usage(Unit::Bytes, bytes(space.f_blocks), bytes(space.f_bfree), bytes(space.f_bavail))];
-    // Files are counted only under a quota of files.
+    // Files are counted only if there is a quota on their number.
     if space.f_files > 0 {
         all.push(usage(Unit::Inodes, space.f_files, space.f_ffree, space.f_ffree));
     }

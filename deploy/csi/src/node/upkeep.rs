@@ -1,5 +1,5 @@
-//! What the plugin does without being called: it exchanges connections with the mounter, replaces dead bind
-//! mounts, and removes what interrupted calls or a boot have left.
+//! The plugin's background maintenance. It exchanges connections with the mounter, replaces dead bind mounts,
+//! and cleans up after interrupted calls or a reboot.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -17,12 +17,12 @@ use super::{Node, binds};
 use crate::mounter::HANDOVER_TIMEOUT;
 use crate::mounter::link::Progress;
 
-/// A new mounter waits at most this long for its connections.
+/// Interval between rounds. A new mounter waits at most this long for its connections.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// When no mounter has answered for this long, the calls of programs fail instead of waiting.
+/// When no mounter has responded for this long, programs' filesystem calls fail instead of waiting.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
-/// Runs until `stop` is cancelled and a mounter that stays has all connections.
+/// Runs until `stop` is cancelled and all connections are held by a mounter that is not exiting.
 pub(super) async fn run(node: &Node, stop: &CancellationToken) {
     let mut repairs = JoinSet::new();
     let mut handed_at = Instant::now();
@@ -52,7 +52,7 @@ pub(super) async fn run(node: &Node, stop: &CancellationToken) {
     }
 }
 
-/// Returns the volumes whose connections would end with this process.
+/// Runs one maintenance round. Returns the volumes whose connections would be lost if this process exited.
 async fn round(node: &Node, repairs: &mut JoinSet<()>) -> io::Result<Vec<Arc<Volume>>> {
     let volumes = node.volumes()?;
     let table = if volumes.is_empty() { Vec::new() } else { Mounted::all()? };
@@ -64,7 +64,7 @@ async fn round(node: &Node, repairs: &mut JoinSet<()>) -> io::Result<Vec<Arc<Vol
             only_here.push(Arc::clone(&volume));
         }
         if needs_repair(&volume, &table, is_served) {
-            // A repair may wait, and the exchanges must not.
+            // Repair in a separate task, because a repair may block and the exchanges must not.
             repairs.spawn(async move {
                 if let Err(error) = repair(&volume).await {
                     tracing::warn!(
@@ -83,7 +83,7 @@ fn device_at<'a>(table: &'a [Mounted], place: &Path) -> Option<&'a str> {
     table.iter().rfind(|mounted| mounted.mountpoint == place).map(Mounted::device)
 }
 
-/// For places that have no mount.
+/// Returns whether a path does not exist. Use this only for paths without a mount.
 fn is_missing(place: &Path) -> bool {
     place.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
@@ -97,7 +97,7 @@ fn needs_repair(volume: &Volume, table: &[Mounted], is_served: bool) -> bool {
     })
 }
 
-/// Does nothing while a call works on the volume.
+/// Repairs a volume's mounts. Does nothing while a call is working on the volume.
 async fn repair(volume: &Volume) -> Result<(), Status> {
     let Ok(_turn) = volume.turn.try_lock() else { return Ok(()) };
     let Some(mut record) = volume.record()? else { return volume.dismantle().await };
@@ -116,7 +116,7 @@ async fn repair(volume: &Volume) -> Result<(), Status> {
     for (place, target) in &mut record.targets {
         let found = device_at(&table, place);
         if found != Some(mount.device()) {
-            // After a boot there is no mount, and no container that has a dead one.
+            // After a reboot the target is not mounted, and no container can have a dead mount.
             target.was_lost = found.is_some();
             wrong.push((place.clone(), target.is_read_only));
         }

@@ -1,5 +1,5 @@
-//! One volume on this node: what staging and publishing do. Every step can be repeated, and a call that was
-//! killed halfway is finished by its repetition or by the [upkeep](super::upkeep).
+//! Staging and publishing of one volume on this node. Every step is idempotent, and an interrupted call is
+//! completed by its retry or by the [background maintenance](super::upkeep).
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -19,12 +19,13 @@ use super::binds;
 use super::state::{Folder, Record, StateDir, Target};
 use crate::mounter::link::{self, Progress};
 
-/// How long a call waits for the mounter, for the mount, or for another call. The kubelet then repeats it.
+/// How long a call waits for the mounter, for the mount, or for another call. The kubelet then retries the
+/// call.
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Threads that may wait for one mount.
+/// Maximum number of threads that may block on one mount.
 const VISITS_MAX: usize = 4;
-/// Reading, writing and searching for the group, and setgid.
+/// Mode bits for group read, write and search, plus setgid.
 const FOR_GROUP: u32 = 0o2070;
 
 #[derive(Debug)]
@@ -37,7 +38,8 @@ pub(super) struct Volume {
     visits: Arc<Semaphore>,
 }
 
-/// The kubelet counts this code as "may have happened", and so cleans up after the call.
+/// Converts an I/O error to `Unavailable`. The kubelet treats this code as "may have happened", and so cleans
+/// up after the call.
 fn failed(error: io::Error) -> Status {
     Status::unavailable(error.to_string())
 }
@@ -49,7 +51,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(|error| failed(error.into()))?.map_err(failed)
 }
 
-/// Why programs cannot use a volume, if they cannot.
+/// Returns the reason why programs cannot use a volume, or `None` if they can.
 pub(super) fn obstacle(progress: &io::Result<Progress>) -> Option<String> {
     Some(match progress {
         Ok(Progress::Serving) => return None,
@@ -167,8 +169,8 @@ impl Volume {
         self.dismantle().await
     }
 
-    /// Ends the mount, and removes the folder. If the cluster is down, the mount's process goes on storing in
-    /// the background.
+    /// Stops the mount and removes the folder. If the cluster is down, the mount process keeps storing data
+    /// in the background.
     pub async fn dismantle(&self) -> Result<(), Status> {
         self.folder.forget().map_err(failed)?;
         self.held.let_go();
@@ -224,8 +226,8 @@ impl Volume {
         self.write(record).await
     }
 
-    /// Lets a group write to the top directory. What is made below it inherits the group, so nothing walks
-    /// the tree.
+    /// Gives a group write access to the top directory. Files created below it inherit the group, so the tree
+    /// does not have to be walked.
     async fn give_to(&self, group: u32) -> Result<(), Status> {
         let give = move |top: &Path| {
             let found = fs::metadata(top)?;
@@ -250,8 +252,8 @@ impl Volume {
 
     pub async fn unpublish(&self, target: PathBuf) -> Result<(), Status> {
         let _turn = self.take_turn().await?;
-        // First, so that the upkeep does not mount it again. If the disk is full, it forgets the target when
-        // that is gone.
+        // Update the record first, so that background maintenance does not remount the target. If the disk is
+        // full, maintenance drops the target from the record once the target is gone.
         if let Ok(Some(mut record)) = self.record()
             && record.targets.remove(&target).is_some()
             && let Err(error) = self.write(record).await

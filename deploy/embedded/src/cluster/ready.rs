@@ -1,4 +1,4 @@
-//! Waits until a cluster that has started serves in all of its parts.
+//! Waits until all parts of a started cluster are serving.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,13 @@ use crate::error::StartError;
 use crate::grown::is_grown;
 use crate::host::RunningHost;
 
-/// Between two looks at whether the shards are checked, which may take minutes.
+/// Interval for polling whether the shards have been checked, which may take minutes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest pause between two checks for readiness.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// How long a start waits for hosts in other processes.
 const OTHERS_MAX: Duration = Duration::from_secs(10);
-/// Each shard, the coordinator, the registry.
+/// The number of replicated groups: one per shard, plus the coordinator and the registry.
 const GROUPS: usize = SHARDS as usize + 2;
 
 impl Cluster {
@@ -28,16 +28,17 @@ impl Cluster {
         self.hosts.iter().flatten().map(RunningHost::unchecked).sum()
     }
 
-    /// For people: what was missing when [`Cluster::ready`] stopped waiting for hosts in other processes.
+    /// Returns a human-readable description of what was missing when [`Cluster::ready`] stopped waiting for
+    /// hosts in other processes.
     pub fn awaited(&self) -> Option<&str> {
         self.awaited.as_deref()
     }
 
-    /// Waits until the shards are checked, however long that takes, and everything serves. It can be
-    /// cancelled and called again.
+    /// Waits until the shards are checked, however long that takes, and everything is serving. The future can
+    /// be cancelled and the method called again.
     ///
     /// # Errors
-    /// If a part of the cluster ends, or is not there in time.
+    /// Fails if a part of the cluster stops, or is not ready in time.
     pub fn ready(&mut self) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
             while self.unchecked() > 0 {
@@ -61,11 +62,11 @@ impl Cluster {
         })
     }
 
-    /// Brings all shards to the cluster's level. New shards begin at level 0, where they keep no past and
-    /// refuse later features.
+    /// Raises all shards to the cluster's protocol level. New shards start at level 0, where they keep no
+    /// history and refuse later features.
     ///
     /// A shard misses a pass if its leader changes meanwhile, so this repeats until some replica of each
-    /// shard has the level.
+    /// shard has reached the level.
     async fn raise_levels(&self) {
         let began = Instant::now();
         loop {
@@ -79,8 +80,8 @@ impl Cluster {
         }
     }
 
-    /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was
-    /// opened.
+    /// Waits until shuckle reports that every group has a leader and all its replicas, and knows every disk
+    /// that was opened.
     async fn wait_until_ready(&mut self, limit: Duration) -> Result<(), StartError> {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
@@ -142,7 +143,7 @@ fn progress(map: &pb::ClusterMapReply) -> usize {
     stores + map.block_services.len() + map.groups.iter().map(of_group).sum::<usize>()
 }
 
-/// What is not there yet, in words.
+/// Describes what is still missing, or returns `None` if the cluster is ready.
 fn missing(map: &pb::ClusterMapReply, disks: usize, buckets: &[String]) -> Option<String> {
     let ready = |place: &&pb::GroupPlace| {
         let has = |store| place.voters.contains(store);

@@ -1,4 +1,4 @@
-//! The rules for named disks, on made-up file systems.
+//! Tests of the rules for named disks, on simulated file systems.
 
 use eggs_blockd::DiskOwner;
 
@@ -7,7 +7,7 @@ use crate::manifest::{Manifest, NamedRow};
 
 const OURS: ClusterId = ClusterId([1; 16]);
 
-/// A file system is mounted at `path`.
+/// Returns a site with a file system mounted at `path`.
 fn site(path: &str, found: Found) -> Site {
     Site { path: path.into(), real: path.into(), mount: path.to_owned(), is_writable: true, found }
 }
@@ -49,7 +49,7 @@ fn manifest() -> Manifest {
     Manifest::new(1, 2).with_named(vec![row(0, "/a"), row(1, "/b")], false)
 }
 
-/// The named places in words, or the refusal.
+/// Applies the naming rules, and returns the resulting slots as text, or the error message.
 fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockServiceId]) -> String {
     let mut layout = Layout::remembered(Path::new("/data"), manifest);
     let given = given.iter().map(|site| Given { site: site.clone(), class: None }).collect::<Vec<_>>();

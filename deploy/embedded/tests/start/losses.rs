@@ -56,7 +56,7 @@ async fn no_lost_file_or_host_stops_three_replicas() {
     let cluster = Cluster::start_with(config(&data, Some(3)), more).await.unwrap();
     cluster.client().connect().await.unwrap().mkdir_all("/kept").await.unwrap();
     cluster.stop().await;
-    // As a cluster of an earlier version, which has no copies.
+    // Simulate a cluster from an earlier version, which has no copies.
     for host in 1..=3 {
         fs::remove_dir_all(data.join(format!("host-{host}/copies"))).unwrap();
     }
@@ -80,8 +80,8 @@ async fn no_lost_file_or_host_stops_three_replicas() {
     let error = Cluster::start(config(&data, None)).await.unwrap_err().to_string();
     assert!(error.contains("64 hexadecimal digits") && read("secret") == mistaken.as_bytes(), "{error}");
 
-    // A secret that people have replaced stays, and the cluster stays closed. Then it is the one that comes
-    // back.
+    // A secret that the user has replaced is kept, and the cluster stays closed. From then on the new secret
+    // is the one that is restored.
     let new = "07".repeat(32);
     fs::write(data.join("secret"), &new).unwrap();
     start_and_stop(&data, "a new secret").await;

@@ -95,7 +95,7 @@ async fn three_hosts_start_stop_and_keep_their_number() {
     let log = directory.path().join("log");
     tracing_subscriber::fmt().with_writer(fs::File::create(&log).unwrap()).init();
     cluster.stop().await;
-    // All requests end before their ports stop waiting for them.
+    // All requests must finish before the servers' shutdown timeout.
     let logged = fs::read_to_string(log).unwrap();
     assert!(!logged.contains("requests did not finish in time"), "{logged}");
     for replicas in [1, 5] {

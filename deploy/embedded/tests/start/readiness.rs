@@ -1,4 +1,4 @@
-//! `/readyz` of hosts that all start at once, for the first time and again.
+//! Tests `/readyz` when all hosts start together, both initially and after a full restart.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

@@ -1,5 +1,5 @@
-//! Draining and removing hosts and disks. Each action says its effect first, which it finds by changing a
-//! copy of the map.
+//! Draining and removing hosts and disks. Each action can be previewed, and its effect is computed by
+//! applying it to a copy of the map.
 
 use axum::Json;
 use axum::routing::{get, post};
@@ -45,7 +45,7 @@ pub(super) struct Action {
 struct Order {
     #[serde(flatten)]
     action: Action,
-    /// The warning that the caller has seen. It does not cover one that has arisen since.
+    /// The warning that the caller has accepted. A warning that has appeared since is not covered.
     accepted_warning: Option<String>,
 }
 
@@ -60,7 +60,7 @@ struct Effect {
 }
 
 impl Verb {
-    /// The flags that it sets and clears on a disk.
+    /// Returns the flags that the action sets and clears on a disk.
     fn flags(self) -> (u32, u32) {
         match self {
             Verb::DrainHost => (flags::NO_WRITE, 0),
@@ -131,7 +131,8 @@ fn effect(
     if matches!(verb, Verb::DrainDisk | Verb::RemoveDisk) {
         let disk = disk(map, target)?;
         if !has_room(&after, policies, disk) {
-            // The words have no size, because they must stay the same until the caller has accepted them.
+            // The warning mentions no size, because its text must stay the same until the caller has accepted
+            // it.
             effect.warn("The other disks have too little room for its blocks.");
         }
         if let Some(words) = eggs_report::stranded_files(&after, disk) {
@@ -164,7 +165,7 @@ fn writable(map: &ClusterMapReply, pool: DiskPool) -> impl Iterator<Item = &Bloc
     disks.filter(|info| flags::writable(info.flags) && !info.read_only)
 }
 
-/// Whether the disks that may take the blocks of `disk` have as many bytes free.
+/// Returns whether the disks that may take the blocks of `disk` have enough free space for them.
 fn has_room(after: &ClusterMapReply, policies: &Policies, disk: &BlockServiceInfo) -> bool {
     let class = disk.storage_class;
     let pool = policy::fitting(policies)

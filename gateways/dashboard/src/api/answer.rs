@@ -1,7 +1,8 @@
-//! The answer at the top of the page: whether the files are safe, and what the cluster can lose.
+//! The summary at the top of the page: whether the files are safe, and which failures the cluster can
+//! survive.
 //!
-//! It comes from the map of the registry in this process, so there is an answer also while no client can
-//! connect.
+//! The summary is computed from the map of the registry in this process, so it is available even while no
+//! client can connect.
 
 mod problems;
 
@@ -31,9 +32,9 @@ use crate::caller::{Caller, Who};
 use crate::error::{Code, Result};
 use crate::{Shared, text};
 
-/// All callers get the same answer for this long, so many open pages cost no more than one.
+/// How long the summary is cached for all callers, so that many open pages cost no more than one.
 const FRESH_FOR: Duration = Duration::from_millis(500);
-/// The answer waits this long for the shard of the root, and then uses what that has said before.
+/// How long to wait for the root's shard before falling back to its previous reply.
 const ROOT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -45,7 +46,7 @@ struct Last {
     root: Option<Root>,
 }
 
-/// What a client has found out.
+/// The parts of the summary that have to be fetched through a client.
 #[derive(Debug)]
 struct Root {
     policies: Policies,
@@ -58,7 +59,7 @@ struct Root {
 #[serde(rename_all = "snake_case")]
 enum Verdict {
     Safe,
-    /// Nothing is wrong, but the cluster does not survive the loss of every host or device.
+    /// The cluster is healthy, but would not survive the loss of every single host or device.
     #[serde(rename = "safe")]
     Readable,
     Attention,
@@ -118,8 +119,8 @@ async fn root(state: &Shared, who: Who) -> Result<Root> {
     Ok(Root { policies: caller.client.policies("/").await?.effective, is_empty, began })
 }
 
-/// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a device
-/// to spare for each of them.
+/// Returns the verdict, with a headline and a detail sentence. Files are called safe only if the safety model
+/// has a host and a device to spare for each of them.
 fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Verdict, String, String) {
     let safety = Safety::of(map);
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
@@ -148,7 +149,7 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
         let can_lose = format!("you can lose {safety}");
         let has_problems = !found.iter().all(Finding::is_note);
         match safety.spare {
-            // This lasts for seconds after each change of the disks.
+            // This state lasts for a few seconds after each change to the disks.
             Err(Unknown::Shards(shards)) => {
                 let detail = format!("{} still counting", count(shards.into(), "shard is", "shards are"));
                 (Verdict::Unknown, "checking what you can lose".to_owned(), detail)

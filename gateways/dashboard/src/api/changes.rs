@@ -1,5 +1,5 @@
-//! Changes of names: new directories, moving, deleting, and restoring. What they remove or replace stays in
-//! the past.
+//! Namespace changes: creating directories, moving, deleting and restoring. Anything they remove or replace
+//! remains in the history.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ use crate::caller::{Caller, Who};
 use crate::error::{Code, Error, Result};
 use crate::text::{Instant, Path};
 
-/// Operations on trees that run at a time. Others wait.
+/// Maximum number of concurrent tree operations. Further ones wait.
 const RUNNING_MAX: usize = 4;
-/// The refusals that an answer names.
+/// Maximum number of refusals listed in a response.
 const REFUSALS_MAX: usize = 20;
-/// The moves of one request.
+/// Maximum number of moves in one request.
 const MOVES_MAX: usize = 100;
 
 #[derive(Debug)]
@@ -42,7 +42,8 @@ impl Default for Running {
 }
 
 impl Running {
-    /// Runs `work` in a task of its own, so that a browser that closes its tab leaves no tree half done.
+    /// Runs `work` in its own task, so that closing the browser tab does not leave a tree operation half
+    /// done.
     async fn finish<T: Send + 'static>(
         &self,
         (who, secret): (Who, Secret),
@@ -99,7 +100,7 @@ struct Restore {
     replace: bool,
 }
 
-/// The first refusals of an operation on a tree.
+/// The first refusals that occurred during a tree operation.
 #[derive(Clone, Default)]
 struct Refusals(Arc<Mutex<Vec<eggs_trees::Error>>>);
 
@@ -115,7 +116,7 @@ impl Refusals {
         })
     }
 
-    /// The first refusal says more than the error at the end.
+    /// Returns the first refusal if there was one, because it is more informative than the final `error`.
     fn or(&self, error: impl Into<eggs_trees::Error>) -> Error {
         self.0.lock().first().cloned().unwrap_or_else(|| error.into()).into()
     }
@@ -152,7 +153,7 @@ async fn move_all(
                 Ok(()) => {
                     notes.extend(Internal(&caller.client).exposure_notes(to.0.as_bytes(), &before).await);
                 }
-                // Each further move would wait as long.
+                // Stop here, because each further move would wait just as long.
                 Err(error) if error.code == Code::Unavailable => return Err(error),
                 Err(error) => {
                     refused.push(json!({ "path": from, "error": error.message, "code": error.code }));
@@ -234,25 +235,25 @@ async fn restore(
     state.api.trees.finish(sender, work).await
 }
 
-/// The path itself, if its directory is another one than at `at`. Without a target, the name would return to
-/// the earlier directory, wherever that is now.
+/// Returns `path` as an explicit restore target if its parent is now a different directory than at `at`.
+/// Otherwise the name would be restored into the earlier directory, wherever that is now.
 async fn target(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<ClusterPath>> {
     if at.is_unset() || path.is_root() {
         return Ok(None);
     }
     let then = client.resolve_at(path, at).await?;
-    // What was moved into the new directory has its path already.
+    // An inode that was moved into the new directory is already at this path.
     let is_there = client.resolve(path).await.is_ok_and(|now| now == then.inode);
     let is_same = is_there || client.directory(path.parent()).await?.inode() == then.directory;
     Ok((!is_same).then(|| path.clone()))
 }
 
-/// Brings back the deleted directories above a path, without their other contents, and counts them.
+/// Restores the deleted ancestors of a path, without their other contents, and returns their number.
 async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Result<u64> {
     if at.is_unset() || path.is_root() {
         return Ok(0);
     }
-    // Nothing is changed for a path that did not exist.
+    // Fail before changing anything if the path did not exist at that time.
     client.at(at).resolve(path).await?;
     let mut above = ClusterPath::root();
     let mut restored = 0;
@@ -267,8 +268,9 @@ async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Resul
     Ok(restored)
 }
 
-/// The instant to restore; unset is the last removal. A listing gives a deleted directory the instant just
-/// before its death. It was empty then, so the caller means the directory as it was before its removal began.
+/// Returns the instant to restore from, where an unset time means the last removal. A listing gives a deleted
+/// directory the instant just before its deletion. The directory was empty by then, so the caller really
+/// means its state before the removal began.
 async fn whole_at(client: &Client, path: &ClusterPath, at: Time) -> Result<Time> {
     if at.is_unset() || path.is_root() || !client.at(at).resolve(path).await?.is_directory() {
         return Ok(at);

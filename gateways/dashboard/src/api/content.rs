@@ -1,8 +1,8 @@
-//! The bytes of files: downloads, previews and uploads, of any size and with bounded memory.
+//! File contents: downloads, previews and uploads, of any size and with bounded memory.
 //!
-//! What a file claims to be never decides how a browser treats it (DB-4). It is an attachment, or on request
-//! plain text or an image of a format without scripts. `caller::guard` adds the headers that forbid the
-//! browser to guess otherwise.
+//! A file's claimed type never determines how a browser treats it (DB-4). A file is served as an attachment
+//! or, on request, as plain text or as an image in a format that cannot contain scripts. `caller::guard` adds
+//! the headers that stop the browser from guessing another type.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +28,9 @@ use crate::caller::Caller;
 use crate::error::{Code, Error, Result};
 use crate::text::{Instant, Path};
 
-/// What all downloads read from the cluster at a time.
+/// Total amount of data that all downloads may read from the cluster at a time.
 const DOWNLOADS_MIB: u32 = 64;
-/// What all large uploads hold together, and all small ones. Others wait.
+/// Memory budgets for all large uploads together, and for all small ones. Further uploads wait.
 const LARGE_UPLOADS_MIB: usize = 512;
 const SMALL_UPLOADS_MIB: u32 = 64;
 /// An upload of at most this length is small.
@@ -38,10 +38,11 @@ const SMALL_UPLOAD_BYTES: u64 = 8 << 20;
 /// How long an upload waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The images that browsers show, and that cannot hold scripts.
+/// Image types that browsers display, and that cannot contain scripts.
 const IMAGES: [&str; 5] = ["image/png", "image/jpeg", "image/gif", "image/webp", "image/avif"];
 
-/// A budget serves its callers in order. With only one, a large upload that waits would hold up all others.
+/// Memory budgets for transfers. A budget serves its callers in order, so with a single one, a waiting large
+/// upload would block all others.
 #[derive(Debug)]
 pub(super) struct Transfers {
     pub downloads: Budget,
@@ -92,7 +93,7 @@ fn image_type(name: &[u8]) -> Option<&'static str> {
     Some(media_type::of_name(name)).filter(|kind| IMAGES.contains(kind))
 }
 
-/// How the page can show a file of this name.
+/// Returns the kind of preview that the page can show for a file with this name.
 pub(super) fn preview(name: &[u8]) -> Option<&'static str> {
     let is_text = || media_type::is_text(media_type::of_name(name)) || name.ends_with(b".ts");
     image_type(name).map(|_| "image").or_else(|| is_text().then_some("text"))
@@ -109,8 +110,8 @@ async fn download(
     send_file(&state, file, path.name().unwrap_or_default(), inline, &request, check).await
 }
 
-/// The answer with a file, or with the range of it that `request` asks for. `check` ends the chunks when the
-/// caller loses its right to them.
+/// Builds the response for a file, or for the range of it that `request` asks for. `check` ends the stream of
+/// chunks when the caller loses access.
 pub(crate) async fn send_file(
     state: &Shared,
     file: FileReader,
@@ -121,7 +122,7 @@ pub(crate) async fn send_file(
 ) -> Result<Response> {
     let Selection { range, status, headers } = match Selection::of(&file, request) {
         Ok(selection) => selection,
-        // A preview asks for the beginning of a file, also if that is empty.
+        // A preview requests the beginning of a file even if the file is empty.
         Err(_) if file.size() == 0 => Selection::whole(&file),
         Err(Unsatisfiable { headers }) => {
             let refusal = Code::Invalid.with("the range is beyond the file");
@@ -147,7 +148,8 @@ pub(crate) fn disposition(manner: &str, name: &[u8]) -> String {
     format!("{manner}; filename*=UTF-8''{}", percent_encode(name.as_bytes(), NON_ALPHANUMERIC))
 }
 
-/// Ends a download without a login when the cluster closes. The body outlives the guard of its request.
+/// Aborts an anonymous download when the cluster is closed. This needs its own check, because the body
+/// outlives the request's guard.
 pub(super) fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -> Chunks<Error> {
     let checked = stream::try_unfold((chunks, state, caller), |(mut chunks, state, caller)| async move {
         let next = caller.who.while_let_in(&state.secret, chunks.next()).await?;
@@ -157,8 +159,8 @@ pub(super) fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -
     checked.boxed()
 }
 
-/// The owner of a new entry: that of the user, or else that of the nearest directory above, because mounts
-/// could not change what root owns.
+/// Returns the owner for a new entry: the user's own uid and gid, or else the owner of the nearest existing
+/// ancestor. Defaulting to root would leave the entry unchangeable through mounts.
 pub(super) async fn new_owner(caller: &Caller, path: &Path) -> Result<(u32, u32)> {
     if let Some(owner) = caller.who.owner() {
         return Ok(owner);
@@ -174,13 +176,13 @@ pub(super) async fn new_owner(caller: &Caller, path: &Path) -> Result<(u32, u32)
     Ok((found.uid, found.gid))
 }
 
-/// A file that is replaced keeps its owner.
+/// Prepares a new entry with the right owner. A file that is replaced keeps its owner.
 pub(super) async fn new_entry<'a>(caller: &'a Caller, path: &Path) -> Result<NewEntry<'a>> {
     let (uid, gid) = new_owner(caller, path).await?;
     Ok(caller.client.make(&path.0).owner(uid, gid).inherit())
 }
 
-/// The file gets its name only if the whole body has come.
+/// Stores an uploaded file. It is published only after the whole body has arrived.
 async fn upload(
     State(state): State<Arc<Shared>>,
     caller: Caller,
@@ -191,7 +193,7 @@ async fn upload(
     if request.headers().contains_key(header::CONTENT_RANGE) || path.0.means_directory() {
         return Err(Code::Invalid.with("PUT stores one whole file"));
     }
-    // Otherwise this refusal would come after the last byte.
+    // Check early, because otherwise the upload would be refused only after its last byte.
     if !replace && caller.client.resolve(&path.0).await.is_ok() {
         return Err(Code::Exists.with(format_args!("file exists: {}", path.0)));
     }

@@ -1,4 +1,4 @@
-//! What has changed below a directory between two instants.
+//! Lists the changes below a directory between two instants.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use crate::text::{Instant, Name, Path};
 
 const LIMIT: usize = 500;
 const LIMIT_MAX: usize = 5000;
-/// The login behind a change costs requests of its own, so only the first changes get it.
+/// Number of changes for which the responsible login is looked up. Each lookup costs extra requests.
 const WITH_LOGIN_MAX: usize = 100;
 const LOGINS_AT_ONCE: usize = 8;
-/// How far back the versions of a name are searched for that login.
+/// Maximum number of versions of a name that are searched for the responsible login.
 const VERSIONS_MAX: usize = 32;
 
 pub(super) fn routes() -> Routes {
@@ -116,7 +116,7 @@ async fn row(client: &Client, difference: Difference, from: Time, with_login: bo
     })
 }
 
-/// The login that has ended the version which a path had at an instant.
+/// Returns the login that ended the version which a path had at an instant.
 async fn ended_by(client: &Client, path: &ClusterPath, at: Time) -> Option<String> {
     let mut versions = client.at(at).versions(path).await.ok()?;
     for _ in 0..VERSIONS_MAX {

@@ -1,4 +1,4 @@
-//! What the registry has recorded: activity, growth, events and the audit log. In a series, `null` is a gap
+//! The registry's recorded history: activity, growth, events and the audit log. In a series, `null` is a gap
 //! and 0 is a measured zero.
 
 use std::cmp::Reverse;
@@ -17,7 +17,7 @@ use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::Instant;
 
-/// The clients, and the users, that are listed as the busiest.
+/// Maximum number of clients, and of users, that are listed as the busiest.
 const BUSIEST_MAX: usize = 20;
 const PAGE_DEFAULT: u32 = 50;
 const DAY_SECONDS: f64 = 86_400.0;
@@ -124,7 +124,7 @@ fn sum(clients: &[&BusyClient], of: fn(&BusyClient) -> u64) -> u64 {
     clients.iter().fold(0, |sum, client| sum.saturating_add(of(client)))
 }
 
-/// `row` with the sums of the clients.
+/// Adds the clients' totals to `row`.
 fn with_sums(mut row: Value, clients: &[&BusyClient]) -> Value {
     row["operations"] = sum(clients, |client| client.requests).into();
     row["read_bytes"] = sum(clients, |client| client.read_bytes).into();

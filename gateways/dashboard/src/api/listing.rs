@@ -29,9 +29,9 @@ use crate::text::{Instant, Name, Path};
 
 const LIMIT: usize = 200;
 const LIMIT_MAX: usize = 1000;
-/// The pages of the dead map that one request reads.
+/// Maximum number of dead map pages that one request reads.
 const DEAD_PAGES_MAX: usize = 8;
-/// How far back the versions of a name are searched if its deaths fill a whole page.
+/// Maximum number of versions of a name that are searched if its deletions fill a whole page.
 const VERSIONS_MAX: usize = 512;
 /// After this time, a directory that is too large to sort is listed without its total.
 const COUNT_MAX: Duration = Duration::from_secs(2);
@@ -69,13 +69,13 @@ struct Listing {
     directories: Option<usize>,
 }
 
-/// The entries of one answer.
+/// The entries selected for one response.
 struct Chosen {
     entries: Vec<Found>,
     next: Option<Bytes>,
     /// The instant that was listed.
     at: Time,
-    /// Of all pages. Only a sorted listing counts.
+    /// The number of entries on all pages. It is not always counted for an unsorted listing.
     total: Option<usize>,
     directories: Option<usize>,
 }
@@ -105,14 +105,14 @@ struct Row {
     preview: Option<&'static str>,
 }
 
-/// An entry, and the login that has ended it.
+/// An entry, and the login that ended it.
 type Found = (Entry, Option<String>);
 
-/// Entries by name, one for each.
+/// A page of entries, with one entry per name.
 #[derive(Default)]
 struct Page {
     entries: BTreeMap<Bytes, Found>,
-    /// The page covers the names up to this one. `None`: it covers all.
+    /// The last name that the page covers. `None` means that it covers all remaining names.
     end: Option<Bytes>,
 }
 
@@ -145,7 +145,8 @@ async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Jso
     }))
 }
 
-/// The page offers buttons by it. In doubt, it is the role in the cluster.
+/// Returns the caller's role in a directory, which determines the buttons that the page offers. Falls back to
+/// the caller's cluster role.
 async fn role_in(caller: &Caller, directory: InodeId) -> Role {
     let who = &caller.who;
     if who.highest_role() == who.role() {
@@ -166,8 +167,8 @@ impl Source<'_> {
         Ok(chosen)
     }
 
-    /// The living names of the directory, and the directories among them. Totals tell that without reading
-    /// the entries of files.
+    /// Counts the directory's living names, and the subdirectories among them. Usage totals provide both
+    /// without reading the file entries.
     async fn count(&self) -> Result<(usize, usize)> {
         let census = self.view.client().census().await?;
         let all = census.usage(self.directory).await?.entries();
@@ -177,7 +178,7 @@ impl Source<'_> {
         Ok((all.saturating_sub(deeper) as usize, children.len()))
     }
 
-    /// `None`: no order was asked for, or the directory has too many names.
+    /// Returns a sorted page, or `None` if no order was requested or the directory has too many names.
     async fn sorted(&self, limit: usize) -> Result<Option<Chosen>> {
         let after = &self.query.after.0;
         let is_sortable = after.is_empty() || sorted::is_cursor(after);
@@ -221,7 +222,8 @@ impl Source<'_> {
         Ok(Chosen { entries, next: page.end, at, total: None, directories: None })
     }
 
-    /// Asks other shards for the attributes that entries lack. Those that are refused stay out.
+    /// Fetches missing attributes from other shards. Entries whose stat is refused are left without
+    /// attributes.
     async fn add_attributes(&self, entries: &mut [Found]) -> Result<()> {
         let lacking = entries.iter_mut().map(|(entry, _)| entry).filter(|entry| entry.metadata.is_none());
         let stats = lacking.map(|entry| self.stat(entry)).collect::<Vec<_>>();
@@ -229,7 +231,7 @@ impl Source<'_> {
     }
 
     async fn stat(&self, entry: &mut Entry) -> Result<()> {
-        // A name that is gone is shown as it was last.
+        // A deleted name is shown with its last attributes.
         let at = entry.died_at.map(|died_at| Instant::before(died_at).0);
         let at = at.filter(|at| self.view.time().is_unset() || *at < self.view.time());
         let view = at.map_or_else(|| self.view.clone(), |at| self.view.client().at(at));
@@ -266,7 +268,7 @@ async fn living(view: &View, directory: InodeId, options: ListOptions, limit: us
     Ok(page)
 }
 
-/// For each name up to `until`, the last dead entry that was created by the instant `at`.
+/// Returns, for each name up to `until`, the last dead entry that was created at or before the instant `at`.
 async fn deaths(
     client: &Client,
     directory: InodeId,
@@ -286,7 +288,7 @@ async fn deaths(
         if !listing.has_ended()
             && let Some(last) = entries.last().map(|(entry, _)| entry.name.clone())
         {
-            // The deaths of the last name may go on in the next page.
+            // The dead entries of the last name may continue on the next page.
             entries.retain(|(entry, _)| entry.name != last);
             after = entries.last().map_or_else(|| last.clone(), |(entry, _)| entry.name.clone());
             if entries.is_empty() {
@@ -302,7 +304,7 @@ async fn deaths(
     Ok(Page { end: Some(after), ..page })
 }
 
-/// What [`deaths`] finds for a name that may have died millions of times.
+/// Does the same lookup as [`deaths`] for a single name, which may have been deleted millions of times.
 async fn recent_death(client: &Client, directory: InodeId, name: Bytes, at: Time) -> Result<Option<Found>> {
     let mut versions = client.names_in(directory, String::new())?.versions(&name).await?;
     for _ in 0..VERSIONS_MAX {
@@ -345,7 +347,7 @@ impl Page {
     }
 }
 
-/// How a dead entry has lost its name. `None`: that is not known.
+/// Returns how a dead entry lost its name, or `None` if that is not known.
 async fn went(directory: &Directory, entry: &Entry) -> Option<Went> {
     let mut versions = directory.versions(&entry.name).await.ok()?;
     for _ in 0..VERSIONS_MAX {
@@ -369,8 +371,8 @@ async fn row(
     let gone_at = entry.died_at.filter(|died_at| *died_at <= at);
     let is_replaced =
         entry.died_at.is_some() && asked.is_some() && directory.lookup(&entry.name).await.is_ok();
-    // An entry that was restored no longer owns its inode, like one that was moved. Only its version tells
-    // them apart.
+    // A restored entry no longer owns its inode, just like a moved one. Only its version record distinguishes
+    // the two.
     let went = if is_replaced && !entry.owned { went(directory, &entry).await } else { None };
     let metadata = match entry.metadata {
         None if kind != "directory" => client.stat_inode(entry.target).await.ok(),

@@ -1,4 +1,4 @@
-//! The past of a path: when a directory has changed, its snapshots, and the versions of a name.
+//! The history of a path: when a directory changed, its snapshots, and the versions of a name.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,9 +20,9 @@ use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::{Inode, Instant, Path};
 
-/// The entries of each map that a timeline reads. The shards have no index by time.
+/// Maximum number of entries that a timeline reads from each map. The shards have no index by time.
 const ENTRIES_MAX: usize = 20_000;
-/// A slider has no room for more marks.
+/// Maximum number of marks that fit on the slider.
 const MOMENTS_MAX: usize = 200;
 const VERSIONS: usize = 100;
 const VERSIONS_MAX: usize = 1000;
@@ -107,7 +107,7 @@ async fn timeline(
     })))
 }
 
-/// When the entries of one map came and went, and whether these are all.
+/// Returns when the entries of one map were added and removed, and whether the list is complete.
 async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec<(Time, Change)>, bool)> {
     let listing = client.list_inode(directory, ListOptions { dead, ..ListOptions::default() });
     let mut listing = listing.without_asking_about_moves();
@@ -143,7 +143,7 @@ fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
     cuts.windows(2).filter_map(|cut| moment(&changes[cut[0]..cut[1]])).collect()
 }
 
-/// The snapshots of a directory and of those above it, oldest first.
+/// Returns the snapshots of a directory and of its ancestors, oldest first.
 async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result<Vec<ListedSnapshot>> {
     let mut all = client.listed_snapshots().await?;
     let mut over = Vec::new();

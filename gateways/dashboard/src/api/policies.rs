@@ -1,4 +1,4 @@
-//! The policies of a directory, in the words of `eggsctl policy`.
+//! The policies of a directory, in the same syntax as `eggsctl policy`.
 
 use axum::Json;
 use axum::routing::get;
@@ -40,7 +40,8 @@ async fn show(caller: Caller, Params(query): Params<PoliciesQuery>) -> Result<Js
     Ok(answer(&caller.client.policies(&query.path.0).await?, &[]))
 }
 
-/// It takes a [`Survey`], because a change of how long the past is kept estimates what will go.
+/// Changes policies. This takes a [`Survey`], because changing the history retention estimates how much will
+/// be deleted.
 async fn change(caller: Caller, _survey: Survey, Input(typed): Input<Change>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "changing a policy")?;
     let mut change = PolicyChange::new().at_once(typed.at_once);
@@ -53,7 +54,7 @@ async fn change(caller: Caller, _survey: Survey, Input(typed): Input<Change>) ->
     let trees = Trees::new(&caller.client);
     let changed = trees.change_policies(&typed.path.0, &change).await?;
     let mut warnings = changed.warnings().collect::<Vec<_>>();
-    // The change is made, whether or not these can be read.
+    // The change has already been made, so a failure to read the former policies is ignored.
     let former = trees.former_policies(&typed.path.0).await.unwrap_or_default();
     warnings.extend(former.iter().map(|FormerPolicy { name, text, until, .. }| {
         let hours = until.since(caller.client.now()).as_secs().div_ceil(3600);

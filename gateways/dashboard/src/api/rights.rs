@@ -1,4 +1,4 @@
-//! Grants and access keys. The registry decides whose a caller may see and change.
+//! Grants and access keys. The registry decides which ones a caller may see and change.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ struct NewKey {
     root: Path,
     #[serde(default)]
     read_only: bool,
-    /// Without them, the key has the owner of its user.
+    /// The owner of the key's files. If `uid` and `gid` are omitted, the key uses its user's owner.
     #[serde(default)]
     uid: u32,
     #[serde(default)]

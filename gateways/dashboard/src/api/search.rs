@@ -21,9 +21,9 @@ use crate::text::{Instant, Path};
 
 const LIMIT: usize = 200;
 const LIMIT_MAX: usize = 1000;
-/// The shards have no index of names, so a search reads the whole tree.
+/// Time limit for a search. The shards have no index of names, so a search reads the whole tree.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
-/// No name is longer.
+/// Maximum length of the search text, which is also the maximum length of a name.
 const TEXT_BYTES_MAX: usize = 255;
 
 pub(super) fn routes() -> Routes {
@@ -85,7 +85,7 @@ impl Observer for Gathered {
     }
 }
 
-/// Only `*` and `?` have a meaning, so that people find names with brackets.
+/// Builds the search pattern. Only `*` and `?` are wildcards, so that users can find names with brackets.
 fn pattern(text: &str) -> Result<Pattern> {
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         return Err(Code::Invalid.with(format_args!("a search needs a text of 1 to {TEXT_BYTES_MAX} bytes")));
@@ -106,7 +106,7 @@ async fn search(
 ) -> Result<Json<Value>> {
     let options = FindOptions::new().name(pattern(&text)?);
     let view = caller.client.at(Instant::or_now(at));
-    // Later refusals only make the answer incomplete.
+    // Check access to the top directory first. Later refusals only make the results incomplete.
     let directory = view.directory(&path).await?;
     directory.list(eggs_client::ListOptions { page: 1, ..Default::default() }).next_page().await?;
     let limit = limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);

@@ -1,4 +1,4 @@
-//! Making a link, logging in with it or with a login, and logging out.
+//! Creating a login link, logging in with a link or a login, and logging out.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -63,7 +63,7 @@ async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
 
 async fn link(State(state): State<Arc<Shared>>, who: Who, Input(new): Input<NewLink>) -> Result<Json<Link>> {
     who.check_name()?;
-    // Otherwise a session could outlive its end and its logout.
+    // A session may not create links, because it could then outlive its expiry and its logout.
     if who.login == Login::Link {
         return Err(Code::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
     }
@@ -72,7 +72,7 @@ async fn link(State(state): State<Arc<Shared>>, who: Who, Input(new): Input<NewL
     if role < who.role() && !state.secret.gate().is_closed() {
         return Err(Code::Refused.with("this cluster is open, so no link can limit what a browser may do"));
     }
-    // The role that was asked for also limits the grants that the user gets later.
+    // The requested role also limits any grants that the user receives later.
     let is_limited = new.role.is_some() && role < Role::Admin;
     let pass = who.pass.clone().map(|pass| pass.at_most(role));
     let pass = pass.map(|pass| Pass { is_lowered: pass.is_lowered || is_limited, ..pass });
@@ -102,7 +102,7 @@ async fn log_in(
         _ => return Err(Code::Invalid.with("either `token` or `login` is needed")),
     };
     let cookie = state.sessions.log_in(pass.clone(), Instant::now())?;
-    // The new cookie replaces that of an earlier session, which could not be ended later.
+    // End any earlier session now. The new cookie replaces its cookie, so it could not be ended later.
     state.sessions.log_out(&headers);
     let who = Who { login: Login::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");

@@ -1,4 +1,4 @@
-//! Making, listing and revoking share links. `crate::shared` serves them.
+//! Creating, listing and revoking share links. `crate::shared` serves them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Where the space is: the totals of a directory and of those in it, and quotas.
+//! Space usage: the totals of a directory and its subdirectories, and quotas.
 
 use std::cmp::Reverse;
 
@@ -51,7 +51,8 @@ struct NewQuota {
     removes_history: bool,
 }
 
-/// A limit that stays as it is if a request leaves it out, as those of 0.4.0 do. Null is no limit.
+/// A change to a limit. The limit is unchanged if the request omits it, as 0.4.0 requests do. `null` removes
+/// the limit.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Change<T> {
     #[default]
@@ -87,7 +88,7 @@ async fn space(
         children.iter().map(|child| &child.usage).chain([&own.usage]).filter(|usage| usage.is_stored);
     let current_to = stored.map(|usage| usage.current_to).min().unwrap_or(began);
     children.retain(|child| !child.is_deleted || child.usage.past_files > 0);
-    // Deleted directories with one name become one row. Those are next to each other.
+    // Merge deleted directories with the same name into one row. They are adjacent in the list.
     children.dedup_by(|later, first| {
         let is_same = later.is_deleted && first.is_deleted && later.name == first.name;
         if is_same {
@@ -144,7 +145,7 @@ async fn quotas(caller: Caller, _survey: Survey, Params(query): Params<QuotasQue
 }
 
 async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<Done>> {
-    // An open cluster lets anybody set quotas.
+    // Anyone may set quotas in an open cluster.
     if caller.who.login != Login::None {
         caller.who.need(Role::Admin, "setting a quota")?;
     }
@@ -186,7 +187,7 @@ async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<D
     Ok(DONE)
 }
 
-/// A slip of the finger must not destroy history.
+/// Refuses a history limit below the current usage, so that a typo cannot destroy history.
 async fn check_history_fits(caller: &Caller, path: &ClusterPath, limit: u64) -> Result<()> {
     let past_bytes = Trees::new(&caller.client).usage(path).await?.usage.past_bytes;
     if past_bytes <= limit {

@@ -1,5 +1,5 @@
-//! Limits the requests that read much of the namespace: space, timelines and comparisons. They run in the
-//! process of the registry.
+//! Limits the requests that read large parts of the namespace: space usage, timelines and comparisons. These
+//! run in the registry's process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use tokio::time::timeout;
 use crate::Shared;
 use crate::error::{Code, Error, Result};
 
-/// Each may hold tens of thousands of entries.
+/// Maximum number of concurrent requests. Each may hold tens of thousands of entries.
 const RUNNING_MAX: usize = 4;
-/// It is less than the page waits for an answer.
+/// Maximum wait for a permit. It is shorter than the page's request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Surveys(Arc<Semaphore>);
 
-/// A route holds this while it reads. It follows the `Caller` in the arguments, so that a refused sender
-/// takes no turn.
+/// A permit that a route holds while it reads. It comes after the `Caller` in the handler's arguments, so
+/// that a refused sender does not take a permit.
 #[derive(Debug)]
 pub(super) struct Survey {
     _permit: OwnedSemaphorePermit,

@@ -49,7 +49,7 @@ struct NewUser {
 #[derive(Deserialize)]
 struct NewExpiry {
     name: String,
-    /// `None`: never.
+    /// The lifetime in seconds. `None` means that the user never expires.
     seconds: Option<u32>,
 }
 
@@ -126,7 +126,7 @@ fn expiry(client: &Client, seconds: Option<u32>) -> Expiry {
 
 async fn add(caller: Caller, Input(user): Input<NewUser>) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "adding a user")?;
-    // Hosts of 0.3.0 take only the default settings.
+    // Use the default settings where possible, because 0.3.0 hosts accept no others.
     let mut settings = match (user.uid, user.gid) {
         (None, None) => UserSettings::default(),
         (Some(uid), Some(gid)) => UserSettings::default().owner(Some((uid, gid))),
@@ -173,7 +173,7 @@ async fn groups(caller: Caller) -> Result<Json<Value>> {
 
 async fn change_group(caller: Caller, Input(change): Input<GroupChange>) -> Result<Json<Done>> {
     caller.who.need(Role::Admin, "changing a group")?;
-    // Members leave first, so that a failure leaves nobody with more than was meant.
+    // Remove members first, so that a failure never leaves a user with more rights than intended.
     let leaving = change.remove.iter().map(String::as_str).collect::<Vec<_>>();
     caller.client.remove_from_group(&change.name, &leaving).await?;
     let joining = change.add.iter().map(String::as_str).collect::<Vec<_>>();

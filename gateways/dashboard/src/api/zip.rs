@@ -1,7 +1,7 @@
-//! A directory as a zip, of any size and with bounded memory.
+//! Downloads a directory of any size as a zip, with bounded memory.
 //!
-//! The tree is listed first, so that a refusal gets a status. The listing is kept, since the end of a zip
-//! names all entries again.
+//! The tree is listed first, so that a refusal can be returned as an HTTP status. The listing is kept in
+//! memory, because the end of a zip lists all entries again.
 
 mod write;
 
@@ -35,19 +35,20 @@ use crate::error::{Code, Error, Result};
 use crate::text::{Instant, Name, Path};
 
 const ENTRIES_MAX: usize = 100_000;
-/// The longest path that the format has, less the slash of a directory.
+/// The longest path that the format allows, minus the trailing slash of a directory.
 const PATH_BYTES_MAX: usize = u16::MAX as usize - 1;
-/// What the zips of users hold together, and those of share links.
+/// Memory budget for all zips of users. Zips of share links have a separate budget of the same size.
 const MEMORY_BYTES: usize = 256 << 20;
-/// What one zip holds for the parts of files on their way.
+/// Memory that one zip reserves for file data in transit.
 const BUFFER_BYTES: u32 = 16 << 20;
-/// What it holds for an entry, besides three copies of its path: in the listing, in the writer, and in the
-/// last chunk.
+/// Memory that a zip needs per entry, in addition to three copies of the path: in the listing, in the writer,
+/// and in the last chunk.
 const ENTRY_BYTES: usize = 400;
-/// What it may hold for all entries.
+/// Maximum memory that one zip may use for all its entries.
 const LISTING_BYTES_MAX: usize = 96 << 20;
 
-/// The memory of zips. Holders of share links have their own, so that they cannot keep users waiting.
+/// The memory budgets for zips. Holders of share links have their own, so that they cannot keep users
+/// waiting.
 #[derive(Debug)]
 pub(super) struct Archives {
     of_users: Arc<Semaphore>,
@@ -65,13 +66,13 @@ impl Default for Archives {
 pub(crate) struct Zip {
     view: View,
     downloads: Budget,
-    /// By path.
+    /// The entries, sorted by path.
     members: Vec<Member>,
     memory: OwnedSemaphorePermit,
 }
 
 struct Member {
-    /// In the zip.
+    /// The entry's path in the zip.
     path: Vec<u8>,
     inode: InodeId,
     size: u64,
@@ -123,7 +124,7 @@ async fn download(
     Ok(zip.respond(name, |chunks| while_let_in(chunks, state, caller)))
 }
 
-/// Lists a zip for the holder of a share link. An unset `at` is now, and no `names` are all.
+/// Lists a zip for the holder of a share link. An unset `at` means now, and empty `names` means all entries.
 pub(crate) async fn plan(
     state: &Shared,
     client: &Client,
@@ -150,8 +151,9 @@ impl Zip {
         if !view.time().is_unset() {
             return Ok(zip);
         }
-        // Files may have moved during that listing. But it has made mounts send what they had queued, which
-        // one of an instant does not.
+        // List again at a fixed instant, because files may have moved during the first listing. The first
+        // listing was still needed: it makes mounts flush their queued changes, which a listing at an instant
+        // does not.
         drop(zip);
         Zip::list_in(state, memory, view.client().at(view.client().now()), directory, names).await
     }
@@ -172,7 +174,7 @@ impl Zip {
         let mut zip = std::mem::replace(&mut *gathered.0.lock(), Err(busy()))?;
         listed?;
         zip.members.sort_unstable_by(|one, other| one.path.cmp(&other.path));
-        // Otherwise a file could be unpacked through a symbolic link.
+        // Refuse duplicate paths, because a file could otherwise be unpacked through a symbolic link.
         if let Some(twins) = zip.members.windows(2).find(|pair| pair[0].path == pair[1].path) {
             let path = escape(&twins[0].path);
             return Err(Code::Refused.with(format_args!("two names would both be {path} in a zip")));
@@ -209,14 +211,14 @@ impl Zip {
         let more = Arc::clone(self.memory.semaphore()).try_acquire_many_owned(bytes as u32);
         self.memory.merge(more.map_err(|_| busy())?);
         let Metadata { inode, size, mode, mtime, .. } = *metadata;
-        // An instant does not know the times of directories that have changed since.
+        // A view at an instant has no mtime for directories that have changed since.
         let mtime = if mtime.is_unset() && inode.is_directory() { self.view.time() } else { mtime };
         self.members.push(Member { path, inode, size, mode, mtime });
         Ok(())
     }
 
-    /// `name` is that of the download, without `.zip`. `check` ends the chunks when the caller loses its
-    /// right to them.
+    /// Builds the response. `name` is the download's file name, without `.zip`. `check` ends the stream of
+    /// chunks when the caller loses access.
     pub(crate) fn respond(self, name: &[u8], check: impl FnOnce(Chunks) -> Chunks<Error>) -> Response {
         let headers = [
             (header::CONTENT_TYPE, "application/zip".to_owned()),

@@ -1,4 +1,5 @@
-//! The pages of a link. They have no script, name its maker, and say nothing of what is above it.
+//! HTML pages for share links. They contain no scripts, name the link's creator, and reveal nothing about the
+//! directories above the link.
 
 use std::fmt::Write as _;
 
@@ -15,7 +16,7 @@ use eggs_trees::times;
 use super::visit::{Page, Total, Visit, as_file};
 use crate::error::Code;
 
-/// The messages of errors may have paths, so a holder gets none of them.
+/// Renders an error page from the code alone. Error messages may contain paths, so visitors never see them.
 pub(super) fn refusal(code: Code) -> Response {
     let (status, words) = match code {
         Code::NotKept => (StatusCode::GONE, "The files of that time are no longer kept."),
@@ -34,7 +35,7 @@ pub(super) fn refusal(code: Code) -> Response {
     (status, document("Not available", &format!("<h1>Not available</h1>\n<p>{words}</p>\n"))).into_response()
 }
 
-/// Has the browser ask for the password. It shows the page only if its user cancels that.
+/// Makes the browser prompt for the password. The page itself is shown only if the user cancels the prompt.
 pub(super) fn password_wanted(token: &str) -> Response {
     let body = "<h1>Password needed</h1>\n<p>Reload this page, and type the password that you got from the sender, with any user name. \
                 If it is refused, the link may have ended.</p>\n";
@@ -44,7 +45,7 @@ pub(super) fn password_wanted(token: &str) -> Response {
     (StatusCode::UNAUTHORIZED, challenge, document("Password needed", body)).into_response()
 }
 
-/// A page of the directory at `names` below the link.
+/// Renders one page of the directory at `names`, relative to the link.
 pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page, total: Option<Total>) -> Response {
     let top = shown(visit.name());
     let mut here = format!("{SHARE_LINKS}{}/", in_url(visit.token.as_bytes()));
@@ -99,16 +100,16 @@ fn document(title: &str, body: &str) -> Html<String> {
     ))
 }
 
-/// To the minute. Times that are unset or before 1970 are left out.
+/// Formats a time with minute precision. Returns an empty string if the time is unset or before 1970.
 fn utc(time: Time) -> String {
     let is_known = !time.is_unset() && i64::try_from(time.0).is_ok();
     let written = times::rfc3339(time).replace('T', " ");
     written.get(..16).filter(|_| is_known).map(|minute| format!("{minute} UTC")).unwrap_or_default()
 }
 
-/// A name as text of a page. It never stands in an attribute.
+/// Escapes a name for use as HTML text. The result is never placed in an attribute.
 fn shown(name: &[u8]) -> String {
-    // These would reorder the letters, so that `txt.exe` reads as `exe.txt`.
+    // Bidirectional control characters would reorder the letters, so that `txt.exe` reads as `exe.txt`.
     let reorders = |letter| matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     escape(name).replace(reorders, "\u{fffd}").replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -1,7 +1,8 @@
-//! One request of a link's holder, and the only way from its names to inodes (DB-5).
+//! One request through a share link. This is the only code that resolves the request's names to inodes
+//! (DB-5).
 //!
-//! Names are looked up one by one, from the link's directory. Symbolic links are never followed, and no name
-//! is `..`.
+//! Names are looked up one by one, starting at the link's directory. Symbolic links are never followed, and
+//! `..` is never a valid name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,22 +17,23 @@ use crate::Shared;
 use crate::clients::Connection;
 use crate::error::{Code, Error, Result};
 
-/// The names on one page of a directory.
+/// Number of names per page of a directory listing.
 const PAGE_NAMES: usize = 1000;
-/// After this time, a page has the stored totals, which may be seconds old. After twice as long, it has none.
+/// How long to wait for fresh totals before using the stored ones, which may be seconds old. After twice this
+/// time, the page is shown without totals.
 const TOTAL_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Visit {
     pub token: String,
     password: String,
     pub link: pb::ShareLink,
-    /// Reads as the maker, at the link's instant.
+    /// View that reads with the rights of the link's creator, at the link's instant.
     pub view: View,
     state: Arc<Shared>,
     _connection: Arc<Connection>,
 }
 
-/// Some names of a directory.
+/// One page of a directory listing.
 pub(super) struct Page {
     /// Directories come first.
     pub entries: Vec<Entry>,
@@ -40,14 +42,14 @@ pub(super) struct Page {
     is_first: bool,
 }
 
-/// The files in a directory and below it.
+/// Count and total size of the files in a directory tree.
 #[derive(Clone, Copy)]
 pub(super) struct Total {
     pub files: u64,
     pub bytes: u64,
 }
 
-/// The attributes of an entry that can be downloaded.
+/// Returns the entry's attributes if it is a downloadable file.
 pub(super) fn as_file(entry: &Entry) -> Option<&Metadata> {
     let found = entry.metadata.as_ref().filter(|_| !entry.target.is_directory());
     found.filter(|found| !found.inode.is_symlink() && found.special_file().is_none())
@@ -75,7 +77,7 @@ impl Visit {
         })
     }
 
-    /// Fails if the link has ended since, or if its maker may no longer read what it shows.
+    /// Fails if the link has ended in the meantime, or if its creator may no longer read the shared content.
     pub async fn check_again(&self) -> Result<()> {
         let again = Visit::begin(&self.state, &self.token, &self.password).await?;
         match again.find(&[]).await {
@@ -85,8 +87,8 @@ impl Visit {
         }
     }
 
-    /// The file or directory at these names below the link. The link of a file may end with the file's own
-    /// name.
+    /// Resolves `names`, relative to the link, to a file or directory. The URL of a file link may end with
+    /// the file's own name.
     pub async fn find(&self, names: &[Bytes]) -> Result<InodeId> {
         let mut found = InodeId(self.link.directory);
         let file = &self.link.name;
@@ -99,7 +101,8 @@ impl Visit {
         if self.link.at == 0 && top.parent.is_some_and(InodeId::is_null) {
             return Err(missing());
         }
-        // After a revoke, the directory may still lead to another grant of the maker.
+        // After a grant is revoked, the directory may still be visible because it leads to another of the
+        // creator's grants.
         if !self.view.client().reads_all_of(found).await? {
             return Err(Code::Forbidden.with("the maker of the link may no longer read this"));
         }
@@ -109,7 +112,8 @@ impl Visit {
         Ok(found)
     }
 
-    /// The name of what the link shows. A directory has the one that it had when the link was made.
+    /// Returns the name of the shared file or directory. For a directory, this is the name it had when the
+    /// link was created.
     pub fn name(&self) -> &[u8] {
         let last = self.link.path.rsplit(|&byte| byte == b'/').next().unwrap_or_default();
         [&self.link.name[..], last].into_iter().find(|name| !name.is_empty()).unwrap_or(b"files")
@@ -122,7 +126,8 @@ impl Visit {
             return Err(missing());
         }
         if inode.is_file() && metadata.size == 0 && self.view.time().is_unset() {
-            // A mount may still be writing it. No instant has such a file.
+            // A mount may still be writing this file. Such a file does not exist at any instant, so this
+            // lookup fails for it.
             directory.at(self.view.client().now()).lookup(name).await?;
         }
         Ok(inode)
@@ -148,7 +153,8 @@ impl Visit {
         Ok(Page { entries, next, is_first })
     }
 
-    /// `None` if it would take a walk of the tree: the cluster has totals only of the present.
+    /// Returns the directory's totals, or `None` if that would require walking the tree. The cluster keeps
+    /// totals only for the current state.
     pub async fn total(&self, directory: InodeId, page: &Page) -> Option<Total> {
         if !page.is_first {
             return None;

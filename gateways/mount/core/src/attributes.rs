@@ -1,4 +1,4 @@
-//! What is known of a file, directory or link.
+//! Attributes of files, directories and links.
 
 use bytes::Bytes;
 use eggs_proto::names::ANCHORED;
@@ -6,30 +6,30 @@ use eggs_proto::{Device, InodeId, InodeType, Time};
 
 use crate::request::NameInDir;
 
-/// Stands for the version of a file that has none yet. It is the id of a regular file, but no shard gives out
-/// the counter 0.
+/// Placeholder version for a file that has not been published yet. It is a regular file id with counter 0,
+/// which no shard ever allocates.
 pub const UNPUBLISHED: InodeId = InodeId(1 << 61);
 
-/// Which tree is looked at.
+/// Selects which state of the tree is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum View {
     Now,
-    /// As it was at an instant.
+    /// The tree as it was at an instant.
     At(Time),
-    /// What was deleted, below the directories that are there or were deleted themselves.
+    /// Deleted entries, under directories that either still exist or were deleted too.
     Dead,
 }
 
-/// Attributes of an inode. Times are those of [`eggs_proto::Time`]; `mtime`, `atime` and `born_at` may be
+/// Attributes of an inode. Times use the [`eggs_proto::Time`] format. `mtime`, `atime` and `born_at` may be
 /// before 1970, and are unset if they are not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attributes {
     pub inode: InodeId,
-    /// The same for all versions of a file that was saved over.
+    /// Identifier shared by all versions of a file that was overwritten.
     pub identity: u64,
     pub kind: InodeType,
     pub size: u64,
-    /// `size` without holes. It may be higher than that while the file is open for writing.
+    /// `size` excluding holes. May be an overestimate while the file is open for writing.
     pub data_bytes: u64,
     /// Permission bits.
     pub mode: u32,
@@ -40,7 +40,7 @@ pub struct Attributes {
     pub changed_at: Time,
     pub born_at: Time,
     pub device: Device,
-    /// `None`: it never had more than one name.
+    /// Hard link information, or `None` if the file never had more than one name.
     pub links: Option<Links>,
 }
 
@@ -52,7 +52,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// The name under which the file's versions are published.
+    /// Returns the name under which the file's versions are published.
     pub fn place(self) -> NameInDir {
         NameInDir { directory: self.anchor, name: Bytes::from_static(ANCHORED) }
     }
@@ -69,10 +69,10 @@ impl Attributes {
     }
 }
 
-/// Names and values of extended attributes, in the order of the names.
+/// Names and values of extended attributes, sorted by name.
 pub type Xattrs = Vec<(Bytes, Bytes)>;
 
-/// What the cluster says of an inode.
+/// An inode's metadata as reported by the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InodeInfo {
     pub attributes: Attributes,
@@ -82,7 +82,7 @@ pub struct InodeInfo {
 #[doc(hidden)]
 pub use InodeInfo as Found;
 
-/// Changes of attributes. What is `None` stays as it is.
+/// Attribute changes. Fields that are `None` are left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Changes {
     pub mode: Option<u32>,
@@ -90,11 +90,13 @@ pub struct Changes {
     pub gid: Option<u32>,
     pub mtime: Option<Time>,
     pub atime: Option<Time>,
-    /// Also what [`without_setid`] takes away from the mode of a file, if no other is given.
+    /// Whether to also clear the bits that [`without_setid`] removes from a file's mode, unless a new mode is
+    /// given.
     pub removes_setid: bool,
 }
 
-/// Permission bits without those that lend the rights of the file's owner and group to whoever runs it.
+/// Returns `mode` without the setuid and setgid bits that would run the file with its owner's or group's
+/// rights.
 pub fn without_setid(mode: u32) -> u32 {
     const SETUID: u32 = 0o4000;
     const SETGID: u32 = 0o2000;
@@ -106,7 +108,7 @@ pub fn without_setid(mode: u32) -> u32 {
 }
 
 impl Changes {
-    /// Makes them, at the instant `now`.
+    /// Applies the changes, with `now` as the change time.
     pub fn apply(&self, attributes: &mut Attributes, now: Time) {
         attributes.mode = self.mode.unwrap_or(attributes.mode);
         attributes.uid = self.uid.unwrap_or(attributes.uid);

@@ -1,6 +1,6 @@
-//! Why a program does not get what it asked for.
+//! Error numbers returned to programs.
 
-/// A number of errno(3), as Linux has it.
+/// An errno(3) value, using Linux's numbering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Errno(pub i32);
 
@@ -9,7 +9,7 @@ macro_rules! errnos {
         impl Errno {
             $(pub const $constant: Errno = Errno($number);)*
 
-            /// As errno(3) calls it.
+            /// Returns the symbolic name from errno(3).
             pub fn name(self) -> &'static str {
                 [$(($number, $name),)*].iter().find(|(number, _)| *number == self.0).map_or("other", |(_, name)| name)
             }

@@ -1,12 +1,12 @@
-//! Keeps values within a budget of memory. The one that was used longest ago goes first.
+//! A least-recently-used cache with a memory budget.
 
 use std::collections::BTreeMap;
 
-/// Values by their keys.
+/// A map that evicts the least recently used values to stay within its budget.
 #[derive(Debug)]
 pub struct Kept<K, V> {
     values: BTreeMap<K, Slot<V>>,
-    /// The keys, by their last use.
+    /// Keys, ordered by last use.
     by_use: BTreeMap<u64, K>,
     uses: u64,
     bytes: usize,
@@ -39,7 +39,7 @@ impl<K: Ord + Clone, V> Kept<K, V> {
         Some(&mut slot.value)
     }
 
-    /// `bytes`: the memory that the value takes. A value that exceeds the whole budget is dropped.
+    /// Inserts a value that takes `bytes` of memory. A value that exceeds the whole budget is dropped.
     pub fn insert(&mut self, key: K, value: V, bytes: usize) {
         self.remove(&key);
         if bytes > self.bytes_max {

@@ -1,37 +1,39 @@
-//! What a mount knows and decides. The shell, `gateways/mount/`, asks the cluster and talks with the kernel.
+//! The state and decision logic of a mount. The I/O shell, `gateways/mount/`, talks to the cluster and the
+//! kernel.
 //!
-//! Pure: no clock, no threads, no I/O; time is an argument. [`Names`] is stepped with what the kernel asks
-//! and with what the cluster has answered, and says what to do next. A file that is open for writing has a
-//! core of its own, [`file::FileCore`].
+//! This crate is pure: it has no clock, threads or I/O, and time is an argument. [`Names`] is stepped with
+//! the kernel's requests and the cluster's replies, and says what to do next. Each file that is open for
+//! writing has its own core, [`file::FileCore`].
 //!
-//! Reading order: [`attributes`], [`request`] (all that goes in and out), [`numbers`] (what the kernel and
-//! programs call a file), [`names`], [`ahead`] (reads in order), [`file`] (files that are open for writing),
-//! [`policies`] (how these are stored), [`locks`], [`kept`] (values within a budget).
+//! Reading order: [`attributes`], [`request`] (inputs and outputs), [`numbers`] (how the kernel and programs
+//! identify a file), [`names`], [`ahead`] (read-ahead), [`file`] (files that are open for writing),
+//! [`policies`] (how those files are stored), [`locks`], [`kept`] (an LRU cache).
 //!
 //! Invariants, cited in tests:
 //!
-//! - **MT-1** What a program wrote is published however it ends, but a killed writer does not destroy older
-//!   contents that it was replacing ([`file::handles`]), unless its output has kept growing ([`file::pace`]).
-//! - **MT-2** fsync is answered only when the cluster has published what was written before it came in.
+//! - **MT-1** Data that a program wrote is published however the program ends, but a killed writer does not
+//!   destroy older contents that it was replacing ([`file::handles`]), unless its output has kept growing
+//!   ([`file::pace`]).
+//! - **MT-2** fsync returns only after the cluster has published everything written before the call.
 //! - **MT-4** A file has at most one publication in flight.
-//! - **MT-5** A publication changes nothing but the ranges that were written and the size if it was set.
-//! - **MT-6** A file that was unlinked, or whose name now leads to another file, is never published under
+//! - **MT-5** A publication changes only the ranges that were written, and the size if it was set.
+//! - **MT-6** A file that was unlinked, or whose name now points to another file, is never published under
 //!   that name again.
-//! - **MT-10** The pages that the kernel has of a node come from one version, and from what programs of this
+//! - **MT-10** The kernel's cached pages of a node come from a single version, plus what programs on this
 //!   host have written on top of it.
-//! - **MT-13** A node is forgotten only when the kernel has let go of all its look-ups, no handle is open,
-//!   and none of its changes wait to be published.
-//! - **MT-14** A lock's holder reads all that was written under that lock before: to the file and its family,
-//!   and to every file that was closed or synced by then and is opened afterwards.
-//! - **MT-17** A file that is open only for reading changes only by growing, or at a lock. Once programs of
-//!   its host open it for writing, it is what they see.
-//! - **MT-19** A number or handle that a former process gave the kernel leads to the same directory, or to an
-//!   error.
-//! - **MT-20** A name is reported missing, or a directory is listed as it is now, only if the directory was
-//!   at its path, or in no tree that is being removed, less than `PUBLISH_PAUSE` before the answer or after
-//!   it.
+//! - **MT-13** A node is forgotten only when the kernel has released all its lookups, no handle is open, and
+//!   none of its changes wait to be published.
+//! - **MT-14** The holder of a lock reads everything that was previously written under that lock: to the file
+//!   and its family, and to every file that was closed or synced by then and is opened afterwards.
+//! - **MT-17** A file that is open only for reading changes only by growing, or when a lock is taken. Once
+//!   programs on the same host open it for writing, readers see what those programs see.
+//! - **MT-19** A number or handle that an earlier mount process gave the kernel resolves to the same
+//!   directory, or to an error.
+//! - **MT-20** A name is reported missing, or a directory's current contents are listed, only if the
+//!   directory was at its path, or not in any tree that is being removed, less than `PUBLISH_PAUSE` before
+//!   the reply or after it.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 pub mod attributes;
 mod errno;

@@ -1,15 +1,15 @@
-//! Locks of flock(2) and fcntl(2) that hold across hosts (MT-14).
+//! Cluster-wide flock(2) and fcntl(2) locks (MT-14).
 //!
-//! The cluster knows which ranges of a file each mount holds, under the mount's lease. [`Locks`] knows the
-//! programs of this host, and grants them parts of these ranges. Between taking a range and granting it, the
-//! open file moves to its newest version. Before a range goes back, what was written is published. A range
-//! that programs have unlocked is kept for [`KEPT_FOR`] unless another host asks for it, so a database that
-//! one host uses costs no requests.
+//! The cluster records which ranges of a file each mount holds, under the mount's lease. [`Locks`] tracks the
+//! programs on this host and grants them parts of those ranges. After a range is acquired and before it is
+//! granted, the open file moves to its newest version. Before a range is returned, pending writes are
+//! published. A range that programs have unlocked is kept for [`KEPT_FOR`] unless another host asks for it,
+//! so a database that only one host uses causes no requests.
 //!
-//! The shell reports [`Event`]s and runs [`Job`]s, one at a time for each [`Key`]. A job ends within the
+//! The I/O shell reports [`Event`]s and runs [`Job`]s, one at a time for each [`Key`]. A job ends within the
 //! grace time unless it makes progress. If it fails, so do the calls that wait for it.
 //!
-//! Reading order: `ranges`, `holders` (the programs of this host), `claim` (what the cluster has granted),
+//! Reading order: `ranges`, `holders` (the programs on this host), `claim` (what the cluster has granted),
 //! `file` (both together), [`family`] (other files that a lock covers).
 
 mod claim;
@@ -30,7 +30,7 @@ use crate::{Errno, HandleId, NodeId, RequestId};
 /// How long a range stays with the mount after the last lock call on its file.
 pub const KEPT_FOR: Duration = Duration::from_secs(1);
 
-/// The locks of one kind on one file, whichever version or name it has.
+/// Identifies the locks of one kind on one file, independent of its version or name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     pub identity: u64,
@@ -38,12 +38,12 @@ pub struct Key {
 }
 
 impl Key {
-    /// Those of a file.
+    /// Returns a file's keys for both lock kinds.
     pub fn both(identity: u64) -> [Key; 2] {
         [LockKind::Flock, LockKind::Fcntl].map(|kind| Key { identity, kind })
     }
 
-    /// A range of the file, as requests to a shard name it.
+    /// Returns a range of the file in the form used in shard requests.
     pub fn lock(self, range: Range) -> pb::FileLock {
         pb::FileLock { identity: self.identity, kind: self.kind.into(), range: Some(range.into()) }
     }
@@ -53,7 +53,7 @@ impl Key {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockOwner(pub u64);
 
-/// What a program wants of a range.
+/// The operation that a program requests on a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// `F_GETLK`
@@ -74,44 +74,44 @@ pub struct LockCall {
     pub handle: HandleId,
 }
 
-/// A lock that is in the way of another.
+/// A lock that conflicts with a requested one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Blocker {
     pub range: Range,
-    /// 0: it is on another host.
+    /// The holder's process id, or 0 if the holder is on another host.
     pub pid: u32,
 }
 
-/// What has happened to the locks of a [`Key`].
+/// An event that affects the locks of a [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// It gets one [`Output::Reply`].
+    /// A program made a lock call, which gets one [`Output::Reply`].
     Asked(RequestId, LockCall),
-    /// The caller has got a signal. As on a local disk, that ends its call only if it waits for a holder, now
-    /// or later.
+    /// The caller received a signal. As on a local disk, this ends the call only if it has to wait for a
+    /// holder, now or later.
     Interrupted(RequestId),
-    /// The caller was killed, and cannot end before it has an answer.
+    /// The caller was killed, and cannot exit until it gets a reply.
     Killed(RequestId),
     /// A process has closed a descriptor of the file.
     Flushed(LockOwner),
     /// The last descriptor of a handle is gone.
     Released(HandleId),
-    /// The job has ended. Only [`Job::Take`] has something in its reply.
+    /// The job has ended. Only the reply to [`Job::Take`] carries data.
     Done(Result<pb::LockReply, Errno>),
-    /// The shard would answer a queued request now.
+    /// The shard signals that it would now answer a queued request.
     Called,
     /// Another host waits for a range.
     Wanted(Range),
-    /// Another host wants a range, unless a program uses it.
+    /// Another host tries to lock a range without waiting, which succeeds unless a local program uses it.
     Tried(Range),
     /// The shard has ended the lease. A job that fails for this reason is reported afterwards.
     LeaseEnded,
-    /// The time of an [`Output::Wake`] has come.
+    /// The timer set by an [`Output::Wake`] has fired.
     Woken,
 }
 
 impl Event {
-    /// What a shard's answer to `AwaitChange` says.
+    /// Returns the lock events in a shard's reply to `AwaitChange`.
     pub fn all_of(news: &pb::AwaitChangeReply) -> impl Iterator<Item = (Key, Event)> {
         let kinds: [fn(Range) -> Event; 3] = [|_| Event::Called, Event::Wanted, Event::Tried];
         [&news.called, &news.wanted, &news.tried].into_iter().zip(kinds).flat_map(|(locks, event)| {
@@ -122,37 +122,37 @@ impl Event {
     }
 }
 
-/// Work for the shell. It ends with [`Event::Done`].
+/// Work for the I/O shell. Completion is reported as [`Event::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Job {
     /// Sends `SetLock` to get a range. The first one chooses the lease, which the key keeps until
     /// [`Job::LeaveLease`].
     Take(LockAction, Range),
-    /// Sends a `SetLock` that no other holder can be in the way of.
+    /// Sends a `SetLock` that cannot conflict with another holder.
     Tell(LockAction, Range),
-    /// Moves a node to the newest version, with what was written through other nodes of the file. `grant`:
+    /// Moves a node to the newest version, including data written through other nodes of the file. `grant` is
     /// the number of the latest grant, if other hosts may have written since the last refresh.
     Refresh { node: NodeId, grant: Option<u64> },
-    /// Publishes what was written.
+    /// Publishes pending writes.
     Publish,
     /// Waits until the lease is trusted again.
     Confirm,
-    /// Gives up what was written under a lease that has ended. `was_locked`: a program still believes that it
-    /// has a lock.
+    /// Discards data written under a lease that has ended. `was_locked` is set if a program still believes
+    /// that it holds a lock.
     Discard { was_locked: bool },
     /// Forgets the lease that has ended.
     LeaveLease,
 }
 
-/// What the shell does for a [`Key`].
+/// An action for the I/O shell to perform for a [`Key`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Output {
-    /// Answers a call. Only a test finds a blocker.
+    /// Answers a call. Only a test call returns a blocker.
     Reply(RequestId, Result<Option<Blocker>, Errno>),
     Run(Job),
     /// Reports [`Event::Woken`] at this time.
     Wake(Duration),
-    /// Nothing is held or wanted any more.
+    /// The key has no held or requested locks any more.
     Forget,
 }
 
@@ -163,7 +163,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// `is_trusted`: the key's lease cannot have ended by `now`.
+    /// Processes one event for `key`. `is_trusted` is set if the key's lease cannot have ended by `now`.
     #[must_use]
     pub fn step(&mut self, key: Key, event: Event, now: Duration, is_trusted: bool) -> Vec<Output> {
         if let Event::Asked(id, call) = &event {
@@ -181,8 +181,8 @@ impl Locks {
         outputs
     }
 
-    /// The file may have changed in a way that its nodes do not show, so the next holder waits for a
-    /// [`Job::Refresh`].
+    /// Records that the file may have changed in a way that its nodes do not show, so the next holder waits
+    /// for a [`Job::Refresh`].
     pub fn doubt(&mut self, key: Key) {
         self.files.entry(key).and_modify(File::doubt);
     }
@@ -192,7 +192,7 @@ impl Locks {
         self.files.get(&key).is_some_and(File::is_claimed)
     }
 
-    /// The nodes through which programs hold locks.
+    /// Returns the nodes through which programs hold locks.
     pub fn nodes(&self, key: Key) -> impl Iterator<Item = NodeId> {
         self.files.get(&key).into_iter().flat_map(|file| file.holders.nodes())
     }

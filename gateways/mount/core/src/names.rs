@@ -1,19 +1,19 @@
-//! What a mount knows of names: the nodes that the kernel has, where each was found, and open directories.
+//! The mount's namespace state: the nodes that the kernel has, where each was found, and open directories.
 //!
-//! [`Names::step`] takes one event and says what to do. A request of the kernel is answered at once, or leads
-//! to a call to the cluster; the answer to that call comes back with the request, so nothing is kept here of
-//! requests that wait.
+//! [`Names::step`] takes one event and returns what to do. A kernel request is either answered immediately or
+//! leads to a call to the cluster. The reply to that call comes back together with the request, so waiting
+//! requests need no state here.
 //!
-//! A node stands for a file, not for a version: when a file is saved over, its node moves on to the new
-//! version. It does so only if no handle is open, since programs that have read half of a version need the
-//! rest of the same one (MT-10). Then the new version gets a node of its own, unless it has only grown
+//! A node represents a file, not a version: when the file is overwritten, its node moves to the new version.
+//! This happens only if no handle is open, because a program that has read half of a version needs the rest
+//! of the same one (MT-10). Otherwise the new version gets its own node, unless the file has only grown
 //! (`following`).
 //!
-//! While programs of this host write a file, the shell knows best how it is, and tells ([`Event::Written`]).
-//! All who open it get the same node then, whichever version the cluster has.
+//! While programs on this host write a file, the I/O shell has its most recent state and reports it
+//! ([`Event::Written`]). Every open then gets the same node, whichever version the cluster has.
 //!
-//! Replies say how long the kernel may believe them. A reply that was on its way while the same thing was
-//! changed through this mount may be older than that change, and is believed for no time at all.
+//! Replies say how long the kernel may cache them. A reply that was in flight while the same object was
+//! changed through this mount may predate that change, so it is not cached at all.
 
 mod acls;
 mod attributes;
@@ -76,26 +76,26 @@ use recent::RecentNames;
 use small_files::SmallFiles;
 use walk::Walk;
 
-/// The past does not change.
+/// How long the kernel may cache historical views, which never change.
 const PAST_BELIEVED: Duration = Duration::from_secs(24 * 3600);
 
-/// What the options of a mount say.
+/// Mount options.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// What the mountpoint shows.
+    /// The view that the mountpoint shows.
     pub view: View,
     pub read_only: bool,
-    /// Shown as the owner of everything.
+    /// If set, the owner shown for every file and directory.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
-    /// Set if the mount stands for one user of the cluster. New entries get this owner in place of the
-    /// calling process's.
+    /// Set if the mount acts as one user of the cluster. New entries get this owner instead of the calling
+    /// process's.
     pub owner: Option<Owner>,
-    /// How long the kernel may believe names and attributes.
+    /// How long the kernel may cache names and attributes.
     pub believed: Duration,
 }
 
-/// The state of a mount's names.
+/// The namespace state of a mount.
 #[derive(Debug)]
 pub struct Names {
     settings: Settings,
@@ -105,28 +105,29 @@ pub struct Names {
     listings: BTreeMap<HandleId, Listing>,
     last_handle: u64,
     incarnation: Incarnation,
-    /// Of all nodes, if the mount is [`exported`].
+    /// The generation of all nodes, if the mount is [`exported`].
     exported_generation: Option<u16>,
-    /// Files of a former process that the kernel has asked about, and has not let go of yet ([`inherited`]).
+    /// Files from an earlier mount process that the kernel has asked about and not yet forgotten
+    /// ([`inherited`]).
     former_files: BTreeSet<NodeId>,
-    /// Changes made through this mount.
+    /// Number of changes made through this mount.
     changes: u64,
     changed_names: RecentNames,
-    /// What was at each place that is being removed.
+    /// The node that was at each name whose removal is in progress.
     removing: BTreeMap<NameInDir, NodeId>,
     nearby: Nearby,
     kept: Kept,
     walk: Walk,
     small_files: SmallFiles,
     moved: Moved,
-    /// The name whose change of attributes the kernel tries once more ([`newest`]).
+    /// The name for which the kernel is retrying an attribute change ([`newest`]).
     refused_change: Option<NameInDir>,
     reachable: Reachable,
     instants: Instants,
     locked: Locked,
-    /// By thread: opens that the kernel tries once more ([`open`]).
+    /// Opens that the kernel is retrying, by thread ([`open`]).
     refused: BTreeMap<u32, Refused>,
-    /// By thread: look-ups that an open may follow ([`lookup_open`]).
+    /// Lookups that may be followed by an open, by thread ([`lookup_open`]).
     look_ups: BTreeMap<u32, LookUp>,
     /// The time of this step.
     now: Duration,
@@ -136,32 +137,33 @@ pub struct Names {
 
 #[derive(Debug)]
 struct OpenFile {
-    /// Of a file with hard links: the name by which it was opened.
+    /// For a file with hard links, the name by which it was opened.
     link: Option<NameInDir>,
     node: NodeId,
     writes: bool,
 }
 
-/// How a request goes on.
+/// The next step in handling a request.
 enum Next {
     Reply(Reply),
     Ask(Call),
-    /// Asks, and keeps an earlier answer until then.
+    /// Calls the cluster, and holds back an earlier answer until that call returns.
     Hold(Call, Box<Held>),
 }
 
 type Decision = Result<Next, Errno>;
 
-/// How a call to the cluster has ended.
+/// The result of a call to the cluster.
 type Outcome = Result<Answer, Errno>;
 
-/// For a call about an inode that the kernel has: ESTALE makes the kernel look the path up again.
+/// Maps ENOENT to ESTALE, for calls about an inode that the kernel has cached. ESTALE makes the kernel look
+/// the path up again.
 fn stale_if_gone(errno: Errno) -> Errno {
     if errno == Errno::NOENT { Errno::STALE } else { errno }
 }
 
 impl Names {
-    /// `root`: the directory that the mountpoint shows.
+    /// Creates the state for a mount whose mountpoint shows the directory `root`.
     pub fn new(settings: Settings, root: InodeInfo, now: Duration) -> Names {
         Names {
             settings,
@@ -191,7 +193,7 @@ impl Names {
         }
     }
 
-    /// Takes in what has happened. `now` is the time since any beginning.
+    /// Processes one event. `now` is the time since an arbitrary fixed start.
     pub fn step(&mut self, event: Event, now: Duration) -> Vec<Output> {
         self.now = now;
         match event {
@@ -310,12 +312,13 @@ impl Names {
             Request::CreateUnnamed { .. } => self.have_created_unnamed(question, answer),
             Request::Truncate { node, .. } => self.have_truncated(*node, question, answer),
             Request::List { handle, wanted } => self.have_listed(*handle, *wanted, question, answer),
-            // These are answered at once.
+            // These requests are answered without a call to the cluster.
             Request::OpenDirectory { .. } | Request::Close { .. } => Err(Errno::IO),
         }
     }
 
-    /// The kernel did not get a reply, so it will not let go of what was in it.
+    /// Undoes a reply that the kernel did not receive, because the kernel will never release the lookups and
+    /// handles in it.
     fn take_back(&mut self, reply: Reply) {
         match reply {
             Reply::Entry(entry) => self.nodes.forget(entry.shown.node, 1),
@@ -352,7 +355,7 @@ impl Names {
         }
     }
 
-    /// The attributes of a node as programs see them.
+    /// Returns the attributes of a node as programs see them.
     fn show(&self, node: NodeId, attributes: Attributes, believed: Duration) -> Shown {
         let removed = self.nodes.get(node).is_some_and(|node| node.removed);
         let attributes = Attributes {
@@ -360,30 +363,30 @@ impl Names {
             gid: self.settings.gid.unwrap_or(attributes.gid),
             ..attributes
         };
-        // A publication sets the time of the last change, and the kernel asks for nothing after a close.
+        // A publication updates the change time, and the kernel does not refresh attributes after a close.
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
         let believed = if is_written { Duration::ZERO } else { believed };
         let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
         let generation = self.exported_generation.filter(|_| node != NodeId::ROOT).unwrap_or(generation);
-        // 1 for a directory says that its subdirectories are not counted.
+        // For a directory, a link count of 1 means that subdirectories are not counted.
         let least = u32::from(self.nodes.get(node).is_some_and(|node| node.view != View::Now));
         let links = attributes.links.map_or(u32::from(!removed), |links| links.names.max(least));
         Shown { node, generation, attributes, links, believed }
     }
 
-    /// The path of a node below the mountpoint, for people.
+    /// Returns the human-readable path of a node, relative to the mountpoint.
     pub fn path(&self, node: NodeId) -> String {
         self.nodes.path(node)
     }
 
-    /// The path of a name below the mountpoint, for people.
+    /// Returns the human-readable path of a name, relative to the mountpoint.
     pub fn path_at(&self, place: &NameInDir) -> String {
         let directory = self.nodes.of_inode(View::Now, place.directory).map(|node| self.path(node));
         let name = String::from_utf8_lossy(&place.name);
         format!("{}/{name}", directory.unwrap_or_default().trim_end_matches('/'))
     }
 
-    /// The names that led from the mountpoint to a directory, if all of them are known.
+    /// Returns the path components from the mountpoint to a directory, if all of them are known.
     pub fn way_to(&self, directory: InodeId) -> Option<Vec<bytes::Bytes>> {
         self.nodes.way(self.node_of(directory)?)
     }
@@ -392,17 +395,18 @@ impl Names {
         self.nodes.of_inode(View::Now, directory)
     }
 
-    /// Passes the limit of the nodes through `scale`, for hosts with little memory.
+    /// Adjusts the node limit with `scale`, for hosts with little memory.
     pub fn scale_memory(&mut self, scale: fn(usize) -> usize) {
         self.nodes.count_max = scale(self.nodes.count_max);
     }
 
-    /// How long the kernel believes a name.
+    /// Returns how long the kernel caches a name.
     pub fn believed(&self) -> Duration {
         self.settings.believed
     }
 
-    /// The directory whose quotas `df` shows for a node. In the past and in `.eggs`, that is the mounted one.
+    /// Returns the directory whose quotas `df` shows for a node. For historical views and `.eggs`, this is
+    /// the mounted directory.
     pub fn directory_for_space(&self, node: NodeId) -> InodeId {
         let directory = self.nodes.get(node).filter(|node| node.view == View::Now).and_then(|node| {
             if node.inode().is_directory() { Some(node.inode()) } else { Some(node.name()?.directory) }
@@ -410,33 +414,33 @@ impl Names {
         directory.unwrap_or(self.nodes.root_inode())
     }
 
-    /// The size of an open file.
+    /// Returns the size of an open file.
     pub fn size(&self, node: NodeId) -> u64 {
         self.nodes.get(node).map_or(0, |node| node.attributes.size)
     }
 
-    /// The same without holes.
+    /// Returns the size of an open file, excluding holes.
     pub fn data_bytes(&self, node: NodeId) -> u64 {
         self.nodes.get(node).map_or(0, |node| node.attributes.data_bytes)
     }
 
-    /// Its permission bits.
+    /// Returns a node's permission bits.
     pub fn mode(&self, node: NodeId) -> u32 {
         self.nodes.get(node).map_or(0, |node| node.attributes.mode)
     }
 
-    /// Its group, as programs see it.
+    /// Returns a node's group, as programs see it.
     pub fn gid(&self, node: NodeId) -> Option<u32> {
         self.settings.gid.or(self.nodes.get(node).map(|node| node.attributes.gid))
     }
 
-    /// A file handle outlasts its mount, and must not name what the next one gives the same number. Must come
-    /// before the first step.
+    /// Skips a random amount of the mount's own node numbers. A file handle outlives its mount, and must not
+    /// refer to whatever the next mount gives the same number. Must be called before the first step.
     pub fn skip_own_numbers(&mut self, random: u32) {
         self.nodes.own.skip(random);
     }
 
-    /// How many nodes the kernel has, the root included.
+    /// Returns the number of nodes that the kernel has, including the root.
     pub fn count(&self) -> usize {
         self.nodes.count()
     }

@@ -1,15 +1,15 @@
-//! The numbers of files: what programs see as `st_ino`, and the kernel as its node.
+//! File numbers, which programs see as `st_ino` and the kernel uses as node ids.
 //!
-//! A file keeps its number when it is saved over: `tail -F`, `rsync` and the index of git look at it. So
-//! numbers come from the identity of a file, which all its versions share. They are below 2^53: programs that
-//! keep numbers as floating point would mix up longer ones.
+//! A file keeps its number when it is overwritten, because `tail -F`, `rsync` and the git index rely on it.
+//! Numbers therefore come from a file's identity, which all its versions share. They are below 2^53, because
+//! programs that store numbers as floating point would confuse larger ones.
 //!
-//! | number | of |
+//! | number | used for |
 //! |---|---|
 //! | 1 | the root of the mount |
 //! | 2^24 to 2^52 | a file that got a number before it was published (`TakeNumbers`) |
 //! | bit 52, then 2 bits kind, 8 bits shard, 41 bits counter | any other identity, which is the id of the first version |
-//! | bits 52 and 51, then 15 bits [`Incarnation`], 36 bits counter | what cannot have the number of its identity: another node has it, or it is of the past |
+//! | bits 52 and 51, then 15 bits [`Incarnation`], 36 bits counter | a node that cannot use the number of its identity, because another node has it or because the node is historical |
 
 use std::fmt;
 
@@ -18,14 +18,14 @@ use eggs_proto::{InodeId, InodeType, ShardId};
 
 use crate::request::HandleId;
 
-/// A file, directory or link, as the kernel and programs call it.
+/// The number by which the kernel and programs identify a file, directory or link.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
     pub const ROOT: NodeId = NodeId(1);
 
-    /// The directory that has this [`number`], if it is the number of one.
+    /// Returns the directory that has this [`number`], or `None` if it is not a directory's number.
     pub fn directory(self) -> Option<InodeId> {
         let shard = (self.0 >> COUNTER_BITS) as u8;
         let counter = self.0 & ((1 << COUNTER_BITS) - 1);
@@ -34,8 +34,8 @@ impl NodeId {
     }
 }
 
-/// How many processes have answered for a mount before this one. Each has its own handles and numbers, since
-/// the kernel may still have those of the others.
+/// The number of processes that served a mount before this one. Each process has its own handles and numbers,
+/// since the kernel may still have the earlier ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Incarnation(pub u16);
 
@@ -43,17 +43,17 @@ impl Incarnation {
     const BITS: u32 = 15;
     const AT: u32 = 36;
 
-    /// `None`: the numbers are used up.
+    /// Returns the next incarnation, or `None` if the numbers are exhausted.
     pub fn next(self) -> Option<Incarnation> {
         self.0.checked_add(1).filter(|next| next >> Incarnation::BITS == 0).map(Incarnation)
     }
 
-    /// Whether a former process has opened the handle.
+    /// Returns whether an earlier process opened the handle.
     pub fn is_after(self, handle: HandleId) -> bool {
         handle.0 < self.first()
     }
 
-    /// Where its counters begin.
+    /// Returns the first value of this incarnation's counters.
     pub(crate) fn first(self) -> u64 {
         u64::from(self.0) << Incarnation::AT
     }
@@ -67,7 +67,7 @@ impl fmt::Debug for NodeId {
 
 const COUNTER_BITS: u32 = 41;
 const SHARD_BITS: u32 = 8;
-/// Where the kind stands in the id of an inode; of its three bits, two are in use.
+/// Bit position of the kind in an inode id. Two of the kind's three bits are in use.
 const KIND_AT: u32 = 61;
 /// Marks the numbers that belong to this mount alone.
 const OWN: u64 = NUMBER_END | (NUMBER_END >> 1);
@@ -75,22 +75,22 @@ const OWN: u64 = NUMBER_END | (NUMBER_END >> 1);
 const _: () = assert!(NUMBER_END == 1 << (COUNTER_BITS + SHARD_BITS + 3));
 const _: () = assert!(NUMBER_END >> 1 == 1 << (Incarnation::BITS + Incarnation::AT));
 
-/// The number of the file with this identity; `inode` is one of its versions.
+/// Returns the number of the file with this identity. `inode` is one of its versions.
 pub fn number(inode: InodeId, identity: u64) -> NodeId {
     // Directories of shard 0 have small ids, too.
     if identity != inode.0 && (1..NUMBER_END).contains(&identity) {
         return NodeId(identity);
     }
     let id = if identity == 0 { inode } else { InodeId(identity) };
-    // A shard has made 2^41 inodes in 7 years of 10,000 a second. After that, two files may have the same
-    // number; the second one that the kernel sees gets another from its mount.
+    // A shard that creates 10,000 inodes per second takes 7 years to reach 2^41. After that, two files may
+    // have the same number, and the mount gives a different one to the second file that the kernel sees.
     let counter = id.counter() & ((1 << COUNTER_BITS) - 1);
     let kind = (id.0 >> KIND_AT) & 3;
     let place = (kind << SHARD_BITS) | u64::from(id.shard().0);
     NodeId(NUMBER_END | (place << COUNTER_BITS) | counter)
 }
 
-/// The numbers that belong to this mount alone.
+/// Allocates the numbers that belong to this mount alone.
 #[derive(Debug, Default)]
 pub(crate) struct OwnNumbers {
     given: u64,
@@ -101,7 +101,7 @@ impl OwnNumbers {
         self.given += incarnation.first();
     }
 
-    /// Leaves at least half of them.
+    /// Skips a random amount of numbers, leaving at least half of them.
     pub fn skip(&mut self, random: u32) {
         self.given += u64::from(random) << (Incarnation::AT - 1 - u32::BITS);
     }

@@ -1,8 +1,8 @@
-//! Which policies hold in the directories that files are written in.
+//! Caches the policies of the directories that files are written in.
 //!
-//! A directory inherits from all directories above it, and to ask for each of them costs a request. So what
-//! the cluster has said of a directory is used for a while. A file in another directory of the same tree then
-//! costs one request, or none if that directory was made through this mount.
+//! A directory inherits policies from all its ancestors, and fetching each one costs a request. The cluster's
+//! answers are therefore cached for a while. A file in another directory of the same tree then costs one
+//! request, or none if that directory was created through this mount.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use eggs_proto::pb::Policies;
 
 /// New files follow a changed policy after this time at the latest.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
-/// Each takes some 200 bytes.
+/// Maximum number of cached directories. Each takes about 200 bytes.
 const DIRECTORIES_MAX: usize = 4096;
 
 #[derive(Debug)]
@@ -23,24 +23,25 @@ struct Known {
     until: Duration,
 }
 
-/// What the cluster has said of directories lately.
+/// A cache of recently fetched directory policies.
 #[derive(Debug, Default)]
 pub struct KnownPolicies {
     directories: BTreeMap<InodeId, Known>,
 }
 
 impl KnownPolicies {
-    /// `own`: the policies that are set on the directory itself. `now` is the time since any beginning.
+    /// Caches a directory's policies. `own` has the policies set on the directory itself. `now` is the time
+    /// since an arbitrary fixed start.
     pub fn learn(&mut self, directory: InodeId, own: Policies, parent: InodeId, now: Duration) {
-        // When it is full, it begins again: most of it is old then.
+        // Clear the cache when it is full, since most entries are old by then.
         if self.directories.len() >= DIRECTORIES_MAX && !self.directories.contains_key(&directory) {
             self.directories.clear();
         }
         self.directories.insert(directory, Known { own, parent, until: now + KNOWN_FOR });
     }
 
-    /// Adds all directories that are known. Returns the first one above them, of which the cluster must be
-    /// asked. `None`: nothing is missing.
+    /// Adds all cached directories to `lineage`. Returns the first directory that must be fetched from the
+    /// cluster, or `None` if the lineage is complete.
     pub fn add_to(&self, lineage: &mut Lineage, now: Duration) -> Option<InodeId> {
         loop {
             let missing = lineage.missing()?;
@@ -77,7 +78,7 @@ mod tests {
         below.into_iter().chain(above).collect()
     }
 
-    /// The policies of a directory, and how many requests they cost.
+    /// Returns a directory's policies, and the number of requests needed to get them.
     fn gather(
         known: &mut KnownPolicies,
         tree: &Tree,

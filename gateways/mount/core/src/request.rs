@@ -1,5 +1,5 @@
-//! All that goes into [`Names`](crate::Names) and comes out: requests of the kernel and their replies, calls
-//! to the cluster and their answers. Requests about contents ([`FileRequest`]) do not pass through it.
+//! Inputs and outputs of [`Names`](crate::Names): kernel requests and their replies, and calls to the cluster
+//! and their answers. Requests about file contents ([`FileRequest`]) do not pass through it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use crate::file::WriteKind;
 use crate::locks::Blocker;
 use crate::numbers::NodeId;
 
-/// A request of the kernel that is not answered yet.
+/// Identifies a kernel request that has not been answered yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
 
-/// An open file or directory, as the kernel calls it.
+/// The number by which the kernel identifies an open file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HandleId(pub u64);
 
-/// Who gets a new file.
+/// The owner of a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
     pub uid: u32,
@@ -47,7 +47,7 @@ pub struct NewPermissions {
 /// The groups of the program that sets an ACL. They decide whether a setgid bit stays.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Groups {
-    /// It has `CAP_FSETID`.
+    /// The program has `CAP_FSETID`.
     All,
     Only(Vec<u32>),
     Unknown,
@@ -58,7 +58,7 @@ pub enum Groups {
 pub struct AclChange {
     pub mode: Option<u32>,
     pub set: Option<(Bytes, Bytes)>,
-    /// It may be missing already.
+    /// The name of an ACL to remove, which may already be missing.
     pub remove: Option<Bytes>,
 }
 
@@ -72,13 +72,13 @@ pub struct NameInDir {
 #[doc(hidden)]
 pub use NameInDir as Place;
 
-/// What is made without being opened.
+/// The kind of inode to create without opening it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum New {
     Directory,
-    /// An empty one.
+    /// An empty regular file.
     File,
-    /// With what it says.
+    /// A symbolic link, with its target.
     Link(Bytes),
     SpecialFile(SpecialFile, Device),
 }
@@ -93,33 +93,33 @@ impl New {
     }
 }
 
-/// What a rename does with the new name.
+/// How a rename treats an existing entry at the new name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renaming {
     Replace,
-    /// Refuse if it is taken.
+    /// Fail if the new name exists.
     Refuse,
     Exchange,
 }
 
-/// When an extended attribute is set.
+/// The condition for setting an extended attribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
     Always,
-    /// Only if it is not there.
+    /// Only if the attribute does not exist.
     Missing,
-    /// Only if it is there.
+    /// Only if the attribute exists.
     There,
 }
 
 /// Which entries of a directory the kernel wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted {
-    /// From this number on. `.` is number 0.
+    /// Number of the first wanted entry. `.` is number 0.
     pub offset: u64,
-    /// Bytes of the reply.
+    /// Maximum size of the reply, in bytes.
     pub room: u32,
-    /// With attributes.
+    /// Whether to include attributes.
     pub plus: bool,
 }
 
@@ -132,23 +132,23 @@ pub struct Opening {
     pub empty: bool,
     /// O_EXCL.
     pub new: bool,
-    /// To empty the file takes away what [`crate::attributes::without_setid`] says.
+    /// Whether truncating the file clears the bits that [`crate::attributes::without_setid`] removes.
     pub removes_setid: bool,
-    /// The thread that opens it, as /proc calls it.
+    /// The id of the opening thread, as in `/proc`.
     pub thread: u32,
 }
 
 impl Opening {
-    /// Whether the file may be changed through the handle. Even a file that is opened for reading may be
-    /// emptied by that.
+    /// Returns whether the file may be changed through the handle. Even a read-only open can truncate the
+    /// file.
     pub fn changes(&self) -> bool {
         self.write || self.empty
     }
 }
 
-/// What the kernel asks about names, attributes and directories, and to open files. `Create` makes a file and
-/// opens it. `Truncate` is truncate(2) by a thread, which changes attributes too. Threads are named as /proc
-/// does; 0 cannot be seen from here.
+/// A kernel request about names, attributes or directories, or to open a file. `Create` creates a file and
+/// opens it. `Truncate` is truncate(2) by a thread, which also changes attributes. Thread ids are the ones in
+/// `/proc`, and 0 means that the thread is not visible to the mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     Lookup { parent: NodeId, name: Bytes, thread: u32 },
@@ -174,7 +174,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// What it is, for people, and what it is about.
+    /// Returns a human-readable name for the request, and the node and name that it is about.
     pub fn about(&self) -> (&'static str, Option<(NodeId, Option<&Bytes>)>) {
         match self {
             Request::Lookup { parent, name, .. } => ("lookup", Some((*parent, Some(name)))),
@@ -212,21 +212,21 @@ impl Request {
     }
 }
 
-/// What the kernel asks about the contents of an open file.
+/// A kernel request about the contents of an open file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileRequest {
-    /// Gets fewer than `length` bytes only at the end of the file.
+    /// Returns fewer than `length` bytes only at the end of the file.
     Read { offset: u64, length: u32 },
-    /// write(2), or a page of mapped memory. `removes_setid`: this takes away what
-    /// [`crate::attributes::without_setid`] says.
+    /// write(2), or a page of mapped memory. If `removes_setid` is set, the write clears the bits that
+    /// [`crate::attributes::without_setid`] removes.
     Write { offset: u64, data: Bytes, kind: WriteKind, removes_setid: bool },
     /// ftruncate(2). `changes` are made together with it.
     Resize { size: u64, changes: Changes },
-    /// `mode`: that of fallocate(2).
+    /// fallocate(2), with its `mode` argument.
     Allocate { offset: u64, length: u64, mode: i32 },
-    /// `copy_file_range` of `length` bytes at `at` of another open file, or of the same, to `offset`.
+    /// `copy_file_range` of `length` bytes to `offset`, from offset `at` of the same or another open file.
     Copy { from: (NodeId, HandleId), at: u64, offset: u64, length: u32 },
-    /// Where the next data are, or the next hole.
+    /// Finds the next data or the next hole.
     Seek { offset: u64, to_data: bool },
     /// close(2) of one of the descriptors of a handle.
     Flush,
@@ -235,7 +235,7 @@ pub enum FileRequest {
 }
 
 impl FileRequest {
-    /// What it is, for people.
+    /// Returns a human-readable name for the request.
     pub fn about(&self) -> &'static str {
         match self {
             FileRequest::Read { .. } => "read",
@@ -249,33 +249,34 @@ impl FileRequest {
         }
     }
 
-    /// Whether a program takes the answer as a promise that what it has written is stored.
+    /// Returns whether a program takes a successful reply as a promise that its writes are stored.
     pub fn stores(&self) -> bool {
         matches!(self, FileRequest::Flush | FileRequest::Sync)
     }
 }
 
-/// A file that is open for writing: from the first open for writing until nobody has it open any more, not
-/// even for reading.
+/// A file that is open for writing. This state lasts from the first open for writing until all handles are
+/// closed, including read-only ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Writable {
     pub node: NodeId,
-    /// The handle that it began with. It tells this time from earlier ones at which the same file was open
-    /// for writing.
+    /// The handle that started this period of writing. It distinguishes the period from earlier ones of the
+    /// same file.
     pub first: HandleId,
-    /// `None`: it has no name any more.
+    /// The file's name, or `None` if it no longer has one.
     pub place: Option<NameInDir>,
-    /// As it was when it began, if it begins now.
+    /// The file's initial metadata, if the period of writing starts now.
     pub found: InodeInfo,
 }
 
-/// What the cluster is asked.
+/// A request to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// Answers `Found`. With a handle, a file is opened under it if that works, and the answer is `Opened`.
+    /// Looks up a name. Answers `Found`. If a handle is given and the file can be opened under it, the answer
+    /// is `Opened`.
     Lookup { view: View, place: NameInDir, open: Option<HandleId> },
-    /// The root of the mount at a time that people have typed, or in the snapshot of this name. Answers
-    /// `Root`.
+    /// Resolves the root of the mount at a time that a user has typed, or in the snapshot of this name.
+    /// Answers `Root`.
     Root { time: Bytes },
     /// The root of the mount in a snapshot. Answers `Root`.
     Snapshot { name: Bytes },
@@ -283,30 +284,30 @@ pub enum Call {
     Snapshots,
     /// The directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has that path.
     Mounted,
-    /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known.
-    /// Answers `Done` if they still do, or if it was only moved, and `Gone` if it was removed or is being
-    /// removed.
+    /// Checks whether a directory is still in use. `names` is its last path from the root of the mount, if
+    /// known. Answers `Done` if that path still leads to it or if it was only moved, and `Gone` if it was
+    /// removed or is being removed.
     CheckPath { names: Option<Vec<Bytes>>, directory: InodeId },
     /// Answers `Found`.
     Stat { view: View, inode: InodeId },
-    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers
-    /// `Found`.
+    /// Opens the file at `place`, or `inode` itself if there is no place, and keeps it under the handle.
+    /// Answers `Found`.
     Open { view: View, place: Option<NameInDir>, inode: InodeId, handle: HandleId },
-    /// Opens a file for writing under the handle. It was opened under it by [`Call::Open`], unless `is_new`:
-    /// then it was made just now. Answers `Done`.
+    /// Opens a file for writing under the handle. The file was already opened under it by [`Call::Open`],
+    /// unless `is_new` says that it was just created. Answers `Done`.
     Write { file: Writable, handle: HandleId, how: Opening, is_new: bool },
     /// Opens a file for writing under the handle, gives it this size, and publishes it. Answers `Done`.
     Truncate { file: Writable, handle: HandleId, size: u64, thread: u32 },
     /// Another mount has published the version `to` over the version `from` of a file that is open for
-    /// writing here. It moves on if nothing was changed here. Answers `Done`. Place and handle are those of
-    /// the [`Call::Open`] that has found the version.
+    /// writing here. The file moves to `to` if it has no local changes. Answers `Done`. `place` and `handle`
+    /// come from the [`Call::Open`] that found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
-    /// Whether a thread waits in rename(2), as /proc says. Its look-up has found `entry`. Answers
-    /// `IsRenaming`.
+    /// Checks in `/proc` whether a thread is waiting in rename(2). `entry` is the result of its lookup.
+    /// Answers `IsRenaming`.
     IsRenaming { thread: u32, entry: Entry },
-    /// An identity for a file that the cluster does not know yet. Answers `Number`.
+    /// Reserves an identity for a file that the cluster does not know yet. Answers `Number`.
     Number,
-    /// Publishes a file that was made without a name under one that is free. Answers `Done`.
+    /// Publishes an unnamed file under a name that must not exist yet. Answers `Done`.
     GiveName { node: NodeId, place: NameInDir },
     /// Answers `Target`.
     ReadLink { inode: InodeId },
@@ -315,21 +316,22 @@ pub enum Call {
     /// Names after `after`, with the attributes that the directory's own shard has. `asked_at` is now.
     /// Answers `Page`.
     Nearby { directory: InodeId, after: Bytes, asked_at: Duration },
-    /// The first page of a directory, with attributes, for a walk that goes on below it and then with `next`.
-    /// Answers `Pages`.
+    /// The first page of a directory, with attributes, for a walk that descends into it and then continues
+    /// with `next`. Answers `Pages`.
     ListAhead { directory: InodeId, next: Vec<InodeId> },
-    /// What has the name of a file whose attributes are to be changed. Answers `Found`.
+    /// Looks up the name of a file whose attributes are about to be changed. Answers `Found`.
     Named { place: NameInDir },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
     MakeEggs { place: NameInDir, permissions: NewPermissions },
     /// Answers `Made`.
     Make { place: NameInDir, what: New, permissions: NewPermissions },
-    /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`, or
+    /// Gives the file at `from` another name. `known` is its version and identity. Answers `Linked`, or
     /// `Changed` for a [closed plain file](crate::Names::is_closed_plain_file).
     Link { node: NodeId, from: NameInDir, known: (InodeId, u64), to: NameInDir },
     /// Answers `Changed`.
     Remove { place: NameInDir, is_directory: bool },
-    /// `known`: what has the old name, as far as is known here. Answers `Changed`.
+    /// Renames `from` to `to`. `known` is the inode at the old name, as far as this mount knows. Answers
+    /// `Changed`.
     Rename { from: NameInDir, known: Option<InodeId>, to: NameInDir, how: Renaming },
     /// Answers `Done`.
     SetAttributes { inode: InodeId, changes: Changes },
@@ -339,39 +341,39 @@ pub enum Call {
     RemoveXattr { inode: InodeId, name: Bytes },
     /// Answers `Done`.
     SetAcl { inode: InodeId, change: AclChange },
-    /// Puts the device 0:0 at the old name of a rename, by which overlayfs hides that name of its lower
-    /// layers. Answers `Changed`.
+    /// Creates the device 0:0 at the old name of a rename, which overlayfs uses to hide that name in its
+    /// lower layers. Answers `Changed`.
     Whiteout { place: NameInDir, owner: Owner },
 }
 
-/// What the cluster answers.
+/// The cluster's answer to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     Found(InodeInfo),
     Opened(InodeInfo),
-    /// With the time of the cluster.
+    /// A historical root, and the current cluster time.
     Root(Past, Time),
     Snapshots(BTreeMap<Bytes, Past>),
-    /// With the time of the cluster.
+    /// The directory was removed or is being removed. Carries the current cluster time.
     Gone(Time),
-    /// With the time of this host.
+    /// A reserved identity, and this host's current time.
     Number(u64, Time),
     IsRenaming(bool),
     Target(Bytes),
     Page(Page),
-    /// With whole directories that a walk enters next.
+    /// The requested page, and complete listings of the directories that a walk enters next.
     Pages(Page, Vec<(InodeId, Page)>),
-    /// The new inode. `is_exact`: all its times are `at`. Otherwise it was made about then.
+    /// The new inode. If `is_exact` is set, all its times are `at`. Otherwise `at` is approximate.
     Made {
         inode: InodeId,
         at: Time,
         is_exact: bool,
     },
-    /// The file that has got another name, and when.
+    /// The file that was given another name, and the time of the change.
     Linked(InodeInfo, Option<Time>),
-    /// Names were removed or renamed. When exactly their directories changed, if that is known.
+    /// Names were removed or renamed. Carries the exact time at which their directories changed, if known.
     Changed(Option<Time>),
-    /// About when it was done.
+    /// The call succeeded, at approximately this time.
     Done(Time),
 }
 
@@ -382,7 +384,7 @@ pub struct Past {
     pub root: InodeInfo,
 }
 
-/// Part of a directory, in the order of the names.
+/// A page of a directory listing, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
     pub entries: Vec<Listed>,
@@ -394,70 +396,69 @@ pub struct Page {
 pub struct Listed {
     pub name: Bytes,
     pub inode: InodeId,
-    /// `None`: not asked for, or the inode is gone.
+    /// The inode's metadata, or `None` if it was not requested or the inode is gone.
     pub found: Option<InodeInfo>,
 }
 
-/// A call to the cluster with what it is for.
+/// A call to the cluster, together with the kernel request that it serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
     pub request: Request,
     pub call: Call,
-    /// How many changes had been made through this mount. An answer may be older than those that were made
-    /// since.
+    /// The mount's change counter when the call was made. The answer may predate later changes.
     pub(crate) asked: u64,
     pub(crate) asked_at: Duration,
-    /// What waits for the answer to [`Call::Mounted`] or [`Call::CheckPath`].
+    /// An earlier answer that waits for the result of [`Call::Mounted`] or [`Call::CheckPath`].
     pub(crate) held: Option<Box<Held>>,
 }
 
-/// An answer that is not used before it is known whether its directory is being removed.
+/// An answer that is held back until it is known whether its directory is being removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Held {
     pub question: Question,
     pub answer: Result<Answer, Errno>,
 }
 
-/// What has happened.
+/// An input to the namespace state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The kernel has sent a request.
     Asked { id: RequestId, request: Request },
     /// The call of an [`Output::Ask`] has ended.
     Answered { id: RequestId, question: Box<Question>, answer: Result<Answer, Errno> },
-    /// The kernel has let go of so many look-ups.
+    /// The kernel has forgotten `count` lookups.
     Forgotten { node: NodeId, count: u64 },
     /// The kernel did not get this reply, since its request had been answered before.
     Undelivered(Reply),
-    /// A file that is open for writing has changed. `found` is what programs of this host see, with the last
-    /// published version.
+    /// A file that is open for writing has changed. `found` is the metadata that programs on this host see,
+    /// with the last published version as its inode.
     Written {
         node: NodeId,
         /// [`Writable::first`]
         first: HandleId,
         found: InodeInfo,
         is_named: bool,
-        /// Other bytes have changed than those that programs have written through the kernel.
+        /// Whether bytes have changed that programs did not write through the kernel.
         must_reread: bool,
     },
-    /// What was written through a handle is published, or was given up ([`Output::Release`]).
+    /// The data written through a handle has been published or discarded ([`Output::Release`]).
     Released { node: NodeId },
-    /// The kernel has let go of the mount, and of everything that is open in it.
+    /// The kernel has released the mount and everything that was open in it.
     Unmounted,
 }
 
-/// What is to be done.
+/// An action for the I/O shell to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Answers a request of the kernel.
     Reply { id: RequestId, reply: Result<Reply, Errno> },
     /// Makes a call to the cluster. Ends with [`Event::Answered`].
     Ask { id: RequestId, question: Box<Question> },
-    /// What was opened under this handle for reading is not needed any more.
+    /// Closes the file that was opened for reading under this handle.
     Close(HandleId),
     /// A handle for writing is closed. Ends with [`Event::Released`].
     Release { node: NodeId, handle: HandleId },
-    /// Nobody has a file open any more that was open for writing.
+    /// The last handle of a file that was open for writing has been closed.
     Ended {
         node: NodeId,
         /// [`Writable::first`]
@@ -469,12 +470,12 @@ pub enum Output {
     Notice(Notice),
 }
 
-/// What the kernel is told without having asked.
+/// An unsolicited notification to the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
-    /// To look the name up again, and to let go of what it led to.
+    /// Asks the kernel to look the name up again, and to forget the node that it pointed to.
     Forget { parent: NodeId, name: Bytes },
-    /// To ask for size and contents again.
+    /// Asks the kernel to fetch the size and contents again.
     Reread { node: NodeId },
 }
 
@@ -483,25 +484,25 @@ pub enum Notice {
 pub enum Reply {
     Done,
     Entry(Entry),
-    /// There is no such name, which may be believed for this long.
+    /// The name does not exist. The kernel may cache that for this long.
     Missing(Duration),
     Attributes(Shown),
     Opened(Opened),
     Created(Entry, Opened),
     Data(Bytes),
-    /// How long the data would be.
+    /// The length that the data would have.
     Length(u32),
     Written(u32),
     Offset(u64),
     Names(Vec<Named>),
-    /// What `F_GETLK` has found.
+    /// The conflicting lock that `F_GETLK` has found.
     Blocked(Blocker),
-    /// Bytes of all disks.
+    /// Space on all disks, in bytes.
     Space {
         capacity: u64,
         free: u64,
         available: u64,
-        /// The limit of a quota on files, and what is left of it.
+        /// The limit of a file count quota, and the number of files still available.
         entries: Option<(u64, u64)>,
     },
 }
@@ -510,29 +511,29 @@ pub enum Reply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shown {
     pub node: NodeId,
-    /// Tells the node from one that a former process has given the same number.
+    /// Distinguishes the node from one that had the same number in an earlier mount process.
     pub generation: u16,
     pub attributes: Attributes,
-    /// Names that lead to it.
+    /// The link count.
     pub links: u32,
-    /// How long they may be believed.
+    /// How long the kernel may cache the attributes.
     pub believed: Duration,
 }
 
-/// Where a name leads. Each one that the kernel gets counts as a look-up.
+/// The target of a name. Each entry that the kernel receives counts as a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
     pub shown: Shown,
-    /// How long the name may be believed to lead there.
+    /// How long the kernel may cache the name.
     pub believed: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
     pub handle: HandleId,
-    /// The pages that the kernel has of the node are of the version that was opened (MT-10).
+    /// Whether the kernel's cached pages of the node belong to the version that was opened (MT-10).
     pub keep_pages: bool,
-    /// The mount must hear of each close(2).
+    /// Whether the mount must be notified of each close(2).
     pub flushes: bool,
 }
 
@@ -543,8 +544,8 @@ pub struct Named {
     pub node: NodeId,
     pub kind: InodeType,
     pub special_file: Option<SpecialFile>,
-    /// Where a listing goes on after it.
+    /// The offset at which a listing continues after this entry.
     pub offset: u64,
-    /// In listings with attributes, but for `.` and `..`.
+    /// The full entry. Present in listings with attributes, except for `.` and `..`.
     pub entry: Option<Entry>,
 }

@@ -1,9 +1,9 @@
-//! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting. It also has the
-//! log file of a background process.
+//! Mountpoints on this host: the kernel's mount table, mountpoint checks, and unmounting. This crate also
+//! provides the log file of a background process.
 //!
-//! This is all that the mount of a cluster and `eggsctl chaos` have in common.
+//! This is all the code that the cluster mount and `eggsctl chaos` share.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod log;
 mod table;
@@ -21,16 +21,17 @@ use rustix::mount::UnmountFlags;
 pub use log::{LOG_BYTES_MAX, RotatingLog};
 pub use table::{GUARD, Mounted, SUBTYPE, split_source};
 
-/// Unmounts for users who are not root; of the Debian package fuse3.
+/// The program that unmounts for non-root users, from the Debian package fuse3.
 const HELPER: &str = "fusermount3";
-/// Of more programs that use a mount, the first are named.
+/// Maximum number of programs reported as using a mount.
 const USERS_MAX: usize = 5;
-/// As many as the kernel follows in one path.
+/// Maximum number of symbolic links to follow, the same as the kernel's limit for one path.
 const LINKS_MAX: usize = 40;
-/// For a dead process the kernel answers at once, but a busy host may need long to run a thread.
+/// How long to wait when probing a mount. The kernel answers immediately for a dead process, but a busy host
+/// may be slow to run the probing thread.
 const DEAD_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why nothing can be mounted somewhere.
+/// The reason why a path cannot be used as a mountpoint.
 #[derive(Debug, thiserror::Error)]
 pub enum Unfit {
     #[error("not a directory")]
@@ -41,7 +42,7 @@ pub enum Unfit {
     Mounted(u32),
     #[error("another user has mounted something there")]
     MountedByOther,
-    /// It has no record.
+    /// A live process has a mount there, but there is no record of which process.
     #[error("a live process has mounted something there; `eggsctl umount` it first")]
     MountedByUnknown,
     #[error(
@@ -52,9 +53,9 @@ pub enum Unfit {
     Io(#[from] io::Error),
 }
 
-/// Whether the process of the mount at a place has ended, by the word of the kernel: for a dead process it
-/// refuses, and a live one is asked. That may take as long as it likes, so it happens on a thread that is
-/// left behind then.
+/// Returns whether the process that serves a mount has ended, according to the kernel. The kernel fails the
+/// probe if the process is dead, and forwards it otherwise. A live process may take arbitrarily long to
+/// reply, so the probe runs on a thread that is abandoned after a timeout.
 pub fn is_dead(mountpoint: &Path) -> bool {
     let (sender, answer) = mpsc::channel();
     let place = mountpoint.to_owned();
@@ -76,7 +77,7 @@ pub fn this_host() -> String {
         .to_owned()
 }
 
-/// Checks that a place is an empty directory. It looks into what is mounted there.
+/// Checks that a path is an empty directory. This accesses any file system that is mounted there.
 ///
 /// # Errors
 /// See [`Unfit`].
@@ -93,12 +94,12 @@ pub fn check_directory(mountpoint: &Path) -> Result<(), Unfit> {
     }
 }
 
-/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is
-/// mounted at the end, which may be dead. realpath(3) would look before glibc 2.33, and so would a slash at
-/// the end.
+/// Returns the path of a mountpoint as it appears in the mount table. Symbolic links are followed without
+/// accessing the mount at the end, which may be dead. realpath(3) would access it before glibc 2.33, and so
+/// would a trailing slash.
 ///
 /// # Errors
-/// There is no such place.
+/// Fails if the path does not exist.
 pub fn full(mountpoint: &Path) -> io::Result<PathBuf> {
     let mut path = std::path::absolute(mountpoint)?;
     for _ in 0..LINKS_MAX {
@@ -116,10 +117,11 @@ pub fn full(mountpoint: &Path) -> io::Result<PathBuf> {
     Err(Errno::LOOP.into())
 }
 
-/// Unmounts. `lazy`: also if programs use it, which may then go on; nobody else finds it any more.
+/// Unmounts a file system. If `lazy` is set, it is detached even while programs use it: they can continue,
+/// but no other program can reach it.
 ///
 /// # Errors
-/// `ResourceBusy`: programs use it.
+/// `ResourceBusy` if programs are using the mount.
 pub fn unmount(mountpoint: &Path, lazy: bool) -> io::Result<()> {
     let flags = if lazy { UnmountFlags::NOFOLLOW | UnmountFlags::DETACH } else { UnmountFlags::NOFOLLOW };
     match rustix::mount::unmount(mountpoint, flags) {
@@ -145,30 +147,30 @@ fn unmount_as_user(mountpoint: &Path, lazy: bool) -> io::Result<()> {
     }
 }
 
-/// Why a user who may not mount can neither mount nor unmount.
+/// Returns the error for an unprivileged user who cannot mount or unmount because the helper is missing.
 fn without_helper() -> io::Error {
     io::Error::other(format!("{HELPER} is not installed (package fuse3); users other than root need it"))
 }
 
-/// What the crate `fuser` says if it cannot mount, for people.
+/// Turns a mount error from the `fuser` crate into a human-readable one.
 pub fn explained(error: io::Error) -> io::Error {
     match (error.kind(), error.raw_os_error()) {
-        // The mountpoint was there just now.
+        // The mountpoint existed a moment ago, so the missing file is the device.
         (io::ErrorKind::NotFound, Some(_)) => io::Error::other("this host has no /dev/fuse"),
         (io::ErrorKind::NotFound, None) => without_helper(),
-        // The mountpoint could be read. What mount(2) refuses is tried with fusermount3, or comes without a
-        // number.
+        // The mountpoint was readable. If mount(2) is refused, it is retried with fusermount3, or the error
+        // has no OS error number.
         (io::ErrorKind::PermissionDenied, Some(_)) => {
             io::Error::other("cannot open /dev/fuse: permission denied")
         }
         (_, Some(_)) => error,
-        // fusermount3 ends its lines.
+        // Messages from fusermount3 end with a newline.
         (kind, None) => io::Error::new(kind, error.to_string().trim().to_owned()),
     }
 }
 
-/// Other programs that have something of a mount open, or are in it: `PID (name)`. Only those of this user,
-/// unless that is root.
+/// Returns the other programs that have a file open in a mount, or their working or root directory in it, as
+/// `PID (name)`. Only this user's programs are found, unless the user is root.
 pub fn users(mountpoint: &Path) -> Vec<String> {
     let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };
     let users = processes.flatten().filter_map(|process| {
@@ -176,7 +178,7 @@ pub fn users(mountpoint: &Path) -> Vec<String> {
         if pid == std::process::id() {
             return None;
         }
-        // Links of /proc are read, not followed: no mount is asked.
+        // The links in `/proc` are read but not followed, so no mount is accessed.
         let mut links = vec![process.path().join("cwd"), process.path().join("root")];
         links.extend(
             std::fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten().map(|fd| fd.path()),

@@ -12,7 +12,8 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 
-/// A log that is longer than this is rotated. With the previous file, a log takes about twice as much.
+/// A log that is longer than this is rotated. Including the previous file, a log takes about twice as much
+/// space.
 pub const LOG_BYTES_MAX: u64 = 16 << 20;
 
 /// A log file of bounded size.

@@ -1,11 +1,11 @@
-//! The table of mounts, as the kernel has it. Reading it touches no mount.
+//! The kernel's mount table. Reading it does not access any mount.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-/// What the table shows as the type of a cluster's mount, after `fuse.`.
+/// The file system type of a cluster mount in the mount table, after the `fuse.` prefix.
 pub const SUBTYPE: &str = "eggsfs";
 
 /// The source of a dead mount that protects a mountpoint while nothing else is mounted there.
@@ -17,10 +17,10 @@ pub struct Mounted {
     pub mountpoint: PathBuf,
     /// The directory of the file system that is seen at the mountpoint. It is `/` except for bind mounts.
     pub root: PathBuf,
-    /// For ours: `HOST:PORT:/PATH`.
+    /// The mount source. For EggsFS mounts this is `HOST:PORT:/PATH`.
     pub source: String,
     pub read_only: bool,
-    /// Who has mounted it, if it is ours.
+    /// The user who mounted it, for EggsFS mounts.
     pub user: Option<u32>,
     kind: String,
     device: String,
@@ -42,63 +42,65 @@ impl Mounted {
         self.kind.strip_prefix("fuse.") == Some(subtype)
     }
 
-    /// Major and minor number, which are also the name of its settings in /sys.
+    /// Returns the major and minor device number, which also name the mount's settings in `/sys`.
     pub fn device(&self) -> &str {
         &self.device
     }
 
-    /// Whether it belongs to the connection that got this device number. A guard never does, but may get the
-    /// number after that has ended.
+    /// Returns whether the mount belongs to the connection that got this device number. A guard never does,
+    /// but may be given the same number after that connection has ended.
     #[doc(hidden)]
     pub fn is_of_connection(&self, device: &str) -> bool {
         self.device == device && !self.is_guard()
     }
 
-    /// Whether systemd mounts something there as soon as a program looks.
+    /// Returns whether systemd mounts something there on first access.
     pub(crate) fn is_automount(&self) -> bool {
         self.kind == "autofs"
     }
 
-    /// Whether this user has mounted it. Of others' mounts it is not known here whether their processes live.
+    /// Returns whether the current user mounted it. For other users' mounts, this process cannot tell whether
+    /// their processes are alive.
     pub fn is_of_this_user(&self) -> bool {
         self.user == Some(rustix::process::geteuid().as_raw())
     }
 
-    /// As [`is_dead`](crate::is_dead). `None`: the mount belongs to another user, and the kernel does not
-    /// say.
+    /// Like [`is_dead`](crate::is_dead). Returns `None` if the mount belongs to another user, because the
+    /// kernel does not tell in that case.
     pub fn is_dead(&self) -> Option<bool> {
         self.is_of_this_user().then(|| crate::is_dead(&self.mountpoint))
     }
 
-    /// All mounts that this process can see. Of several at one mountpoint, the last one is on top.
+    /// Returns all mounts that this process can see. If several share a mountpoint, the last one is on top.
     ///
     /// # Errors
-    /// /proc is not there.
+    /// Fails if `/proc` is not available.
     pub fn all() -> io::Result<Vec<Mounted>> {
         let table = std::fs::read("/proc/self/mountinfo")?;
         Ok(table.split(|&byte| byte == b'\n').filter_map(parse).collect())
     }
 
-    /// The mount that a path is in. The path is not followed.
+    /// Returns the mount that contains a path. Symbolic links in the path are not resolved.
     ///
     /// # Errors
-    /// As [`Mounted::all`].
+    /// See [`Mounted::all`].
     pub fn over(path: &Path) -> io::Result<Option<Mounted>> {
         let above = Mounted::all()?.into_iter().filter(|mounted| path.starts_with(&mounted.mountpoint));
-        // Of several at one mountpoint, the last one.
+        // If several mounts share a mountpoint, this picks the last one.
         Ok(above.max_by_key(|mounted| mounted.mountpoint.as_os_str().len()))
     }
 
-    /// What is mounted at exactly this place.
+    /// Returns the mount at exactly this path.
     ///
     /// # Errors
-    /// As [`Mounted::all`].
+    /// See [`Mounted::all`].
     pub fn at(mountpoint: &Path) -> io::Result<Option<Mounted>> {
         Ok(Mounted::all()?.into_iter().rfind(|mounted| mounted.mountpoint == mountpoint))
     }
 }
 
-/// The addresses and the path of a source: `HOST:PORT:/PATH`, several addresses with commas, or a path alone.
+/// Splits a mount source into addresses and path. The source is `HOST:PORT:/PATH`, possibly with several
+/// comma-separated addresses, or a path alone.
 pub fn split_source(source: &[u8]) -> (Option<&[u8]>, &[u8]) {
     match source.windows(2).position(|two| two == b":/") {
         Some(colon) => (Some(&source[..colon]), &source[colon + 1..]),
@@ -107,8 +109,8 @@ pub fn split_source(source: &[u8]) -> (Option<&[u8]>, &[u8]) {
     }
 }
 
-/// `36 35 0:51 / /mnt rw,nosuid shared:1 - fuse.eggsfs 127.0.0.1:5000:/ rw,user_id=0`: the fields before the
-/// dash vary in number.
+/// Parses a line such as `36 35 0:51 / /mnt rw,nosuid shared:1 - fuse.eggsfs 127.0.0.1:5000:/ rw,user_id=0`.
+/// The number of fields before the dash varies.
 fn parse(line: &[u8]) -> Option<Mounted> {
     let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
     let dash = fields.iter().position(|field| *field == b"-")?;
@@ -127,7 +129,7 @@ fn parse(line: &[u8]) -> Option<Mounted> {
     })
 }
 
-/// Blanks, tabs, newlines and backslashes stand there as `\040`.
+/// Decodes octal escapes such as `\040`, which the table uses for spaces, tabs, newlines and backslashes.
 fn unescaped(field: &[u8]) -> Vec<u8> {
     let mut whole = Vec::with_capacity(field.len());
     let mut rest = field;

@@ -1,8 +1,8 @@
-//! `.eggs/dead`: what was deleted, in the directories where it was.
+//! `.eggs/dead`: deleted entries, shown in the directories where they were.
 //!
-//! Each directory shows the last death of each name that nothing has brought back, and the directories that
-//! are still there, so that deleted names below them can be reached. A directory that was deleted itself has
-//! only dead names.
+//! Each directory shows the latest deletion of each name that has not been restored. It also shows the
+//! subdirectories that still exist, so that deleted names below them can be reached. A directory that was
+//! itself deleted has only deleted names.
 
 use bytes::Bytes;
 use eggs_client::{Client, Entry, ListOptions, Listing};
@@ -13,7 +13,7 @@ use eggs_proto::InodeId;
 use crate::backend::errors::Failure;
 use crate::backend::{found, listed};
 
-/// What a name leads to.
+/// Looks up a name in the view of deleted entries.
 pub(crate) async fn lookup(client: &Client, place: &NameInDir) -> Result<InodeInfo, Failure> {
     match client.names_in(place.directory, "")?.lookup(&place.name).await {
         Ok(living) if living.metadata.is_directory() => return Ok(found(living.metadata)),
@@ -30,7 +30,7 @@ pub(crate) async fn lookup(client: &Client, place: &NameInDir) -> Result<InodeIn
     Ok(found(client.stat_inode(last.target).await?))
 }
 
-/// The names after `after`, with attributes.
+/// Lists the names after `after`, with attributes.
 pub(crate) async fn list(
     client: &Client,
     directory: InodeId,
@@ -57,7 +57,7 @@ pub(crate) async fn list(
             next_dead = dead.next().await?;
             continue;
         }
-        // A directory that is there hides a deleted file of its name.
+        // An existing directory hides a deleted file with the same name.
         if next_dead.as_ref().map(|dead| &dead.name) == next_living.as_ref().map(|living| &living.name) {
             next_dead = dead.next().await?;
         }
@@ -79,7 +79,7 @@ async fn next_directory(living: &mut Listing) -> Result<Option<Entry>, Failure> 
     }
 }
 
-/// The last death of each name that is still dead.
+/// Yields the latest deletion of each name that has not been restored.
 struct Deaths {
     listing: Listing,
     /// The first entry of the next name.

@@ -1,14 +1,14 @@
-//! What programs are told when the cluster refuses something, or does not answer.
+//! Maps cluster refusals and timeouts to the error numbers that programs get.
 
 use eggs_client::{ClientError, Refusal};
 use eggs_mount_core::Errno;
 
-/// Why a call to the cluster has no answer.
+/// The error of a failed call to the cluster.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("{0}")]
     Cluster(#[from] ClientError),
-    /// The mount itself refuses.
+    /// The mount itself refused the call.
     #[error("refused")]
     Refused(Errno),
 }
@@ -83,7 +83,8 @@ pub(crate) fn leads_nowhere(error: &ClientError) -> bool {
     )
 }
 
-/// As [`leads_nowhere`]. Above the grants of a user, a missing name is refused like a foreign one.
+/// Like [`leads_nowhere`], but also true for paths outside the user's grants. Above those grants, a missing
+/// name is refused like one that belongs to someone else.
 pub(crate) fn is_out_of_reach(error: &ClientError) -> bool {
     leads_nowhere(error) || error.is_outside_grants()
 }

@@ -1,12 +1,12 @@
-//! Answers about the past, which do not change: pages of directories, files that were opened, and the root at
-//! an instant.
+//! Caches answers about history, which never change: directory pages, opened files, and the root at an
+//! instant.
 //!
-//! The kernel keeps names, missing names, attributes, links and contents of the past itself. It cannot keep
-//! these.
+//! The kernel caches historical names, missing names, attributes, links and contents itself, but it cannot
+//! cache these.
 //!
-//! A purge or the end of a grant takes the past away. But no purge takes what a snapshot has. So an answer is
-//! used again only while the registry lists a snapshot that has it, and the user has the same rights. That
-//! takes one request every few seconds, and nothing waits for it.
+//! History becomes unavailable after a purge or the end of a grant, but a purge never removes what a snapshot
+//! contains. A cached answer is therefore reused only while the registry lists a snapshot that contains it,
+//! and the user has the same rights. Checking this takes one background request every few seconds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,27 +20,27 @@ use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
-/// A file that was opened must be held again after this time.
+/// Lifetime of a cached answer. After this time, an opened file needs a new keep-alive.
 const KEPT_FOR: Duration = Duration::from_secs(HOLD.as_secs() / 2);
-/// The end of a snapshot or of a grant shows after this time. The snapshots are listed again after half of
-/// it.
+/// The end of a snapshot or a grant takes effect within this time. The snapshots are listed again after half
+/// of it.
 const SNAPSHOTS_TRUSTED_FOR: Duration = Duration::from_secs(4);
-/// The budgets (MT-12).
+/// Memory budgets (MT-12).
 const PAGES_BYTES_MAX: usize = 64 << 20;
 const FILES_BYTES_MAX: usize = 128 << 20;
 const ROOTS_BYTES_MAX: usize = 1 << 20;
-/// About what an entry of a page takes beside its name and extended attributes, and what any other answer
-/// does.
+/// Approximate size of a page entry, excluding its name and extended attributes, and, below, of any other
+/// answer.
 const ENTRY_BYTES: usize = 320;
 const ANSWER_BYTES: usize = 1024;
 
-/// Which page of a directory is asked for.
+/// Identifies one page of a historical directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PageKey {
     pub at: Time,
     pub directory: InodeId,
     pub after: Bytes,
-    /// With the attributes that other shards have.
+    /// Whether the page includes attributes that are stored on other shards.
     pub plus: bool,
 }
 
@@ -52,7 +52,7 @@ impl<K: Ord + Clone, V> Answers<K, V> {
         Answers(Mutex::new(Kept::new(bytes_max)))
     }
 
-    /// Also returns when it was kept.
+    /// Returns a cached answer and the time at which it was cached.
     fn get<T>(&self, key: &K, take: impl FnOnce(&V) -> T) -> Option<(Instant, T)> {
         let mut kept = self.0.lock();
         let (since, answer) = kept.get(key)?;
@@ -67,14 +67,14 @@ impl<K: Ord + Clone, V> Answers<K, V> {
 /// The snapshots that the user can see.
 #[derive(Debug, Default)]
 struct Snapshots {
-    /// By instant and directory: since when each has been listed.
+    /// Since when each snapshot has been listed, keyed by its instant and directory.
     listed: BTreeMap<(Time, InodeId), Instant>,
     /// When the request for `listed` was sent.
     listed_at: Option<Instant>,
-    /// The same for the last request, which may have failed.
+    /// When the last request was sent, whether or not it succeeded.
     asked_at: Option<Instant>,
     is_asking: bool,
-    /// [`Client::rights_version`] when `listed` came.
+    /// The [`Client::rights_version`] when `listed` arrived.
     rights: u64,
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct KeptPast {
     pages: Answers<PageKey, Page>,
     files: Answers<(Time, InodeId), ClosedFile>,
     roots: Answers<Time, Past>,
-    /// The directories that a root was below.
+    /// The ancestors of a root directory at an instant.
     above: Answers<(Time, InodeId), Vec<InodeId>>,
 }
 
@@ -136,7 +136,7 @@ fn bytes_of(xattrs: &[(Bytes, Bytes)]) -> usize {
 }
 
 impl KeptPast {
-    /// Lists the snapshots in the background, if that is due. Call this before each question about the past.
+    /// Lists the snapshots in the background, if that is due. Call this before each request about history.
     pub(super) fn watch_snapshots(&self, client: &Client) {
         let mut snapshots = self.snapshots.lock();
         let is_due =
@@ -148,11 +148,11 @@ impl KeptPast {
         snapshots.asked_at = Some(now);
         snapshots.is_asking = true;
         drop(snapshots);
-        // A mount that ends does not wait for it.
+        // Unmounting does not wait for this task.
         tokio::spawn(list_snapshots(client.clone(), Arc::clone(&self.snapshots), now));
     }
 
-    /// The directories that have had a snapshot of an instant since an answer was kept.
+    /// Returns the directories that have had a snapshot of the instant `at` continuously since `kept_at`.
     pub(super) fn pinned(&self, at: Time, kept_at: Instant) -> Vec<InodeId> {
         let snapshots = self.snapshots.lock();
         if !snapshots.are_current() {
@@ -178,9 +178,9 @@ impl KeptPast {
         let bytes = |listed: &Listed| {
             ENTRY_BYTES + listed.name.len() + listed.found.as_ref().map_or(0, |found| bytes_of(&found.xattrs))
         };
-        // The page with attributes would be found first, also if it is no longer used.
+        // Remove the page with attributes, which would be found first even if it is no longer usable.
         self.pages.0.lock().remove(&PageKey { plus: true, ..key.clone() });
-        // The name shares the buffer of the page before.
+        // Copy the name, because it shares the buffer of the previous page.
         let key = PageKey { after: Bytes::copy_from_slice(&key.after), ..key };
         self.pages.insert(key, page.clone(), page.entries.iter().map(bytes).sum());
     }

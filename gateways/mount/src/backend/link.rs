@@ -10,7 +10,8 @@ use crate::backend::found;
 use crate::dispatch::Mount;
 
 impl Mount {
-    /// Asks the cluster, since another host may have linked the file after it was opened here.
+    /// Returns whether a file may have hard links. This asks the cluster, since another host may have linked
+    /// the file after it was opened here.
     pub async fn may_have_links(&self, node: NodeId) -> bool {
         let Some(version) = self.names().unlinked_version(node) else { return true };
         match self.cluster.client.stat_inode(version).await {
@@ -19,13 +20,13 @@ impl Mount {
                 self.names().move_to_anchor(node, links);
                 true
             }
-            // The next publication finds out.
+            // The next publication will find out.
             Err(error) => error.refusal().is_none(),
         }
     }
 
-    /// Call this before a file with a writer loses a name. If its link is still queued, the two would become
-    /// a move, and the writer would take the file for removed.
+    /// Call this before a file with a writer loses a name. If a link to the file is still queued, the link
+    /// and the removal would be merged into a move, and the writer would consider the file removed.
     pub async fn settle_links(&self, node: Option<NodeId>) {
         let Some(node) = node.filter(|_| self.writable.shared.durable == Durable::AtSync) else { return };
         let may_be_linked = self.names().is_open_with_unseen_link(node);
@@ -51,7 +52,7 @@ impl Mount {
         if !old.allows_hard_links() || !new.allows_hard_links() {
             return Err(Errno::PERM.into());
         }
-        // A link is how many programs commit a file, so the new name must have all that was written.
+        // Many programs commit a file by linking it, so the new name must have everything that was written.
         let _pause = match self.writable.get(node) {
             Some(file) => {
                 file.sync().await?;
@@ -59,7 +60,7 @@ impl Mount {
             }
             None => None,
         };
-        // Most such files lose the old name next, so their anchor is not asked for.
+        // Most such files lose the old name next, so their anchor is not fetched.
         let is_plain = self.names().is_closed_plain_file(node);
         if is_plain && let Some(at) = old.queue_link((&from.name, known.0), &new, &to.name).await? {
             return Ok(Answer::Changed(Some(at)));

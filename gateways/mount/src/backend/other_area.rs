@@ -1,7 +1,7 @@
-//! A rename to another area (ADR 0058).
+//! Renames into another area (ADR 0058).
 //!
-//! After `EXDEV`, mv(1) copies a tree without its settings, and removes it. So the mount answers that only if
-//! the tree has none. It moves any other tree itself, as `eggsctl mv` does.
+//! After `EXDEV`, mv(1) copies a tree without its settings and removes the original. The mount therefore
+//! returns `EXDEV` only if the tree has no settings. It moves any other tree itself, as `eggsctl mv` does.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::dispatch::Mount;
 
 /// The kernel rounds the lifetime of an entry up to its timer ticks.
 const KERNEL_TICKS: Duration = Duration::from_millis(50);
-/// With a longer `--meta-ttl`, a rename does not wait until an entry has expired.
+/// If `--meta-ttl` is longer than this, a rename does not wait for the entry to expire.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The kernel sends RELEASE after close(2) has returned. A file counts as open if that does not come within
 /// this time.
@@ -49,7 +49,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Returns false if the name is free, and refuses if a directory cannot replace what has it.
+    /// Returns whether an empty directory has the name, or false if the name is free. Fails if a directory
+    /// cannot replace the existing entry.
     async fn has_empty_directory(&self, place: &NameInDir) -> Result<bool, Failure> {
         let inode = match self.cluster.directory(place.directory)?.lookup(&place.name).await {
             Err(error) if error.is_not_found() => return Ok(false),
@@ -66,9 +67,9 @@ impl Mount {
         }
     }
 
-    /// The kernel gives the new name to the node of the original, and finds the copy only when that entry has
-    /// expired. A notice takes effect after the rename has returned, so the program's next call may overtake
-    /// it.
+    /// Makes the kernel drop its entry for the new name. The kernel attaches the new name to the original's
+    /// node, and finds the copy only once that entry has expired. A notice takes effect only after the rename
+    /// has returned, so the program's next call may overtake it.
     async fn expire_entry(&self, place: &NameInDir) {
         let believed = self.names().believed();
         let parent = self.names().node_of(place.directory);
@@ -85,7 +86,8 @@ impl Mount {
         ClusterPath::parse(&[&directory[..], &place.name[..]].join(&b'/')).map_err(|_| Errno::INVAL)
     }
 
-    /// Stores what programs have written in a tree, so that its copy has it. Refuses if they may write more.
+    /// Publishes what programs have written in a tree, so that the copy includes it. Fails if a file is still
+    /// open for writing.
     async fn publish_below(&self, top: &NameInDir) -> Result<(), Failure> {
         let prefix = format!("{}/", self.names().path_at(top));
         for node in self.writable.nodes() {
@@ -111,7 +113,8 @@ impl Mount {
     }
 }
 
-/// Never `EXDEV`, after which mv(1) would go on without the settings.
+/// Maps a failed move to an error number. Never returns `EXDEV`, after which mv(1) would continue without the
+/// settings.
 fn errno_of_move(error: &eggs_trees::Error) -> Errno {
     match error.client_error() {
         Some(cause) if cause.is_other_area() => Errno::BUSY,

@@ -1,7 +1,6 @@
-//! `.eggs/at` and `.eggs/snapshots`: the mounted directory at the instant that a time or the name of a
-//! snapshot means.
+//! `.eggs/at` and `.eggs/snapshots`: the mounted directory at the instant given by a time or a snapshot name.
 //!
-//! A snapshot belongs to a mount if it is of the mounted directory, of one above it or of one below it. The
+//! A snapshot belongs to a mount if it was taken of the mounted directory, an ancestor or a descendant. The
 //! mounted directory is the one that had the mounted path at the snapshot's instant, or else the one that has
 //! it now.
 
@@ -21,7 +20,8 @@ use crate::backend::kept_past::PageKey;
 use crate::backend::{Cluster, found, is_out_of_reach};
 use crate::dispatch::Mount;
 
-/// What a name in `.eggs/at` leads to. A name that can be read as a time is one.
+/// Resolves a name in `.eggs/at`. The name is treated as a time if it parses as one, and otherwise as a
+/// snapshot name.
 pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
     let client = &cluster.client;
     let as_date = |time| (cluster.read_time)(time, client.date()).map(|date| client.instant_at(date));
@@ -55,7 +55,7 @@ pub(super) async fn open(mount: &Mount, at: Time, file: InodeId) -> Result<FileR
     Ok(reader)
 }
 
-/// A page of a directory as it was.
+/// Returns a page of a directory as it was at an instant.
 pub(super) async fn page(mount: &Mount, key: PageKey) -> Result<Page, Failure> {
     let cluster = &mount.cluster;
     cluster.past.watch_snapshots(&cluster.client);
@@ -69,7 +69,8 @@ pub(super) async fn page(mount: &Mount, key: PageKey) -> Result<Page, Failure> {
     Ok(page)
 }
 
-/// Whether an inode has been in a snapshot that the user can see, since an answer about it was kept.
+/// Returns whether an inode has been in a snapshot that the user can see ever since an answer about it was
+/// cached.
 async fn is_pinned(mount: &Mount, at: Time, inode: InodeId, kept_at: Instant) -> bool {
     let pinned = mount.cluster.past.pinned(at, kept_at);
     if pinned.is_empty() {
@@ -84,7 +85,7 @@ async fn is_pinned(mount: &Mount, at: Time, inode: InodeId, kept_at: Instant) ->
     above.iter().any(|directory| pinned.contains(directory))
 }
 
-/// The directories that `root` was below at an instant, as far as the user can find that out.
+/// Returns the ancestors of `root` at an instant, as far as the user is allowed to find them.
 async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<InodeId> {
     if let Some(above) = cluster.past.above(at, root) {
         return above;
@@ -97,14 +98,15 @@ async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<In
     above
 }
 
-/// What a name in `.eggs/snapshots` leads to.
+/// Resolves a name in `.eggs/snapshots`.
 pub(crate) async fn snapshot(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
     let mut named = list(cluster, |snapshot| name.starts_with(&plain_name(snapshot))).await?;
     named.remove(name).ok_or(Failure::Refused(Errno::NOENT))
 }
 
-/// The names of those `wanted` snapshots that belong to the mount. If snapshots of different instants have
-/// the same name, each is called `NAME@INSTANT`, and the plain name is that of the mounted directory's own.
+/// Lists the `wanted` snapshots that belong to the mount, by name. If snapshots of different instants have
+/// the same name, each is called `NAME@INSTANT`, and the plain name refers to the mounted directory's own
+/// snapshot.
 pub(crate) async fn list(
     cluster: &Cluster,
     wanted: impl Fn(&Snapshot) -> bool,
@@ -137,7 +139,7 @@ pub(crate) async fn list(
     Ok(named)
 }
 
-/// The name of a snapshot, or its instant if no file can have that name.
+/// Returns the name of a snapshot, or its instant if the name is not a valid file name.
 fn plain_name(snapshot: &Snapshot) -> Bytes {
     match names::validate(snapshot.name.as_bytes()) {
         Ok(()) => snapshot.name.clone().into(),
@@ -145,7 +147,8 @@ fn plain_name(snapshot: &Snapshot) -> Bytes {
     }
 }
 
-/// Finds out which snapshots belong to the mount. Many of them have the same instants and directories.
+/// Determines which snapshots belong to the mount. Results are cached, because many snapshots share instants
+/// and directories.
 struct SnapshotFinder<'a> {
     cluster: &'a Cluster,
     roots: BTreeMap<Time, Option<InodeId>>,
@@ -153,7 +156,7 @@ struct SnapshotFinder<'a> {
 }
 
 impl SnapshotFinder<'_> {
-    /// The mounted directory in a snapshot, if the two have something in common.
+    /// Returns the mounted directory as of a snapshot, if the snapshot overlaps the mounted tree.
     async fn past(&mut self, snapshot: &Snapshot) -> Result<Option<Past>, ClientError> {
         let at = snapshot.instant;
         let directory = snapshot.directory;
@@ -172,7 +175,7 @@ impl SnapshotFinder<'_> {
         Ok(None)
     }
 
-    /// The directory that had the mounted path at an instant; unset is now.
+    /// Returns the directory that had the mounted path at an instant. An unset instant means now.
     async fn root(&mut self, at: Time) -> Result<Option<InodeId>, ClientError> {
         if let Some(root) = self.roots.get(&at) {
             return Ok(*root);
@@ -194,7 +197,7 @@ impl SnapshotFinder<'_> {
         Ok(lineage)
     }
 
-    /// The directory that `directory` was in at an instant.
+    /// Returns the parent of `directory` at an instant.
     async fn parent(&mut self, directory: InodeId, at: Time) -> Result<InodeId, ClientError> {
         let places = match self.places.remove(&directory) {
             Some(places) => places,
@@ -209,7 +212,7 @@ impl SnapshotFinder<'_> {
     }
 }
 
-/// `None`: it did not exist, is not kept, or is outside the user's grants.
+/// Maps an error to `None` if the object did not exist, is no longer kept, or is outside the user's grants.
 fn if_there<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match answer {
         Err(error) if is_out_of_reach(&error) || error.is_not_kept() => Ok(None),

@@ -1,5 +1,5 @@
-//! Whether a look-up is that of a rename. The request does not say so, but /proc has the system call in which
-//! its thread waits.
+//! Detects whether a lookup was made for a rename. The request does not say so, but `/proc` shows the system
+//! call in which its thread waits.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::dispatch::Mount;
 
-/// A look-up waits for /proc this long at most. That takes microseconds, unless the host is busy.
+/// Maximum time that a lookup waits for `/proc`. Reading it takes microseconds unless the host is busy.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
@@ -22,9 +22,10 @@ const RENAMES: &[libc::c_long] = &[38, libc::SYS_renameat2];
 const RENAMES: &[libc::c_long] = &[libc::SYS_renameat2];
 
 impl Mount {
-    /// False also if this process may not trace the thread.
+    /// Returns whether a thread is waiting in a rename. Also returns false if this process may not trace the
+    /// thread.
     pub(super) async fn is_renaming(&self, thread: u32) -> bool {
-        // As with `stat`, a reader of `syscall` may wait for a process in `exec` (MT-11).
+        // Reading `syscall`, like reading `stat`, may block on a process that is in `exec` (MT-11).
         self.writable.shared.closers.lives(thread)
             && matches!(timeout(TIMEOUT, system_call(thread)).await, Ok(Some(call)) if RENAMES.contains(&call))
     }
@@ -35,7 +36,7 @@ async fn system_call(thread: u32) -> Option<libc::c_long> {
         let line =
             spawn_blocking(move || fs::read_to_string(format!("/proc/{thread}/syscall"))).await.ok()?.ok()?;
         match line.split_whitespace().next()? {
-            // It has sent its request, and does not sleep yet.
+            // The thread has sent its request but is not sleeping yet.
             "running" => sleep(LOOK_AGAIN).await,
             number => return number.parse().ok(),
         }

@@ -1,8 +1,8 @@
-//! Access that was taken away stays away in the past (MT-23).
+//! Applies revoked access to history as well (MT-23).
 //!
-//! The kernel checks the permissions that a file had then, so that copies from there keep them. This file
-//! adds those of today: of the same inodes, of the directories that they are in now, and of what has their
-//! names. A save makes another inode, so all three are needed.
+//! The kernel checks the permissions that a file had at the time, so that copies from history keep them. This
+//! module also checks the current permissions of the same inodes, of the directories that they are in now,
+//! and of whatever has their names now. Saving a file creates a new inode, so all three checks are needed.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -20,12 +20,12 @@ use crate::dispatch::Mount;
 
 const READ: u32 = 0o4;
 const SEARCH: u32 = 0o1;
-/// A `chmod` applies to the past after this time. A walk through a snapshot asks about the same directories
-/// for each file.
+/// How long directory permissions are cached, and so how soon a `chmod` applies to history. A walk through a
+/// snapshot asks about the same directories for each file.
 const REMEMBERED_FOR: Duration = Duration::from_secs(1);
 const REMEMBERED_MAX: usize = 4096;
 
-/// The user of a program.
+/// The user and groups of a program that reads history.
 pub(crate) struct Reader {
     pub uid: u32,
     pub groups: Vec<u32>,
@@ -39,12 +39,12 @@ struct Seen {
     protection: InodePermissions,
 }
 
-/// Today's directories, by their parent and name, or by their inode and an empty name.
+/// Cache of current directory permissions, keyed by parent and name, or by inode and an empty name.
 #[derive(Debug, Default)]
 pub(crate) struct Protections(Mutex<HashMap<(InodeId, Bytes), (Instant, Seen)>>);
 
 impl Mount {
-    /// Whether a reader has lost the right to the last inode of a `way` since an instant.
+    /// Returns whether a reader has lost access to the last inode of the path `way` since an instant.
     pub async fn is_revoked(
         &self,
         reader: &Reader,
@@ -71,8 +71,8 @@ impl Mount {
                 }
             }
             found.retain(|seen| seen.inode.kind() == inode.kind());
-            // If the permissions of then deny it too, the kernel has let the program in by a capability or a
-            // group that is not known here.
+            // If the historical permissions deny access too, the kernel has admitted the program through a
+            // capability or a group that is not known here.
             if found.iter().any(denies)
                 && !denies(&self.protected(self.cluster.client.at(at).stat_inode(*inode).await?))
             {
@@ -84,7 +84,8 @@ impl Mount {
         Ok(false)
     }
 
-    /// The last version of the file that had a name at an instant, if that file was removed or moved since.
+    /// Returns the last version of the file that had a name at an instant, if that file was removed or moved
+    /// since.
     async fn last_saved(
         &self,
         directory: InodeId,
@@ -132,7 +133,8 @@ impl Mount {
         Ok(false)
     }
 
-    /// What has a name in a directory now. Without a name it is that inode itself.
+    /// Returns the current permissions of the entry `name` in the directory `inode`, or of `inode` itself if
+    /// the name is empty.
     async fn today(&self, inode: InodeId, name: &Bytes) -> Result<Option<Seen>, ClientError> {
         let client = &self.cluster.client;
         let key = (inode, name.clone());

@@ -11,7 +11,7 @@ use eggs_proto::{InodeId, Time};
 use super::{Cluster, is_out_of_reach};
 
 impl Cluster {
-    /// The directory that the mount shows now. Notes the result in [`Cluster::shown`].
+    /// Returns the directory that the mount shows now, and records the result in [`Cluster::shown`].
     pub async fn mounted(&self) -> Result<Metadata, ClientError> {
         let nowhere = match self.at_path().await {
             Err(error) if is_out_of_reach(&error) => error,
@@ -27,7 +27,7 @@ impl Cluster {
             Err(error) if error.is_not_found() || error.is_outside_grants() => None,
             moved => moved?,
         };
-        // A grant that has ended is no move.
+        // Do not treat an ended grant as a move.
         if nowhere.is_outside_grants() && !self.is_granted(moved.as_ref()).await? {
             return Err(nowhere);
         }
@@ -41,8 +41,8 @@ impl Cluster {
         moved.ok_or(nowhere)
     }
 
-    /// Looks for the mounted directory again if the last one was removed. Otherwise it walks no path, since
-    /// that would recall holds.
+    /// Looks for the mounted directory again if the last one was removed. Otherwise no path is resolved,
+    /// since that would recall delegations.
     pub async fn notice_removal(&self) -> Result<(), ClientError> {
         let shown = *self.shown.borrow();
         let is_removed = match shown.directory {
@@ -56,20 +56,20 @@ impl Cluster {
         if is_removed { self.mounted().await.map(drop) } else { Ok(()) }
     }
 
-    /// The path in the cluster for a path in the mount, which begins with a slash.
+    /// Converts a path in the mount, which begins with a slash, to a path in the cluster.
     pub fn path_of(&self, below: &str) -> String {
         let moved_to = self.moved_to.lock();
         let top = String::from_utf8_lossy(moved_to.as_ref().unwrap_or(&self.root));
         format!("{}{below}", top.trim_end_matches('/'))
     }
 
-    /// The present path of a directory in the cluster. `way`: the names that led to it in the mount.
+    /// Returns the current cluster path of a directory. `way` is its last known path in the mount.
     pub(super) async fn path_to(&self, directory: InodeId, way: Option<Vec<Bytes>>) -> Option<Vec<u8>> {
         let top = self.moved_to.lock().clone().unwrap_or_else(|| self.root.clone());
         self.find_path(directory, way.map(|names| [top, names.join(&b'/')].join(&b'/'))).await
     }
 
-    /// The present path of a directory. It is searched for only if the `known` one leads elsewhere.
+    /// Returns the current path of a directory. A search is made only if the `known` path leads elsewhere.
     async fn find_path(&self, directory: InodeId, known: Option<Vec<u8>>) -> Option<Vec<u8>> {
         if let Some(known) = known
             && self.client.resolve(&known).await.is_ok_and(|there| there == directory)
@@ -79,7 +79,7 @@ impl Cluster {
         Internal(&self.client).path_of(directory).await.ok()?
     }
 
-    /// The directory that the mount shows for an instant; unset is now.
+    /// Returns the directory that the mount shows for an instant. An unset instant means now.
     pub(super) async fn mounted_at(&self, at: Time) -> Result<InodeId, ClientError> {
         let view = self.client.at(at);
         let nowhere = match view.directory(&self.root).await {
@@ -101,7 +101,8 @@ impl Cluster {
         self.client.stat_inode(behind_link).await
     }
 
-    /// The directory that was shown last, or the one that has taken its place, unless it is being removed.
+    /// Returns the directory that was shown last, or the one that has replaced it, unless it is being
+    /// removed.
     async fn moved(&self, last: Option<InodeId>) -> Result<Option<Metadata>, ClientError> {
         let Some(last) = last else { return Ok(None) };
         let directory = self.client.successor_of(last).await?.unwrap_or(last);

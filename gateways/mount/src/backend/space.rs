@@ -1,14 +1,14 @@
-//! How much room there is, for `df`: what the registry's map says of the disks, as `eggsctl df` has it.
+//! Free space for `df`, taken from the registry's map of disks, as in `eggsctl df`.
 
 use std::time::{Duration, Instant};
 
 use eggs_client::{Client, InodeId, Policies, Result, Room, Space};
 use tokio::sync::Mutex;
 
-/// Disks report their room about as often.
+/// How long free space is cached. Disks report theirs about this often.
 const KNOWN_FOR: Duration = Duration::from_secs(2);
 
-/// After this time, the former figure of a user's own part stays.
+/// Timeout for fetching a user's own usage. After it, the previous figure is kept.
 const OWN_PART_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl SpaceCache {
         let mut known = self.0.lock().await;
         if known.asked_at.is_none_or(|asked_at| asked_at.elapsed() >= KNOWN_FOR) {
             let asked_at = Instant::now();
-            // A registry that has just begun to lead has not heard of all disks.
+            // A registry that has just become leader does not have reports from all disks yet.
             if let Some(room) = client.room().await? {
                 known.room = room;
             }
@@ -48,7 +48,8 @@ impl SpaceCache {
     }
 }
 
-/// By stored totals, since exact ones would wake all shards.
+/// Returns the bytes that the user can see below `root`. This uses stored totals, since exact ones would wake
+/// all shards.
 async fn own_bytes(client: &Client, root: InodeId) -> Result<u64> {
     Ok(client.census_within(Duration::ZERO).await?.visible_usage(root).await?.bytes)
 }

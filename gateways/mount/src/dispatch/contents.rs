@@ -1,7 +1,8 @@
 //! Requests about the contents of open files, and about free space.
 //!
-//! A file that programs of this host write has a task, which knows what was written: it gets every request,
-//! also those of programs that only read the file. The others are read from the cluster (`read`).
+//! A file that programs on this host write has a task, which knows what was written. That task gets every
+//! request for the file, including requests from programs that only read it. Other files are read from the
+//! cluster (`read`).
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::kernel::Responder;
 use crate::write::file::WritableFile;
 
 impl Mount {
-    /// Takes a request about the contents of a file that is open under a handle.
+    /// Handles a request about the contents of a file that is open under a handle.
     pub fn ask_file(self: &Arc<Self>, open: (NodeId, HandleId), request: FileRequest, responder: Responder) {
         if self.locks().is_lost(open.1) {
             // SQLite reports EIO of a read as a damaged database.
@@ -33,7 +34,7 @@ impl Mount {
             (None, request @ (FileRequest::Read { .. } | FileRequest::Seek { .. })) => {
                 self.ask_reader(open, request, responder);
             }
-            // Nothing was written, unless the file was cut off.
+            // There is nothing to store, unless the file's writer was cut off.
             (None, request @ (FileRequest::Flush | FileRequest::Sync)) => {
                 match self.writable.check_not_cut_off() {
                     Ok(()) if request == FileRequest::Sync => self.ask_sync(open.0, responder),
@@ -59,7 +60,7 @@ impl Mount {
         let id = self.wait(responder, (what, node), WRITE_TIMEOUT);
         let mount = Arc::clone(self);
         self.spawn(async move {
-            // The file may have lost its name when there is an answer.
+            // Get the path now, because the file may have lost its name by the time of the answer.
             let path = stores.then(|| mount.path(node));
             let answer = match request {
                 FileRequest::Read { offset, length } => file.read(offset, length).await.map(Reply::Data),
@@ -101,7 +102,7 @@ impl Mount {
                     Err(errno) => Err(errno),
                 },
                 FileRequest::Seek { offset, to_data } => {
-                    // What was written may have holes, but nobody looks for them before it is published.
+                    // Written data may have holes, but they are not reported until the file is published.
                     let size = mount.names().size(node);
                     (offset < size)
                         .then_some(Reply::Offset(if to_data { offset } else { size }))
@@ -110,8 +111,7 @@ impl Mount {
             };
             if let Err(errno) = answer {
                 match path {
-                    // Many programs do not look at what close(2) returns, so people must hear of it whatever
-                    // the reason.
+                    // Many programs ignore the result of close(2), so log the error whatever its cause.
                     Some(path) => mount.error_log.note(what, &path, io::Error::from_raw_os_error(errno.0)),
                     None => mount.log_error(what, node, errno),
                 }
@@ -133,7 +133,7 @@ impl Mount {
         }
     }
 
-    /// Notes an error if it does not say by itself what is wrong. The log has the reason.
+    /// Logs an error if its number does not explain what is wrong. The log has the underlying reason.
     pub fn log_error(&self, what: &str, node: NodeId, errno: Errno) {
         if needs_logging(errno) {
             self.error_log.note(what, &self.path(node), io::Error::from_raw_os_error(errno.0));
@@ -178,7 +178,7 @@ impl Mount {
         });
     }
 
-    /// How much room there is: in the cluster, or under the tightest quota above a node.
+    /// Answers statfs with the free space in the cluster, or under the tightest quota above a node.
     pub fn ask_space(self: &Arc<Self>, node: NodeId, responder: Responder) {
         let id = self.wait(responder, ("statfs", NodeId::ROOT), self.data_patience());
         let mount = Arc::clone(self);
@@ -202,8 +202,8 @@ impl Mount {
         });
     }
 
-    /// Whether the cluster has room for `length` bytes of a file, beyond what that has already. True if it
-    /// does not say.
+    /// Returns whether the cluster has enough free space for `length` bytes of a file, beyond what the file
+    /// already has. Returns true if the cluster does not answer.
     async fn may_fit(&self, node: NodeId, offset: u64, length: u64) -> bool {
         const ANSWER_MAX: Duration = Duration::from_secs(2);
         let within_file = self.names().size(node).saturating_sub(offset);

@@ -1,10 +1,10 @@
-//! Looks after requests that wait for long: those past their deadline are answered with an error, and so are
-//! those of programs that were killed. Also keeps open files from being collected, and tells the service
-//! manager that the process answers.
+//! Watches long-waiting requests, and fails the ones that are past their deadline or whose programs were
+//! killed. Also keeps open files from being collected, and tells the service manager that the process is
+//! responsive.
 //!
-//! The kernel keeps a killed program until its request is answered, and does not say that it was killed.
-//! /proc does: the status of a thread lists the signals that wait for it. It is read on a thread of its own,
-//! since reading of /proc may hang; then killed programs wait for their deadlines, and nothing else does
+//! The kernel keeps a killed program around until its request is answered, and does not report the kill.
+//! `/proc` does: a thread's status lists its pending signals. It is read on a dedicated thread, since reading
+//! `/proc` may hang. In that case killed programs wait for their deadlines, but nothing else is blocked
 //! (MT-11).
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -17,11 +17,12 @@ use crate::dispatch::Mount;
 use crate::kernel::Connection;
 use crate::process::manager::{ALIVE, REPORTS, ServiceManager};
 
-/// How often waiting requests are looked at, and how old they are before.
+/// How often waiting requests are checked, and how old they must be to be checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often open files are held. A hold lasts an hour, and is made again after half of it.
+/// How often the keep-alives of open files are checked. A keep-alive lasts an hour, and is renewed after half
+/// of that.
 const HOLD_INTERVAL: Duration = Duration::from_secs(600);
-/// The bit of SIGKILL, which is what becomes of every signal that ends a program.
+/// The signal mask bit of SIGKILL, into which the kernel turns every fatal signal.
 const KILLED: u64 = 1 << 8;
 
 /// Runs until the mount is gone.
@@ -41,7 +42,7 @@ pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
         let lock_calls = mount.locks().interrupted();
         let has_suspects = !requests.is_empty() || !lock_calls.is_empty();
         if has_suspects && let Some(killed) = &killed {
-            // Full: it still looks at the ones before.
+            // If the channel is full, the thread is still checking the previous requests.
             let _ = killed.try_send(Suspects { requests, lock_calls });
         }
         if now.saturating_duration_since(held_at) >= HOLD_INTERVAL {
@@ -59,10 +60,10 @@ pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
     }
 }
 
-/// Reports to the service manager as long as the process answers: its tasks run, the locks that all requests
-/// need are free, and the threads that read requests keep up. Requests that wait for the cluster or a disk do
-/// not count, because they have deadlines, and another process would wait as well. The process must not try
-/// its own mount (MT-11).
+/// Reports to the service manager for as long as the process is responsive: its tasks run, the locks that all
+/// requests need are free, and the threads that read requests keep up. Requests that wait for the cluster or
+/// a disk do not count, because they have deadlines, and another process would wait as well. The process must
+/// not probe its own mount (MT-11).
 pub(crate) async fn report_alive(
     mount: Arc<Mount>,
     connection: Arc<Connection>,
@@ -92,7 +93,7 @@ struct Suspects {
     lock_calls: Vec<(RequestId, u32)>,
 }
 
-/// Answers requests whose programs were killed. Ends with the sender.
+/// Starts a thread that answers the requests of killed programs. It ends when the returned sender is dropped.
 fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
     let (sender, suspects): (_, Receiver<Suspects>) = sync_channel(1);
     let look = move || {
@@ -115,7 +116,7 @@ fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
 
 fn is_killed(thread: u32) -> bool {
     let status = std::fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
-    // The name of a thread may be cut within a character.
+    // A thread's name may be truncated in the middle of a UTF-8 character.
     is_killed_by(&String::from_utf8_lossy(&status))
 }
 

@@ -1,14 +1,14 @@
-//! What has gone wrong: one line in the log, however many programs it hits.
+//! Rate-limited error logging: one line in the log, however many programs an error affects.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Of more errors in this time, one is logged.
+/// Minimum time between two logged errors.
 const LOGGED_EACH: Duration = Duration::from_secs(1);
 
-/// The errors of a mount that were more than refusals.
+/// Records a mount's errors, other than ordinary refusals.
 #[derive(Debug, Default)]
 pub(crate) struct ErrorLog(Mutex<State>);
 
@@ -21,7 +21,7 @@ struct State {
 }
 
 impl ErrorLog {
-    /// `what` was asked about `path`, and did not work.
+    /// Records that the operation `what` on `path` has failed.
     pub fn note(&self, what: &str, path: &str, error: impl fmt::Display) {
         let mut state = self.0.lock();
         state.errors += 1;
@@ -36,7 +36,7 @@ impl ErrorLog {
         tracing::warn!(path, error = %error, others, "{what} failed");
     }
 
-    /// How many errors there were, and the last one.
+    /// Returns the number of errors so far, and the last one.
     pub fn so_far(&self) -> (u64, Option<String>) {
         let state = self.0.lock();
         (state.errors, state.last.clone())

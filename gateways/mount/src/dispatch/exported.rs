@@ -18,7 +18,7 @@ use crate::dispatch::Mount;
 use crate::kernel::Responder;
 use crate::sightings::Sightings;
 
-/// When there are more, all are forgotten.
+/// Maximum number of cached directories. At the limit, all are dropped.
 const DIRECTORIES_MAX: usize = 16_384;
 
 #[derive(Debug)]
@@ -33,8 +33,8 @@ impl Export {
         Export { sightings, inside: Mutex::default() }
     }
 
-    /// Whether a directory is below the root. The anchor of a file with hard links does not say where its
-    /// names are.
+    /// Returns whether a directory is below the root. An anchor does not count, because it does not say where
+    /// the names of its hard-linked file are.
     pub async fn has(&self, mount: &Mount, directory: InodeId) -> Result<bool, ClientError> {
         let root = mount.names().directory_for_space(NodeId::ROOT);
         let believed = mount.names().believed();
@@ -62,20 +62,21 @@ fn stale_if_gone(error: &ClientError) -> Errno {
     if is_out_of_reach(error) { Errno::STALE } else { errno(error) }
 }
 
-/// The search for the nodes of one request.
+/// Finds the nodes of one request.
 struct Search<'a> {
     mount: &'a Mount,
     export: &'a Export,
-    /// The kernel has asked for a node that it does not have, so it counts only the look-up of the reply.
+    /// Whether the kernel has asked for a node that it does not have, so that it counts only the lookup in
+    /// the reply.
     is_new_to_kernel: bool,
-    /// The kernel cannot drop pages during a truncation.
+    /// False during a truncation, when the kernel cannot drop pages.
     may_drop_pages: bool,
-    /// Look-ups that keep nodes until the request has begun.
+    /// Nodes with an extra lookup count that keeps them alive until the request has started.
     borrowed: Vec<NodeId>,
 }
 
 impl Mount {
-    /// As [`Mount::ask`].
+    /// Like [`Mount::ask`], but first finds the request's nodes again.
     pub fn ask_exported(self: &Arc<Self>, export: Arc<Export>, request: Request, responder: Responder) {
         let (what, Some((node, name))) = request.about() else { return self.ask(request, responder) };
         let is_new_to_kernel = name.is_some_and(|name| name == "." || name == "..");
@@ -101,7 +102,7 @@ impl Mount {
 }
 
 impl Search<'_> {
-    /// `..` becomes `.` of the parent.
+    /// Finds a request's nodes. A lookup of `..` becomes a lookup of `.` in the parent.
     async fn prepare(&mut self, node: NodeId, request: Request) -> Result<Request, Errno> {
         match request {
             Request::Lookup { name, thread, .. } if name == ".." => {
@@ -167,7 +168,7 @@ impl Search<'_> {
             mount.refresh(node).await?;
         }
         let now = mount.names().found_again(node, name, found(described), asked);
-        // Otherwise the kernel has the node from a former process, and will give it back.
+        // Otherwise the kernel has the node from an earlier process, and will forget that lookup itself.
         if self.is_new_to_kernel || before.is_some() || now != node {
             self.borrowed.push(now);
         }

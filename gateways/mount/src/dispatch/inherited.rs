@@ -1,9 +1,9 @@
-//! Directories that the kernel got from a former process of the mount: working directories, and the roots of
-//! bind mounts.
+//! Directories that the kernel got from an earlier mount process: working directories, and the roots of bind
+//! mounts.
 //!
-//! The kernel never looks these up again, so the first request about one waits until the cluster has
-//! described it. Its name, and those of the directories above, are searched in their parents: paths for
-//! people need them, and so does MT-20.
+//! The kernel never looks these up again, so the first request about one waits until its metadata has arrived
+//! from the cluster. Its name and its ancestors' names are searched for in their parents, because
+//! human-readable paths and MT-20 need them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use crate::backend::{found, instant};
 use crate::dispatch::Mount;
 use crate::kernel::Responder;
 
-/// How long a program waits for the names above its directory. Parents may have millions of entries, and it
-/// works without them.
+/// How long a program waits while the names of its directory's ancestors are searched for. Parents may have
+/// millions of entries, and the request works without the names.
 const SEARCHED_FOR: Duration = Duration::from_secs(3);
 
 impl Mount {
-    /// As [`Mount::ask`], for a process that has taken over a connection.
+    /// Like [`Mount::ask`], for a process that has taken over a connection.
     pub fn ask_after_others(self: &Arc<Self>, request: Request, responder: Responder) {
         let unknown = self.names().unknown_directories(&request);
         let Some(&(node, ..)) = unknown.first() else { return self.ask(request, responder) };

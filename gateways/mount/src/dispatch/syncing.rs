@@ -1,5 +1,5 @@
-//! What `fsync` waits for with `--durable fsync`, and how programs and people hear of queued changes that the
-//! cluster has refused.
+//! Implements `fsync` with `--durable fsync`, and reports queued changes that the cluster has refused to
+//! programs and users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,27 +12,27 @@ use crate::backend::errors::errno;
 use crate::dispatch::{Mount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 
-/// Lost names that are kept for `umount`. The log has all.
+/// Maximum number of lost names kept for `umount`. The log has all of them.
 const LOST_MAX: usize = 1024;
-/// The report of a failure allows removals again. Those of other programs that have waited for the same queue
-/// must be refused first.
+/// Delay before a failure is reported. Reporting it allows removals again, so removals by other programs that
+/// have waited for the same queue must be refused first.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// Changes that were answered and then refused.
+/// Changes that were acknowledged and later refused.
 #[derive(Debug, Default)]
 pub(crate) struct LateErrors {
-    /// For the next fsync.
+    /// The error to return from the next fsync.
     unreported: Option<Errno>,
     lost: Vec<String>,
 }
 
 impl Mount {
-    /// Follows the fsync of a file, whose publication may only be queued.
+    /// Completes the fsync of a file, whose publication may only have been queued.
     pub async fn sync_file(&self) -> Result<(), Errno> {
         if self.writable.shared.durable == Durable::AtOnce { Ok(()) } else { self.sync_queues().await }
     }
 
-    /// Waits until all that was answered so far is durable. Fails once after a change was refused.
+    /// Waits until all changes acknowledged so far are durable. Fails once after a change was refused.
     async fn sync_queues(&self) -> Result<(), Errno> {
         self.cluster.client.sync().await.map_err(|error| errno(&error))?;
         self.note_late_failures();
@@ -45,7 +45,7 @@ impl Mount {
         Err(errno)
     }
 
-    /// Takes an fsync of a directory, or of a file that is not open for writing.
+    /// Handles an fsync of a directory, or of a file that is not open for writing.
     pub fn ask_sync(self: &Arc<Self>, node: NodeId, responder: Responder) {
         let id = self.wait(responder, ("fsync", node), WRITE_TIMEOUT);
         let mount = Arc::clone(self);
@@ -75,7 +75,8 @@ impl Mount {
         }
     }
 
-    /// The paths whose changes were answered and are not stored: they were refused, or are still queued.
+    /// Returns the paths whose changes were acknowledged but are not stored, because they were refused or are
+    /// still queued.
     pub fn unstored(&self) -> Vec<String> {
         self.note_late_failures();
         let queued = self.cluster.client.unsynced().into_iter();

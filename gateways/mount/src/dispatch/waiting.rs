@@ -1,5 +1,5 @@
-//! Requests of the kernel that wait for something. Whoever takes a request out of here answers it, so each is
-//! answered once (MT-9).
+//! Kernel requests that are waiting for an answer. The code that removes a request from here answers it, so
+//! each is answered exactly once (MT-9).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,17 +14,17 @@ use crate::kernel::Responder;
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub responder: Responder,
-    /// What it waits for, for people.
+    /// Human-readable name of the operation.
     pub what: &'static str,
     pub node: Option<NodeId>,
     until: Instant,
 }
 
-/// All that wait, in the order in which they came.
+/// All waiting requests, in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     waiters: Mutex<BTreeMap<RequestId, Waiter>>,
-    /// Tells the watch that there are some again.
+    /// Wakes the deadline task when requests start waiting again.
     pub some: Notify,
 }
 
@@ -46,14 +46,14 @@ impl Waiting {
         }
     }
 
-    /// A request waits for something else from now on.
+    /// Resets the deadline of a request that now waits for something else.
     pub fn renew(&self, id: RequestId, patience: Duration) {
         if let Some(waiter) = self.waiters.lock().get_mut(&id) {
             waiter.until = Instant::now() + patience;
         }
     }
 
-    /// Takes a request, to answer it. `None`: it has an answer.
+    /// Removes a request in order to answer it. Returns `None` if it has already been answered.
     pub fn take(&self, id: RequestId) -> Option<Waiter> {
         self.waiters.lock().remove(&id)
     }
@@ -72,7 +72,7 @@ impl Waiting {
         waiters.extract_if(.., |_, waiter| waiter.until <= now).map(|(_, waiter)| waiter).collect()
     }
 
-    /// Requests that have waited for longer than `patience`, and the threads that wait for them.
+    /// Returns the requests that have waited longer than `patience`, and their calling threads.
     pub fn for_long(&self, now: Instant, patience: Duration) -> Vec<(RequestId, u32)> {
         let waiters = self.waiters.lock();
         let long = waiters

@@ -1,9 +1,9 @@
-//! The connection with the kernel, which outlives a mount process as long as its [service
-//! manager](crate::process::manager) has the device open.
+//! The FUSE connection to the kernel, which outlives a mount process as long as its
+//! [service manager](crate::process::manager) has the device open.
 //!
-//! No process reads requests from that device: each reads from clones of it. When a process dies, the kernel
-//! ends the requests that it had read with ECONNABORTED, and the others wait for the next process (MT-18).
-//! None is sent again, since it may have been carried out.
+//! Processes never read requests from that device itself, only from clones of it. When a process dies, the
+//! kernel fails the requests that it had read with ECONNABORTED, and the others wait for the next process
+//! (MT-18). No request is sent again, since it may already have been carried out.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -21,26 +21,27 @@ use rustix::mount::MountFlags;
 use super::init::{Offer, WRITE_BYTES};
 use crate::options::Options;
 
-/// Registries, a path, and some numbers.
+/// Maximum size of the notes, which contain registry addresses, a path and some numbers.
 const NOTES_BYTES_MAX: usize = 64 << 10;
-/// The kernel hands a request only to a buffer that has room for the longest write and its headers.
+/// The kernel only hands a request to a buffer that is large enough for the longest write and its headers.
 const REQUEST_BYTES_MAX: usize = 2 * WRITE_BYTES as usize;
-/// Of the requests that wait, this many are refused at a time.
+/// Maximum number of waiting requests that are refused at a time.
 const REFUSED_MAX: usize = 1 << 16;
 
-/// A connection, and what its next process must know.
+/// A FUSE connection, with the state that the next process needs to take it over.
 #[derive(Debug)]
 pub(crate) struct Connection {
     device: File,
-    /// In memory: `INCARNATION MINOR FLAGS NUMBER TERMS`, see the other fields. Only the first word ever
-    /// changes.
+    /// An in-memory file with `INCARNATION MINOR FLAGS NUMBER TERMS`, as described by the other fields. Only
+    /// the first word ever changes.
     notes: File,
-    /// Of the last process that has answered requests.
+    /// The incarnation of the last process that has answered requests.
     pub incarnation: Incarnation,
     pub offer: Offer,
     /// The device number of its mounts.
     pub number: String,
-    /// What was mounted, and how. A process with other terms cannot use it.
+    /// A description of what was mounted and with which options. A process with different terms cannot use
+    /// the connection.
     pub terms: String,
 }
 
@@ -54,7 +55,7 @@ impl Connection {
         Ok(Connection { device: device.into(), notes, incarnation, offer, number, terms })
     }
 
-    /// Finds a connection in what a service manager has kept.
+    /// Reconstructs a connection from the descriptors that a service manager has kept.
     pub fn of(kept: Vec<OwnedFd>) -> Option<Connection> {
         let is_device = |file: &File| file.metadata().is_ok_and(|found| found.file_type().is_char_device());
         let (mut devices, mut others): (Vec<_>, Vec<_>) =
@@ -71,23 +72,23 @@ impl Connection {
         Some(Connection { device, notes, incarnation, offer, number, terms })
     }
 
-    /// What a service manager must keep. The device comes first.
+    /// Returns the descriptors that a service manager must keep. The device comes first.
     pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.device.as_fd(), self.notes.as_fd()]
     }
 
-    /// Must come before a process gives the kernel any number.
+    /// Records a new incarnation. Must be called before the process gives the kernel any number.
     pub fn begin_incarnation(&mut self, incarnation: Incarnation) -> io::Result<()> {
         self.incarnation = incarnation;
         self.notes.write_all_at(format!("{:05}", incarnation.0).as_bytes(), 0)
     }
 
-    /// False if its last mount is gone, or if it was cut.
+    /// Returns false if the connection's last mount is gone, or if the connection was aborted.
     pub fn is_alive(&self) -> bool {
         self.events() & libc::POLLERR == 0
     }
 
-    /// Whether the mount at a place has its device number.
+    /// Returns whether the mount at `mountpoint` has this connection's device number.
     pub fn is_at(&self, mountpoint: &Path) -> bool {
         Mounted::at(mountpoint).ok().flatten().is_some_and(|mounted| mounted.is_of_connection(&self.number))
     }
@@ -104,7 +105,7 @@ impl Connection {
         polled.revents
     }
 
-    /// A descriptor to read requests from. `flags`: of open(2).
+    /// Opens a clone of the device to read requests from. `flags` are passed to open(2).
     pub(super) fn clone_device(&self, flags: i32) -> io::Result<File> {
         const CLONE: rustix::ioctl::Opcode = opcode::read::<u32>(229, 0);
         let clone = File::options().read(true).write(true).custom_flags(flags).open("/dev/fuse")?;
@@ -125,13 +126,13 @@ impl Connection {
         tracing::warn!(count, "no process serves the mount, so requests are refused");
     }
 
-    /// Mounts a connection that only copies of its mount have kept alive. It takes Linux 5.15, and the right
-    /// to call mount(2).
+    /// Mounts a connection again that only copies of its mount have kept alive. This needs Linux 5.15 and
+    /// permission to call mount(2).
     pub fn mount_again(&self, mountpoint: &Path, options: &Options) -> io::Result<()> {
         let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
         flags.set(MountFlags::RDONLY, options.read_only);
         flags.set(MountFlags::NOEXEC, options.no_exec);
-        // The kernel wants these words, but keeps what it was told the first time.
+        // The kernel requires these options, but keeps the values from the first mount.
         let words =
             CString::new(format!("fd={},rootmode=40000,user_id=0,group_id=0", self.device.as_raw_fd()))?;
         Ok(rustix::mount::mount(&options.source, mountpoint, "fuse", flags, words.as_c_str())?)

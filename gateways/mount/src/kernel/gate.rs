@@ -1,8 +1,8 @@
 //! Stops the threads that read requests, so that later requests wait in the kernel for the next process (ADR
 //! 0072).
 //!
-//! A thread stops only after it has handed a request on, so no request is lost. Idle threads wait inside
-//! read(2), and get a request of their own for that.
+//! A thread stops only after it has handed a request on, so no request is lost. Idle threads are blocked in
+//! read(2), so each is sent a dummy request to make it stop.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -23,7 +23,7 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// From now on, the gate closes after a request that leaves the mount unused.
+    /// Makes the gate close after the next request that leaves the mount unused.
     pub fn close_when_unused(&self) {
         self.is_closing.store(true, Ordering::SeqCst);
     }
@@ -40,7 +40,7 @@ impl Gate {
         self.stopped.load(Ordering::SeqCst) >= threads()
     }
 
-    /// Never returns if the gate is closed. The calling thread must hold nothing.
+    /// Parks the calling thread forever if the gate is closed. The thread must not hold any locks.
     pub(super) fn pass(&self, is_unused: impl FnOnce() -> bool) {
         if !self.is_closing.load(Ordering::SeqCst) || !(self.is_closed() || is_unused()) {
             return;
@@ -58,7 +58,7 @@ impl Gate {
         let Ok(place) = CString::new(mountpoint.as_os_str().as_bytes()) else { return };
         let count = threads();
         let wake = move || {
-            // SAFETY: the thread gets an empty table of its own, and uses no descriptor afterwards.
+            // SAFETY: the thread gets its own empty descriptor table, and uses no descriptor afterwards.
             if unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } == 0 {
                 for _ in 0..count {
                     let _ = rustix::fs::getxattr(place.as_c_str(), WAKE, &mut [0_u8; 1]);

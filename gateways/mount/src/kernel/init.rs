@@ -1,4 +1,4 @@
-//! What is agreed with the kernel when a mount begins.
+//! Negotiates FUSE capabilities with the kernel when a mount starts.
 
 use eggs_proto::ClusterId;
 use fuser::{InitFlags, KernelConfig};
@@ -6,34 +6,34 @@ use fuser::{InitFlags, KernelConfig};
 use crate::MoreOptions;
 use crate::options::Options;
 
-/// What is asked for, one by one: an older kernel does without.
+/// The capabilities to request. They are requested one by one, so that an older kernel can omit some.
 ///
-/// Not asked for: the writeback cache (two mounts could not agree on sizes and times).
+/// The writeback cache is not requested, because two mounts could not agree on sizes and times.
 const WANTED: [InitFlags; 12] = [
     // Names and attributes of a directory in one request, when programs want both.
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // The mount knows which version the pages are of. Otherwise they would go whenever somebody looks at a
-    // file that is being written.
+    // The mount knows which version the cached pages belong to. Without this flag, the kernel would drop them
+    // on every stat of a file that is being written.
     InitFlags::FUSE_EXPLICIT_INVAL_DATA,
-    // Links never say something else: another link is another node.
+    // A link's target never changes, because a different link is a different node.
     InitFlags::FUSE_CACHE_SYMLINKS,
     // Truncation comes with the open that asks for it.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     InitFlags::FUSE_ASYNC_DIO,
-    // Otherwise each write(2) asks for `security.capability` first. The kernel says when setuid and setgid
-    // bits must go, and no more than that about capabilities: a write removes them.
+    // This flag stops each write(2) from first asking for `security.capability`. The kernel says when setuid
+    // and setgid bits must be cleared, and gives no further hint about capabilities: a write removes them.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_ABORT_ERROR,
     // The kernel checks ACLs. The mount applies the umask, because a default ACL takes its place.
     InitFlags::FUSE_POSIX_ACL,
     InitFlags::FUSE_DONT_MASK,
-    // Only mounts that other users may use can have it.
+    // Id mapping is only available for mounts that other users may access.
     InitFlags::FUSE_ALLOW_IDMAP,
 ];
 
-/// `locks`: the mount keeps them, and not the kernel.
+/// Returns the capabilities to request. `locks` is set if the mount handles locks instead of the kernel.
 fn wanted(locks: bool, more: MoreOptions) -> impl Iterator<Item = InitFlags> {
     WANTED
         .into_iter()
@@ -41,15 +41,16 @@ fn wanted(locks: bool, more: MoreOptions) -> impl Iterator<Item = InitFlags> {
         .chain(more.nfs.then_some(InitFlags::FUSE_EXPORT_SUPPORT))
 }
 
-/// One request takes a page of the client's, and the kernel allows no more without being told to.
+/// Maximum size of a write request. This matches one page of the client, and the kernel allows no more by
+/// default.
 pub(super) const WRITE_BYTES: u32 = 1 << 20;
-/// Requests of read-ahead and the like at a time.
+/// Maximum number of concurrent background requests, such as read-ahead.
 const IN_BACKGROUND: u16 = 64;
 
-/// What the kernel has said of itself when a connection began.
+/// The protocol version and capabilities that the kernel offered when the connection started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Offer {
-    /// Of version 7 of the protocol.
+    /// The minor version, within major version 7 of the protocol.
     pub minor: u32,
     pub flags: u64,
 }
@@ -68,7 +69,7 @@ impl Offer {
         self.flags & InitFlags::FUSE_HAS_EXPIRE_ONLY.bits() != 0 && !is_hidden
     }
 
-    /// The request that has made the offer: a `fuse_in_header` and a `fuse_init_in`.
+    /// Rebuilds the INIT request that made this offer: a `fuse_in_header` and a `fuse_init_in`.
     pub(super) fn request(self) -> Vec<u8> {
         const INIT: u32 = 26;
         let flags = self.flags | InitFlags::FUSE_INIT_EXT.bits();
@@ -80,8 +81,8 @@ impl Offer {
     }
 }
 
-/// All that cannot change while a connection lasts. A version of this program that numbers nodes or handles
-/// otherwise must change it.
+/// Describes everything that cannot change during the life of a connection. A release that numbers nodes or
+/// handles differently must change this string.
 pub(crate) fn terms(cluster: ClusterId, options: &Options, more: MoreOptions) -> String {
     let Options { path, at, read_only, allow_other, no_exec, .. } = options;
     let wanted = wanted(more.locks_across_hosts(options), more).collect::<InitFlags>().bits();

@@ -1,4 +1,4 @@
-//! The kernel's requests for locks, as calls of the locks core.
+//! Translates the kernel's lock requests into calls to the lock core.
 
 use eggs_mount_core::locks::{Action, LockCall, LockOwner, Mode, Range};
 use eggs_mount_core::{Errno, RequestId};
@@ -11,7 +11,7 @@ use super::{Kernel, Responder, handle, node};
 pub(super) struct Described {
     pub open: (INodeNo, FileHandle),
     pub owner: fuser::LockOwner,
-    /// The first and the last one. `None`: it is of flock(2).
+    /// The first and last byte of the range, or `None` for flock(2).
     pub bytes: Option<(u64, u64)>,
     /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     pub how: i32,

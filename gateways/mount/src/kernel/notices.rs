@@ -1,8 +1,8 @@
-//! What the kernel is told without having asked. It is told on two threads that hold nothing (MT-8).
+//! Unsolicited notifications to the kernel. They are sent from two threads that hold no locks (MT-8).
 //!
-//! No request waits for the thread of names: the kernel takes the lock of a directory for such a notice, and
-//! the program that has this lock may be waiting for an answer of ours. To drop pages, the kernel only waits
-//! until they are read or written back.
+//! No request waits for the thread that sends name notices: the kernel takes a directory's lock for such a
+//! notice, and the program that holds this lock may be waiting for a reply from the mount. To drop pages, the
+//! kernel only waits until they are read or written back.
 
 use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -15,8 +15,8 @@ use eggs_mount_core::{NodeId, Notice};
 
 use crate::kernel::{Notifier, Session};
 
-/// When more notices about names wait, others are left out. They save memory, or come a second before the
-/// kernel asks by itself.
+/// Maximum number of queued name notices. Further ones are dropped, which is safe because they only save
+/// memory or come a second before the kernel would ask by itself.
 const NOTICES_MAX: usize = 1024;
 
 type Job = Box<dyn FnOnce(&Notifier) + Send>;
@@ -38,7 +38,8 @@ pub(crate) struct Notices {
     can_expire_names: OnceLock<bool>,
     names: OnceLock<Sender<Job>>,
     waiting: Arc<AtomicUsize>,
-    /// Has at most one job for each request that waits, and for each publication that has met another one.
+    /// Queue of page notices. It has at most one job for each waiting request, and for each publication that
+    /// conflicted with another one.
     pages: OnceLock<Sender<Job>>,
     /// The node whose pages are being dropped, or 0.
     dropping: Arc<AtomicU64>,
@@ -61,7 +62,7 @@ fn start(name: &str, kernel: Notifier) -> Sender<Job> {
 }
 
 impl Notices {
-    /// Begins to tell the kernel. What was to be sent before is lost.
+    /// Starts the notification threads. Notices sent before this call are lost.
     pub fn begin(&self, session: &Session) {
         self.can_expire_names.get_or_init(|| session.connection.offer.can_expire_names());
         self.names.get_or_init(|| start("eggs-notices", session.notifier()));
@@ -88,7 +89,7 @@ impl Notices {
         self.can_expire_names.get() == Some(&true)
     }
 
-    /// Returns when the kernel has had all of `invalidations`, or after `patience`.
+    /// Sends `invalidations`, and returns once the kernel has processed all of them, or after `patience`.
     pub async fn invalidate(&self, invalidations: Vec<Invalidation>, patience: Duration) {
         let Some(names) = self.names.get().filter(|_| !invalidations.is_empty()) else { return };
         let (done, is_done) = channel::<()>();
@@ -115,7 +116,7 @@ impl Notices {
         self.await_end(is_done).await;
     }
 
-    /// Returns when the kernel has had all earlier notices about pages, and knows that a file has at least
+    /// Returns once the kernel has processed all earlier page notices, and knows that a file has at least
     /// `size` bytes.
     pub async fn raise_size(&self, node: NodeId, size: u64) {
         let Some(pages) = self.pages.get() else { return };
@@ -130,7 +131,8 @@ impl Notices {
 
     async fn await_end(&self, is_done: Receiver<()>) {
         let _turn = self.awaiting.lock().await;
-        // The thread cannot wake a task itself: that takes a descriptor of the runtime.
+        // The notification thread cannot wake a task itself, because that needs one of the runtime's
+        // descriptors.
         let _ = tokio::task::spawn_blocking(move || is_done.recv()).await;
     }
 

@@ -23,25 +23,26 @@ use tracing::Span;
 
 use crate::locks::Closing;
 
-/// stat(2) counts in these blocks.
+/// Unit of the block count in stat(2).
 const STAT_BLOCK: u64 = 512;
-/// statfs(2) counts in these.
+/// Unit of the block counts in statfs(2).
 const BLOCK: u32 = 4096;
-/// What programs read and write of a file at a time if they ask. Each write is a request. With more, small
-/// reads would fetch much in vain.
+/// The preferred I/O size reported to programs. Each write is one request. A larger size would make small
+/// reads fetch a lot of unused data.
 const FILE_BLOCK: u32 = 128 << 10;
 
-/// The way back to a request of the kernel.
+/// A handle for answering one kernel request.
 #[derive(Debug)]
 pub(crate) struct Responder {
     slot: Slot,
     /// The kind of request, as libfuse calls it.
     op: &'static str,
-    /// The thread that waits, as /proc calls it; 0: none does, or it cannot be seen from here.
+    /// The id of the waiting thread, as in `/proc`. It is 0 if no thread waits, or if the thread is not
+    /// visible to the mount.
     pub caller: u32,
     pub received_at: Instant,
     pub closing: Option<Closing>,
-    /// The tasks that work on the request run in it.
+    /// The tracing span of the tasks that work on the request.
     pub(super) span: Span,
 }
 
@@ -62,7 +63,7 @@ impl Responder {
         self.end(errno).send(reply);
     }
 
-    /// Answers a read with chunks that follow each other, without copying them together.
+    /// Answers a read with consecutive chunks, without concatenating them.
     pub fn send_chunks(self, chunks: &[Bytes]) {
         match self.end(None) {
             Slot::Data(to) => {
@@ -94,7 +95,7 @@ pub(super) fn count(op: &'static str, errno: Option<Errno>) {
     }
 }
 
-/// What `fuser` takes the reply in.
+/// The `fuser` reply object of a request.
 #[derive(Debug)]
 pub(super) enum Slot {
     Entry(ReplyEntry),
@@ -115,7 +116,7 @@ pub(super) enum Slot {
 }
 
 impl Slot {
-    /// Of a request that has just been read.
+    /// Creates the responder for a request that has just been read.
     pub fn of(self, op: &'static str, header: &fuser::Request) -> Responder {
         let span = tracing::debug_span!("fuse", op, id = header.request_id().0, pid = header.pid());
         Responder { slot: self, op, caller: header.pid(), received_at: Instant::now(), closing: None, span }
@@ -129,7 +130,7 @@ impl Slot {
                 to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), generation(&shown));
             }
             (Slot::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
-                // No node at all: the kernel believes that there is none.
+                // Node 0 makes the kernel cache that the name does not exist.
                 let nothing = nothing(NodeId(0), InodeType::File);
                 to.entry_with_ttls(&Duration::ZERO, &believed, &nothing, Generation(0));
             }
@@ -176,7 +177,7 @@ impl Slot {
             (Slot::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
             (Slot::Space(to), Ok(Reply::Space { capacity, free, available, entries })) => {
                 let blocks = |bytes: u64| bytes / u64::from(BLOCK);
-                // Files take no place of their own, so only a quota limits their number.
+                // There is no fixed inode table, so only a quota limits the number of files.
                 let ((files, files_free), names) = (entries.unwrap_or_default(), NAME_BYTES_MAX as u32);
                 to.statfs(
                     blocks(capacity),
@@ -242,7 +243,7 @@ fn send_names(mut to: ReplyDirectory, names: &[Named]) {
 
 fn send_names_plus(mut to: ReplyDirectoryPlus, names: &[Named]) {
     for Named { name, node, kind, offset, entry, .. } in names {
-        // The kernel takes no attributes of `.` and `..`.
+        // The kernel ignores the attributes of `.` and `..`.
         let (attributes, believed) = match entry {
             Some(Entry { shown, believed }) => (attributes(shown), *believed.min(&shown.believed)),
             None => (nothing(*node, *kind), Duration::ZERO),
@@ -273,7 +274,7 @@ fn time(time: Time) -> SystemTime {
     system_time(time).unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-/// Attributes of which only the number and the kind count.
+/// Returns attributes in which only the number and the kind are meaningful.
 fn nothing(node: NodeId, kind: InodeType) -> FileAttr {
     let epoch = SystemTime::UNIX_EPOCH;
     FileAttr {

@@ -1,5 +1,5 @@
-//! The time in which this process answers the kernel: from mounting, or from taking over a connection, to the
-//! end of the mount.
+//! The FUSE session in which this process answers the kernel. It lasts from mounting, or from taking over a
+//! connection, to the end of the mount.
 
 use std::ffi::{CString, OsStr};
 use std::fs::File;
@@ -29,12 +29,13 @@ use crate::process::guard::is_guarded;
 const ONE_THREAD_UP_TO: usize = 2;
 const THREADS_MAX: usize = 4;
 
-/// A mount that the kernel knows.
+/// An active FUSE session.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Never dropped while the kernel has the mount: that would unmount whatever is at its place by then.
+    /// Never dropped while the kernel has the mount, because that would unmount whatever is at the mountpoint
+    /// by then.
     session: ManuallyDrop<BackgroundSession>,
-    /// Cancelled when the kernel has let go of the mount: it was unmounted, and nobody uses it any more.
+    /// Cancelled when the kernel has released the mount: it was unmounted, and no program uses it any more.
     pub ended: CancellationToken,
     pub connection: Arc<Connection>,
     /// The descriptor that `fuser` uses.
@@ -42,11 +43,11 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Mounts, and answers requests from now on. Also returns whether another process can take the connection
-    /// over.
+    /// Mounts the file system and starts answering requests. Also returns whether another process can take
+    /// over the connection.
     ///
     /// # Errors
-    /// What mount(2) or `fusermount3` says.
+    /// Returns the error from mount(2) or `fusermount3`.
     pub fn begin(
         mount: Arc<Mount>,
         mountpoint: &Path,
@@ -89,7 +90,8 @@ impl Session {
         let kernel = Kernel::new(mount, connection.incarnation);
         let ended = kernel.ended.clone();
         let config = config(options, kernel.mount.more);
-        // `fuser` begins only with a handshake, and the kernel makes none again. So a socket repeats it.
+        // `fuser` always starts with a handshake, which the kernel does not repeat. Replay it through a
+        // socket instead.
         let (repeater, socket) = UnixDatagram::pair()?;
         repeater.send(&connection.offer.request())?;
         let session = fuser::Session::from_fd(kernel, socket.into(), config.acl, config)?;
@@ -112,8 +114,8 @@ impl Session {
         Notifier { notifier: self.session.notifier(), connection, channel: self.channel }
     }
 
-    /// Waits for the threads that read requests, if the kernel has let go of the mount. Otherwise they go on
-    /// until the process ends.
+    /// Waits for the threads that read requests, if the kernel has released the mount. Otherwise they keep
+    /// running until the process ends.
     pub fn join(self) -> io::Result<()> {
         if self.ended.is_cancelled() { ManuallyDrop::into_inner(self.session).join() } else { Ok(()) }
     }
@@ -139,7 +141,7 @@ pub(crate) fn mount_device(
     Ok(device.into())
 }
 
-/// How many threads read requests.
+/// Returns the number of threads that read requests.
 pub(super) fn threads() -> usize {
     static THREADS: OnceLock<usize> = OnceLock::new();
     *THREADS.get_or_init(|| {
@@ -148,12 +150,12 @@ pub(super) fn threads() -> usize {
     })
 }
 
-/// Puts a clone of the device in the place of the session's descriptor (MT-18).
+/// Replaces the session's descriptor with a clone of the device (MT-18).
 fn read_from_clone(session: &fuser::Session<Kernel>, connection: &Connection) -> io::Result<()> {
     replace(session.as_fd().as_raw_fd(), connection.clone_device(0)?.as_fd())
 }
 
-/// `channel`: of a session that lives.
+/// Makes `channel` refer to the same file as `by`. `channel` must belong to a live session.
 fn replace(channel: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: `channel` stays open and keeps its owner, which only reads requests from it and writes replies.
     match unsafe { libc::dup3(by.as_raw_fd(), channel, libc::O_CLOEXEC) } {
@@ -166,7 +168,7 @@ fn config(options: &Options, more: MoreOptions) -> fuser::Config {
     let mut config = fuser::Config::default();
     config.mount_options = vec![
         MountOption::FSName(options.source.clone()),
-        // As an option of the kernel: `MountOption::Subtype` is for fusermount3 only.
+        // Pass the subtype as a kernel option, because `MountOption::Subtype` only works with fusermount3.
         MountOption::CUSTOM(format!("subtype={SUBTYPE}")),
         MountOption::DefaultPermissions,
     ];
@@ -197,7 +199,7 @@ struct StoreNotice {
     padding: u32,
 }
 
-/// Tells the kernel what it has not asked for.
+/// Sends unsolicited notifications to the kernel.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     notifier: fuser::Notifier,
@@ -206,17 +208,17 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Leaves the calling thread no descriptor but the device itself. A notice may wait for a request that
-    /// this process has read, and in older kernels SIGKILL does not end that wait. If the thread kept the
-    /// clones open then, the request would never end (MT-18).
+    /// Closes all of the calling thread's descriptors except the device itself. A notice may wait for a
+    /// request that this process has read, and in older kernels SIGKILL does not end that wait. If the thread
+    /// then kept the clones open, the request would never end (MT-18).
     ///
     /// # Safety
     /// The thread must do nothing afterwards but notify the kernel. It must not even log, or drop the
     /// notifier.
     pub unsafe fn isolate_thread(&self) {
         let close = |first: u32, last: u32| {
-            // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses
-            // none that is closed.
+            // SAFETY: the thread gets its own descriptor table, so other threads keep their descriptors. The
+            // caller does not use any descriptor that is closed here.
             unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE) == 0 }
         };
         let channel = self.channel.cast_unsigned();

@@ -1,9 +1,9 @@
-//! Makes the kernel give up the names that it has cached, after the cluster has granted a lock (MT-14).
+//! Invalidates the names that the kernel has cached, after the cluster has granted a lock (MT-14).
 //!
-//! A kernel with `FUSE_HAS_EXPIRE_ONLY` is told to look each name up again. An older one can only forget a
-//! name, which would take a directory away from the programs and mounts in it. So there the mount looks the
-//! directories up itself, and the kernel forgets only those that have lost their names. Its own lookup would
-//! have done the same to them.
+//! A kernel with `FUSE_HAS_EXPIRE_ONLY` is told to look each name up again. An older kernel can only forget a
+//! name, which would take a directory away from the programs and mounts in it. On such a kernel, the mount
+//! looks the directories up itself, and the kernel forgets only the ones that have lost their names. The
+//! kernel's own lookup would have done the same to them.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::kernel::notices::Invalidation;
 const LOOKUPS_MAX: usize = 32;
 
 impl Mount {
-    /// Makes the kernel look names up again. A busy directory delays that, but no longer than the kernel
-    /// believes names anyway (MT-8).
+    /// Makes the kernel look names up again. A busy directory delays that, but for no longer than the kernel
+    /// caches names anyway (MT-8).
     pub(super) async fn expire_names(&self) -> Result<(), Failure> {
         let _turn = self.locks().expiring.lock().await;
         let (invalidations, directories, believed) = self.doubt_names();
@@ -34,8 +34,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Returns what the kernel can be told immediately, the directories that must be looked up first, and how
-    /// long names are believed.
+    /// Returns the invalidations that can be sent immediately, the directories that must be looked up first,
+    /// and how long the kernel caches names.
     fn doubt_names(&self) -> (Vec<Invalidation>, Vec<BelievedDirectory>, Duration) {
         let mut names = self.names();
         let (all, believed) = names.doubt_all();

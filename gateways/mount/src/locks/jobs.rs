@@ -1,5 +1,5 @@
-//! The [`Job`]s of the locks core: requests to a shard, and what open files do when a lock comes, goes, or is
-//! lost.
+//! Runs the [`Job`]s of the lock core: requests to a shard, and updates to open files when a lock is
+//! acquired, released or lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,13 +32,13 @@ impl Mount {
         self.locks().state.lock().files.get(&key).cloned().unwrap_or_default()
     }
 
-    /// For people.
+    /// Returns a human-readable path for a locked file.
     fn locked_path(&self, key: Key) -> String {
         self.covered(key).last().map_or_else(|| "a closed file".to_owned(), |node| self.path(*node))
     }
 
-    /// A user with grants locks a file by a ticket, which comes with the attributes of a version. Returns
-    /// whether one was found.
+    /// Fetches lock tickets. A user with grants needs a ticket to lock a file, which comes with the
+    /// attributes of a version. Returns whether one was found.
     async fn fetch_tickets(&self, key: Key) -> Result<bool, Failure> {
         let mut is_found = false;
         for node in self.covered(key) {
@@ -67,7 +67,7 @@ impl Mount {
                 (file.is_local, file.lease) = (lease.is_none(), lease.clone());
             }
         }
-        // Without a lease, no other host is in the way.
+        // If there is no lease, the lock is local, so no other host can conflict with it.
         let Some(lease) = lease else { return Ok(pb::LockReply { number: 1, ..Default::default() }) };
         match job {
             Job::Take(action, range) | Job::Tell(action, range) => {
@@ -80,7 +80,7 @@ impl Mount {
                 if !is_found || !answer.as_ref().is_err_and(eggs_client::ClientError::is_outside_grants) {
                     return Ok(answer?);
                 }
-                // The user may only read this file, so it is locked as in the mount of a reader.
+                // The user may only read this file, so lock it locally, as in the mount of a read-only user.
                 self.locks()
                     .state
                     .lock()
@@ -114,7 +114,7 @@ impl Mount {
         Ok(pb::LockReply::default())
     }
 
-    /// The nodes through which programs of this host write the file itself.
+    /// Returns the nodes through which programs on this host write the locked file itself.
     fn written_nodes(&self, key: Key) -> Vec<NodeId> {
         let mut nodes = self.writable.nodes();
         let names = self.names();
@@ -122,7 +122,7 @@ impl Mount {
         nodes
     }
 
-    /// The open files that a lock covers, journals first.
+    /// Returns the open files that a lock covers, journals first.
     fn covered(&self, key: Key) -> Vec<NodeId> {
         let family = self.locked_file(key).family;
         let mut nodes: Vec<NodeId> =
@@ -135,8 +135,8 @@ impl Mount {
         nodes
     }
 
-    /// Those of them that may have changes which were made under the lock. Other writers must not be shown
-    /// half-way (MT-1).
+    /// Returns the covered files that may have changes made under the lock. Partial writes of other writers
+    /// must not be published (MT-1).
     fn written_under(&self, key: Key) -> Vec<NodeId> {
         let mut nodes = self.covered(key);
         let last = self.locked_file(key).last_handle;
@@ -144,7 +144,8 @@ impl Mount {
         nodes
     }
 
-    /// `with_mappings` costs the kernel its cached pages of the files.
+    /// Publishes the changes of `nodes`. `with_mappings` includes changes in mapped memory, at the cost of
+    /// the kernel's cached pages of the files.
     async fn publish_all(&self, nodes: Vec<NodeId>, with_mappings: bool) -> Result<(), Errno> {
         for node in nodes {
             let published = match self.writable.get(node) {
@@ -167,8 +168,8 @@ impl Mount {
         join_all(nodes.into_iter().map(|node| self.refresh(node))).await.into_iter().collect()
     }
 
-    /// If the range was only kept, programs notice nothing unless they have written something that is not
-    /// published.
+    /// Discards the changes made under a lease that has ended. If the range was only cached and not locked,
+    /// programs notice nothing unless they have unpublished writes.
     async fn discard(self: &Arc<Self>, key: Key, was_locked: bool) -> Result<(), Errno> {
         for node in if was_locked { self.covered(key) } else { self.written_under(key) } {
             // The fence refuses every publication by now.

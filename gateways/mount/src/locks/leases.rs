@@ -1,8 +1,8 @@
-//! The leases of a mount: one on each shard that has locks of it. Each has a task that hears what other hosts
-//! want.
+//! The leases of a mount: one on each shard where it has locks. Each lease has a task that listens for the
+//! lock requests of other hosts.
 //!
-//! A user with several grants has one for each area, so that the revoke of one grant ends no lock in another
-//! (AR-4).
+//! A user with several grants has one lease for each area, so that revoking one grant does not end locks in
+//! another (AR-4).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 
 use crate::dispatch::Mount;
 
-/// The pause after the shard has not answered.
+/// Delay before retrying when the shard has not answered.
 const PAUSE: Duration = Duration::from_millis(500);
 /// An unmount waits this long for the shards. Otherwise the leases expire.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Leases {
     holder: String,
     lifetime: Duration,
-    /// Within a shard, by area.
+    /// The leases on each shard, keyed by area.
     by_shard: Vec<Mutex<BTreeMap<u64, Arc<Lease>>>>,
 }
 
@@ -46,8 +46,8 @@ impl Leases {
 }
 
 impl Mount {
-    /// The lease for a file's locks. `None`: the cluster has no leases yet, or the mount's user may only
-    /// read.
+    /// Returns the lease for a file's locks, or `None` if the cluster does not support leases yet or the
+    /// mount's user may only read.
     pub(super) async fn lease_for(
         self: &Arc<Self>,
         key: Key,
@@ -84,7 +84,7 @@ impl Mount {
             Event::all_of(&news).for_each(|(key, event)| self.report_lock(key, event));
             if std::mem::replace(&mut seen, news.version) == news.version {
                 let mut slot = self.locks().leases.by_shard[usize::from(shard.0)].lock().await;
-                // Only the slot and this task have it. It is given back when it is dropped.
+                // Only the slot and this task refer to the lease. It is released when it is dropped.
                 if slot.get(&area).is_some_and(|own| Arc::ptr_eq(own, &lease) && Arc::strong_count(own) == 2)
                 {
                     slot.remove(&area);

@@ -1,5 +1,5 @@
-//! The guard: a dead mount that lies below the real one (ADR 0072). While no process serves the place,
-//! programs get `ENOTCONN` there, and neither see an empty directory nor write to it.
+//! The guard: a dead mount underneath the real one (ADR 0072). While no process serves the mountpoint,
+//! programs get `ENOTCONN` there, and can neither see an empty directory nor write to it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -13,10 +13,10 @@ use rustix::mount::MountFlags;
 use crate::kernel::mount_device;
 use crate::process::mountpoint::is_left_behind;
 
-/// Puts a guard on a directory, unless it has one. The directory is made if it is missing.
+/// Puts a guard on a directory, unless it has one. The directory is created if it is missing.
 ///
 /// # Errors
-/// A live mount is there, or this process may not call mount(2).
+/// Fails if a live mount is there, or if this process may not call mount(2).
 pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     if full(mountpoint).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         std::fs::create_dir_all(mountpoint)?;
@@ -26,7 +26,7 @@ pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
         return Ok(place);
     }
     match check_directory(&place) {
-        // Without a mount, all other programs would write there as well.
+        // Mount anyway, because otherwise all other programs would write to the directory as well.
         Err(Unfit::NotEmpty) => {
             tracing::warn!(mountpoint = %place.display(), "the mount hides files that were written below it");
         }
@@ -37,7 +37,7 @@ pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
             }
         }
     }
-    // The connection ends with its only descriptor.
+    // Closing its only descriptor ends the connection, which leaves a dead mount.
     drop(
         mount_device(GUARD, &place, MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV, true)
             .map_err(explained)?,
@@ -56,13 +56,13 @@ pub(crate) fn uncover(place: &Path) -> Result<bool, Unfit> {
     Ok(false)
 }
 
-/// Whether the top mount at a place is a guard.
+/// Returns whether the top mount at a mountpoint is a guard.
 pub(crate) fn is_guarded(place: &Path) -> io::Result<bool> {
     Ok(Mounted::at(place)?.is_some_and(|mounted| mounted.is_guard()))
 }
 
-/// A guard ends with the kernel. The mode and the flag protect the directory from the next boot until the
-/// next guard.
+/// Makes the directory inaccessible and immutable. A guard does not survive a reboot, so this protects the
+/// directory until the next guard is mounted.
 fn seal(place: &Path) -> io::Result<()> {
     let directory = File::open(place)?;
     let flags = ioctl_getflags(&directory);

@@ -1,8 +1,8 @@
-//! What `/healthz` of a mount answers: whether this process serves its mount. The cluster does not count,
-//! because a probe that fails restarts the process, and the next one would wait for the cluster as well.
+//! The health check behind a mount's `/healthz`: whether this process serves its mount. The cluster's state
+//! is ignored, because a failed probe restarts the process, and the next process would wait for the cluster
+//! as well.
 //!
-//! The check runs when it is asked for, so an idle mount stays idle. It never touches the mount itself
-//! (MT-11).
+//! The check runs only on request, so an idle mount stays idle. It never touches the mount itself (MT-11).
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -29,10 +29,11 @@ impl Health {
         self.served.get_or_init(|| (Arc::downgrade(mount), Arc::downgrade(connection)));
     }
 
-    /// Does not return while the process is deadlocked, so a probe needs a timeout.
+    /// Checks that the mount is being served. This does not return while the process is deadlocked, so a
+    /// probe needs a timeout.
     ///
     /// # Errors
-    /// Why the mount does not answer programs.
+    /// Returns the reason why the mount does not answer programs.
     pub fn check(&self) -> Result<(), &'static str> {
         let (mount, connection) = self.served.get().ok_or("not mounted yet")?;
         let connection = connection.upgrade().filter(|connection| connection.is_alive());
@@ -51,7 +52,8 @@ impl Health {
 struct Backlog(Option<(Instant, u64)>);
 
 impl Backlog {
-    /// How long requests have waited while the process took none. `taken` is `None` if no request is unread.
+    /// Returns how long requests have waited while the process read none. `taken` is `None` if no request is
+    /// unread.
     fn age(&mut self, taken: Option<u64>, now: Instant) -> Duration {
         self.0 = taken.map(|taken| self.0.filter(|(_, before)| *before == taken).unwrap_or((now, taken)));
         self.0.map_or(Duration::ZERO, |(since, _)| now.saturating_duration_since(since))

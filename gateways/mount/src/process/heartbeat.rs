@@ -1,7 +1,7 @@
 //! Reports the mount to the registry, which lists the mounts of all hosts.
 //!
-//! No request of a program waits for it. A registry of an earlier version refuses, and one that is away hears
-//! of the mount when it is back.
+//! Requests of programs never wait for a report. A registry of an earlier version refuses the reports, and
+//! one that is offline learns of the mount when it is back.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::dispatch::Mount;
 use crate::options::Options;
 
-/// The report of a mount that has just begun.
+/// Returns the report for a mount that has just started.
 pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) -> MountReport {
     MountReport {
         started_at: mount.cluster.client.now(),
@@ -30,7 +30,7 @@ pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) 
     }
 }
 
-/// The root in the last report about this mountpoint, if the registry has one.
+/// Returns the root in the last report about this mountpoint, if the registry has one.
 pub(crate) async fn reported_root(
     client: &Client,
     mountpoint: &Path,

@@ -1,5 +1,5 @@
-//! A connection in the hands of a process that does not serve it: a supervisor, or a process that keeps a
-//! copy for the next supervisor.
+//! A FUSE connection held by a process that does not serve it: a supervisor, or a process that keeps a copy
+//! for the next supervisor.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -19,7 +19,7 @@ pub struct HeldConnection {
 }
 
 impl HeldConnection {
-    /// Takes the [descriptors](HeldConnection::descriptors) of another holder, if they are those of the live
+    /// Takes the [descriptors](HeldConnection::descriptors) of another holder, if they belong to the live
     /// mount at `mountpoint`.
     pub fn adopt(&self, descriptors: Vec<OwnedFd>, mountpoint: &Path) {
         let Some(offered) = Connection::of(descriptors).filter(Connection::is_alive) else { return };

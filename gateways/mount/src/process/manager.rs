@@ -1,10 +1,10 @@
-//! The service manager of a mount process: systemd, or [`keep_running`](crate::keep_running). It holds the
-//! connection with the kernel while one process follows another, and it replaces a process that has stopped
-//! reporting.
+//! Communication with the service manager of a mount process: systemd, or
+//! [`keep_running`](crate::keep_running). The service manager keeps the kernel connection open across
+//! restarts of the process, and replaces a process that has stopped reporting.
 //!
-//! Both get the messages of sd_notify(3). They differ in how they hand the connection back: systemd as in
-//! sd_listen_fds(3), and the supervisor with its first message on the socket that is the standard input of
-//! the mount process.
+//! Both kinds of manager receive sd_notify(3) messages. They differ in how they hand the connection back:
+//! systemd follows sd_listen_fds(3), while the supervisor passes it in the first message on the socket that
+//! is the mount process's standard input.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -21,42 +21,42 @@ use rustix::net::{
 };
 use tokio::io::Interest;
 
-/// Comes with the descriptors of a connection.
+/// Message that accompanies a connection's descriptors and asks the service manager to keep them.
 pub(crate) const KEEP: &str = "FDSTORE=1\nFDNAME=eggsfs";
 pub(crate) const LET_GO: &str = "FDSTOREREMOVE=1\nFDNAME=eggsfs";
-/// A process reports this many times within the time after which it counts as hung.
+/// Number of times a process reports within its hang timeout.
 pub(crate) const REPORTS: u32 = 5;
-/// A busy host may keep a process from running for some seconds, and what programs have not closed is lost
-/// with it.
+/// Minimum hang timeout. A busy host may not schedule a process for several seconds, and killing the process
+/// loses the data of files that programs have not closed.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(10);
-/// Those of a connection.
+/// Maximum number of descriptors that make up one connection.
 const DESCRIPTORS_MAX: usize = 2;
-/// Has room for an error message.
+/// Size of the receive buffer, large enough for an error message.
 const MESSAGE_BYTES_MAX: usize = 2048;
 const FIRST_OF_SYSTEMD: RawFd = 3;
 
-/// How long the supervisor waits for a report. Programs should not wait longer for a hung process than for
-/// the cluster.
+/// Returns how long the supervisor waits for a report. Programs should not wait longer for a hung process
+/// than for the cluster.
 pub(crate) fn hung_after(grace: Duration) -> Duration {
     grace.max(HUNG_AFTER_MIN)
 }
 
-/// The way from a mount process to its service manager. If it has none, nothing is sent.
+/// The channel from a mount process to its service manager. If the process has no manager, nothing is sent.
 #[derive(Debug)]
 pub struct ServiceManager {
     supervisor: Option<UnixDatagram>,
-    /// Its socket is found through the environment.
+    /// Whether the manager is systemd, whose socket is found through the environment.
     is_systemd: bool,
-    /// The process must not unmount when it is asked to end.
+    /// Whether the process must leave the mount in place when it is asked to exit.
     pub(crate) keeps_mounted: bool,
     pub(crate) hung_after: Option<Duration>,
-    /// What it has kept of the former process.
+    /// Descriptors that the manager kept from the previous process.
     pub(crate) kept: Vec<OwnedFd>,
 }
 
 impl ServiceManager {
-    /// Of a process in the foreground. Call it only once, since it takes the descriptors that systemd has
-    /// passed.
+    /// Returns the service manager of a foreground process. Call this only once, because it takes ownership
+    /// of the descriptors that systemd passed.
     pub fn systemd() -> ServiceManager {
         let are_ours = std::env::var_os("LISTEN_PID").is_some();
         let passed = systemd::variable("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
@@ -77,7 +77,8 @@ impl ServiceManager {
         }
     }
 
-    /// Of a process that [`keep_running`](crate::keep_running) has started with the same `grace`.
+    /// Returns the service manager of a process that [`keep_running`](crate::keep_running) started with the
+    /// same `grace`.
     pub fn supervisor(grace: Duration) -> ServiceManager {
         let greeted = io::stdin().as_fd().try_clone_to_owned().map(UnixDatagram::from).and_then(|socket| {
             let (_, kept) = receive(socket.as_fd())?;
@@ -93,8 +94,8 @@ impl ServiceManager {
         greeted.unwrap_or(ServiceManager::none())
     }
 
-    /// Of a process that [`keep_mounted`](crate::keep_mounted) has started. It reports often enough for any
-    /// grace time.
+    /// Returns the service manager of a process that [`keep_mounted`](crate::keep_mounted) started. The
+    /// process reports often enough for any grace time.
     pub fn keeper() -> ServiceManager {
         ServiceManager { keeps_mounted: true, ..ServiceManager::supervisor(Duration::ZERO) }
     }
@@ -113,7 +114,8 @@ impl ServiceManager {
         self.supervisor.is_some()
     }
 
-    /// Never waits. A service manager that does not listen is no reason to end the mount.
+    /// Sends a message to the service manager without blocking. Failures are only logged, because a manager
+    /// that is not listening should not end the mount.
     pub(crate) fn tell(&self, message: &str, descriptors: &[BorrowedFd<'_>]) {
         let sent = match &self.supervisor {
             Some(socket) => send(socket.as_fd(), message, descriptors),
@@ -142,7 +144,7 @@ impl ServiceManager {
 /// Sends a short message over a Unix socket, with the descriptors of at most one connection.
 ///
 /// # Errors
-/// Also if that would have to wait.
+/// Fails on a socket error, or if sending would block.
 pub fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -154,10 +156,10 @@ pub fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>
     Ok(())
 }
 
-/// A message that has arrived, and its descriptors.
+/// Returns a message that has already arrived, with its descriptors.
 ///
 /// # Errors
-/// Also if none has arrived.
+/// Fails on a socket error, or if no message has arrived.
 pub fn receive(socket: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

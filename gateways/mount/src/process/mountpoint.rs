@@ -1,8 +1,8 @@
-//! Mountpoints: what may be mounted there, and what a dead mount leaves behind.
+//! Validation of mountpoints, and cleanup of the mounts that dead processes leave behind.
 //!
-//! Nothing here looks into a mount of ours: the answer would come from its process, which may be dead, stuck,
-//! or this one (MT-11). Only [`Mounted::is_dead`] does, for processes that have no mount themselves, or none
-//! any more.
+//! This module avoids accessing EggsFS mounts, because the reply would come from the mount's process, which
+//! may be dead, stuck, or this very process (MT-11). The only exception is [`Mounted::is_dead`], which is for
+//! processes that do not currently serve a mount.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -14,9 +14,9 @@ use eggs_mount_point::{Mounted, Unfit, check_directory, full, unmount};
 
 use crate::process::record::Running;
 
-/// The full path of a place to mount at: an empty directory, or a mount whose process has died. That one
-/// stays until the next is ready to take its place, so that programs get errors, and do not write to the
-/// directory below it.
+/// Validates a mountpoint and returns its full path. The mountpoint must be an empty directory or a mount
+/// whose process has died. A dead mount stays until the new one is ready to replace it, so that programs get
+/// errors instead of writing to the underlying directory.
 ///
 /// # Errors
 /// See [`Unfit`].
@@ -35,17 +35,18 @@ pub fn prepare(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     Ok(mountpoint)
 }
 
-/// Removes mounts whose processes have died from a place that was prepared. The next one must follow at once.
-/// `was_mounted`: a former process of the same mount had the place.
+/// Removes dead mounts from a prepared mountpoint. The new mount must follow immediately. `was_mounted` is
+/// true if a previous process of the same mount used this mountpoint.
 pub(crate) fn clear(mountpoint: &Path, mut was_mounted: bool) -> Result<(), Unfit> {
-    // Several may lie on each other.
+    // Several dead mounts may be stacked.
     while is_left_behind(mountpoint)? {
         tracing::warn!(mountpoint = %mountpoint.display(), "removing the mount of a dead process");
         unmount(mountpoint, true)?;
         was_mounted = true;
     }
     match check_directory(mountpoint) {
-        // A program was faster. Without a mount, all others would write there as well.
+        // A program has already written to the underlying directory. Mount anyway, or all other programs
+        // would write there as well.
         Err(Unfit::NotEmpty) if was_mounted => {
             tracing::warn!(mountpoint = %mountpoint.display(), "the mount hides files that were written below it");
             Ok(())
@@ -54,7 +55,7 @@ pub(crate) fn clear(mountpoint: &Path, mut was_mounted: bool) -> Result<(), Unfi
     }
 }
 
-/// Whether a place has a mount of ours whose process has died. Fails if it lives.
+/// Returns whether the mountpoint has an EggsFS mount whose process has died. Fails if the process is alive.
 pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
     let Some(mounted) = Mounted::at(mountpoint)?.filter(Mounted::is_ours) else { return Ok(false) };
     let own = std::process::id();
@@ -69,34 +70,34 @@ pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
     }
 }
 
-/// The full path of a place that a mount process writes to. It must not be in a mount of ours, or below the
-/// new mountpoint: then the process would wait for itself (MT-11).
+/// Returns the full path of a location that a mount process writes to. The location must not be inside an
+/// EggsFS mount or below the new mountpoint, or the process would wait for itself (MT-11).
 ///
 /// # Errors
-/// It is there.
+/// Fails if the location is inside an EggsFS mount or below the new mountpoint.
 pub fn outside_mounts(place: &Path, mountpoint: &Path) -> io::Result<PathBuf> {
     let check = |path: &Path| {
         let is_ours = path.starts_with(mountpoint) || Mounted::over(path)?.is_some_and(|over| over.is_ours());
         if is_ours { Err(io::Error::other("it is in a mount of a cluster")) } else { Ok(()) }
     };
     let path = std::path::absolute(place)?;
-    // First as it was typed: to look into a mount could take for ever.
+    // Check the path before resolving it, because accessing a mount could block forever.
     check(&path)?;
     let above = path.ancestors().find_map(|above| above.canonicalize().ok());
     above.as_deref().map_or(Ok(()), check)?;
     Ok(path)
 }
 
-/// Makes a directory for what programs write.
+/// Creates the staging directory for data that programs write.
 pub(crate) fn prepare_stage(directory: &Path, mountpoint: &Path) -> io::Result<PathBuf> {
     let path = outside_mounts(directory, mountpoint)?;
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     outside_mounts(&path.canonicalize()?, mountpoint)
 }
 
-/// Lets the kernel ask for longer pieces when files are read in order. Root may do so.
+/// Raises the kernel's read-ahead size for the mount. This requires root.
 pub(crate) fn widen_read_ahead(mountpoint: &Path) {
-    /// What one request can carry, unless `fs.fuse.max_pages_limit` says otherwise.
+    /// The maximum size of one request, unless `fs.fuse.max_pages_limit` has been changed.
     const KIB: &str = "1024";
     let Ok(Some(mounted)) = Mounted::at(mountpoint) else { return };
     let setting = Path::new("/sys/class/bdi").join(mounted.device()).join("read_ahead_kb");

@@ -1,4 +1,4 @@
-//! Where a mount process begins: at an empty directory, at a dead mount, or with the connection that its
+//! Startup of a mount process, which begins with an empty directory, a dead mount, or the connection that its
 //! service manager has kept.
 
 use std::io;
@@ -21,18 +21,18 @@ use crate::process::manager::{KEEP, LET_GO, STOPPING, ServiceManager};
 use crate::process::mountpoint::{clear, is_left_behind, prepare, widen_read_ahead};
 use crate::process::record::{Record, STORED};
 
-/// How often a process that waits for the cluster looks whether its mount is still wanted.
+/// How often a process that is waiting for the cluster checks whether its mount was unmounted.
 const LOOKED_EVERY: Duration = Duration::from_millis(200);
 
-/// The place of a mount, until this process answers for it. If it is dropped before, programs that wait there
-/// get errors.
+/// A mountpoint that this process does not serve yet. If the value is dropped before serving starts, programs
+/// waiting on the mount get errors.
 #[derive(Debug)]
 pub struct PendingMount {
     mountpoint: PathBuf,
     pub(crate) manager: Arc<ServiceManager>,
-    /// Of the process before this one. It may have ended.
+    /// The connection of the previous process. It may have been closed.
     former: Option<Connection>,
-    /// Of this process, if that connection lived when it began.
+    /// The status record of this process, if the previous connection was alive at startup.
     record: Option<Record>,
     health: Arc<Health>,
 }
@@ -46,11 +46,12 @@ fn record(mountpoint: &Path, connection: &Connection) -> Option<Record> {
 }
 
 impl PendingMount {
-    /// `stop` is cancelled when the supervisor asks for that. It sends no signal, because that would be the
-    /// second one if all processes of a host get SIGTERM.
+    /// Prepares the mountpoint. `stop` is cancelled when the supervisor asks the process to exit. The
+    /// supervisor does not use a signal, because that would be a second signal when all processes on a host
+    /// get SIGTERM.
     ///
     /// # Errors
-    /// Nothing can be mounted there.
+    /// Fails if the path cannot be used as a mountpoint.
     pub fn new(
         mountpoint: &Path,
         manager: ServiceManager,
@@ -79,7 +80,7 @@ impl PendingMount {
         Ok(pending)
     }
 
-    /// Takes what the service manager has kept, and does not look at the place.
+    /// Takes over the connection that the service manager has kept, without checking the mountpoint.
     pub(crate) fn unchecked(mountpoint: &Path, mut manager: ServiceManager) -> PendingMount {
         let former = Connection::of(std::mem::take(&mut manager.kept));
         let mountpoint = mountpoint.to_owned();
@@ -87,12 +88,12 @@ impl PendingMount {
         PendingMount { mountpoint, manager, former, record: None, health: Arc::default() }
     }
 
-    /// The full path.
+    /// Returns the full path of the mountpoint.
     pub fn mountpoint(&self) -> &Path {
         &self.mountpoint
     }
 
-    /// The health of the mount, now and while it is served.
+    /// Returns the mount's health state, which stays valid while the mount is served.
     pub fn health(&self) -> Arc<Health> {
         Arc::clone(&self.health)
     }
@@ -102,23 +103,24 @@ impl PendingMount {
         self.former.is_some()
     }
 
-    /// Whether the mount was unmounted after its former process had died. systemd starts a process only if it
-    /// wants a mount.
+    /// Returns whether the mount was unmounted after its previous process died. This never applies under
+    /// systemd, which starts a process only if it wants a mount.
     fn was_unmounted(&self) -> bool {
         let has_ended = self.former.as_ref().is_some_and(|former| !former.is_alive());
         has_ended && self.manager.is_supervisor() && !is_left_behind(&self.mountpoint).unwrap_or(false)
     }
 
-    /// Returns if the mount is unmounted before this process answers for it. Then there is nothing left to
-    /// do.
+    /// Completes if the mount is unmounted before this process starts serving it. The process then has
+    /// nothing left to do.
     pub async fn unmounted(&self) {
         while !self.was_unmounted() {
             tokio::time::sleep(LOOKED_EVERY).await;
         }
     }
 
-    /// Answers the kernel from now on. `None`: see [`PendingMount::unmounted`]. Waits for the kernel, so this
-    /// is no call for a thread with tasks.
+    /// Starts serving kernel requests. Returns `None` if the mount was unmounted (see
+    /// [`PendingMount::unmounted`]). This blocks on the kernel, so do not call it on a thread that runs async
+    /// tasks.
     pub(crate) fn begin(mut self, mount: &Arc<Mount>, options: &Options) -> io::Result<Option<Session>> {
         if self.was_unmounted() {
             return Ok(None);
@@ -140,7 +142,7 @@ impl PendingMount {
         Ok(Some(session))
     }
 
-    /// The former connection, if programs still use it and it is of this mount.
+    /// Returns the previous connection, if programs still use it and it belongs to this mount.
     fn in_use(&self, terms: &str) -> Option<&Connection> {
         self.former.as_ref().filter(|former| former.is_alive() && former.terms == terms)
     }
@@ -150,7 +152,8 @@ impl PendingMount {
         self.in_use(&terms(cluster, options, more)).is_some()
     }
 
-    /// The incarnation of this process on the former connection, if it can use that.
+    /// Returns the incarnation that this process gets on the previous connection, or `None` if it cannot use
+    /// that connection.
     fn next_incarnation(&self, terms: &str, options: &Options) -> Option<Incarnation> {
         let former = self.in_use(terms)?;
         let incarnation = former.incarnation.next()?;
@@ -175,7 +178,8 @@ impl PendingMount {
     ) -> io::Result<Session> {
         self.manager.tell(LET_GO, &[]);
         self.record = None;
-        // Not before all is found: a mount whose process has died keeps programs from the directory below it.
+        // Clear the mountpoint only now that everything else is ready, because a dead mount keeps programs
+        // away from the underlying directory.
         let is_guarded = self.manager.keeps_mounted && uncover(&self.mountpoint).map_err(io::Error::other)?;
         if !is_guarded {
             clear(&self.mountpoint, was_mounted).map_err(io::Error::other)?;

@@ -1,17 +1,17 @@
-//! What each mount process says of itself, for `eggsctl mounts` and `umount`: a file that is locked while the
-//! process lives.
+//! Status records of mount processes, for `eggsctl mounts` and `umount`. Each process writes one file and
+//! keeps it locked while it runs.
 //!
-//! So a live process is found without touching its mount: whoever touches a mount waits for its process. That
-//! there is no record proves nothing, since it may have been removed; then the kernel is asked
+//! A live process can therefore be found without accessing its mount, which would wait for that process. A
+//! missing record proves nothing, because it may have been removed. In that case the kernel is queried
 //! ([`is_dead`](crate::is_dead)).
 //!
-//! The file is named `PID-DEVICE`, since copies of a mount have its device number, but other paths. Beside it
-//! is a socket, at which `umount` asks a process that goes on for such copies, and a file with the mount's
-//! warnings.
+//! The file is named `PID-DEVICE`, because copies of a mount share its device number but have other paths.
+//! Next to it are a file with the mount's warnings and a socket, through which `umount` contacts a process
+//! that keeps running to serve such copies.
 //!
-//! The kernel gives a device number to the next mount at once, while the process of the former one may still
-//! store files. So a new record removes the others of its number. It does not reach those of other users, or
-//! of containers with their own `/run`.
+//! The kernel reuses a device number for the next mount immediately, while the process of the previous mount
+//! may still be storing files. A new record therefore removes the other records with its device number. It
+//! cannot remove the records of other users, or of containers with their own `/run`.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -28,27 +28,27 @@ use tokio::net::{UnixListener, UnixStream};
 
 use crate::process::user::{is_root_of, outer_uid};
 
-/// Longest record: a path, an error message, some names of files, and some numbers.
+/// Maximum size of a record, which holds a path, an error message, some file names and some numbers.
 const BYTES_MAX: u64 = 64 << 10;
-/// What a process says while it stores what programs have written, after the kernel has let go of the mount.
+/// Status of a process that is still storing written data after the kernel has released the mount.
 pub(crate) const STORING: &str = "storing";
-/// What it says when all of that is stored.
+/// Status of a process that has stored all written data.
 pub(crate) const STORED: &str = "stored";
 /// The extension of the socket.
 const SOCKET: &str = "socket";
-/// That of the warnings. Its lines: whether closers are unknown, the number of unfinished files, and their
-/// paths.
+/// The extension of the warnings file. Its lines give whether the processes that close files are unknown, the
+/// number of unfinished files, and their paths.
 const WARNINGS: &str = "warnings";
 /// The extension of a file that exists while the cluster rejects the mount's login. It has the cluster's id
 /// in one line, and then the problem.
 const LOGIN: &str = "login";
 
-/// The record of this process. It goes when it is dropped.
+/// The status record of this process. The file is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Record {
     path: PathBuf,
     mountpoint: PathBuf,
-    /// Locked.
+    /// The record file, which this process keeps locked.
     file: File,
     written: Mutex<Vec<u8>>,
 }
@@ -61,14 +61,14 @@ pub struct Running {
     pub mountpoint: PathBuf,
     /// Requests that wait for the cluster.
     pub waiting: u64,
-    /// Errors that programs got, beside refusals.
+    /// Number of errors returned to programs, not counting refused requests.
     pub errors: u64,
     pub last_error: Option<String>,
-    /// See [`Record::note`].
+    /// The shutdown status. See [`Record::note`].
     end: String,
-    /// Of the record.
+    /// The path of the record file.
     path: PathBuf,
-    /// The record. It can be read when it has no name any more.
+    /// The open record file, which stays readable after it is unlinked.
     file: File,
 }
 
@@ -82,21 +82,22 @@ pub struct LoginRejection {
     pub problem: String,
 }
 
-/// How far a mount process is with its end.
+/// The shutdown progress of a mount process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// The kernel has the mount.
+    /// The filesystem is still mounted.
     Mounted,
-    /// It stores what programs have written. That ends when it makes no progress.
+    /// The process is storing written data. It gives up if it makes no progress.
     Storing,
-    /// It has ended, and all is stored.
+    /// The process has exited, and all data is stored.
     Stored,
-    /// It has ended, and this is why not all is stored.
+    /// The process has exited without storing all data, for the given reason.
     Lost(String),
 }
 
-/// Where the mounts of this user are noted. That depends on nothing but the user: cron, su and services have
-/// other variables than a shell, and `/run/user` goes with the last login.
+/// Returns the directory for this user's mount records. The path depends only on the user, because cron, su
+/// and services have different environment variables than a shell, and `/run/user` is removed at the last
+/// logout.
 fn folder() -> io::Result<PathBuf> {
     let user = rustix::process::geteuid();
     if is_root_of("/run") {
@@ -116,12 +117,13 @@ impl Record {
     /// The folder cannot be made or written to.
     pub fn create(mountpoint: &Path, device: &str) -> io::Result<Record> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder()?)?;
-        // Now it is there, and is looked at: another user may have been faster.
+        // Check the directory again now that it exists, because another user may have created it first.
         let folder = folder()?;
         let pid = std::process::id();
         let path = folder.join(format!("{pid}-{device}"));
         let new = path.with_extension("new");
-        // It gets its name once it is locked, so the process of a record that is not locked has ended.
+        // The file gets its final name only after it is locked, so an unlocked record always means that its
+        // process has exited.
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
         file.lock()?;
         let mountpoint = mountpoint.to_owned();
@@ -132,15 +134,15 @@ impl Record {
         Ok(record)
     }
 
-    /// Where [`Running::store_closed`] asks.
+    /// Binds the socket that [`Running::store_closed`] connects to.
     pub fn listen(&self) -> io::Result<UnixListener> {
         let socket = self.path.with_extension(SOCKET);
         let _ = std::fs::remove_file(&socket);
         UnixListener::bind(socket)
     }
 
-    /// Notes how the mount is, if that is news. `end` is empty while the kernel has it, then [`STORING`], and
-    /// at last [`STORED`] or what is not.
+    /// Writes the mount's status if it has changed. `end` is empty while the filesystem is mounted, then
+    /// [`STORING`], and finally either [`STORED`] or a description of what was not stored.
     pub fn note(&self, waiting: usize, errors: u64, last_error: Option<&str>, end: &str) {
         if let Err(error) = self.write(waiting, errors, last_error, end) {
             tracing::debug!(%error, "cannot write the record of the mount");
@@ -199,13 +201,14 @@ fn remove(record: &Path) {
     let _ = std::fs::remove_file(record);
 }
 
-/// An `umount` that waits for one of these processes has its record open, and is not disturbed.
+/// Removes all records with the given device number. An `umount` that is waiting for one of these processes
+/// is unaffected, because it has the record open.
 fn remove_all_of(folder: &Path, device: &str) {
     let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| device_of(path) == Some(device)).for_each(|path| remove(&path));
 }
 
-/// `None` for a record of version 0.2.0.
+/// Returns the device number in a record's name, or `None` for a record of version 0.2.0.
 fn device_of(record: &Path) -> Option<&str> {
     let (_, device) = record.file_name()?.to_str()?.split_once('-')?;
     Some(device)
@@ -226,17 +229,18 @@ impl Running {
         let entries = folder().and_then(std::fs::read_dir).into_iter().flatten().flatten();
         let found = entries.filter_map(|entry| Running::find(&entry.path()).ok().flatten());
         let mut all: Vec<Running> = found.collect();
-        // Another one may have mounted where these still store what programs have written.
+        // List processes that are shutting down last, because another process may already have mounted at the
+        // same path.
         all.sort_by_key(|running| !running.end.is_empty());
         all
     }
 
-    /// The live process that has a mount.
+    /// Returns the live process that serves the mountpoint.
     pub fn of(mountpoint: &Path) -> Option<Running> {
         Running::all().into_iter().find(|running| running.mountpoint == mountpoint)
     }
 
-    /// What people should know of the mount.
+    /// Returns the mount's warnings for the user.
     pub fn warnings(&self) -> MountWarnings {
         let text = std::fs::read_to_string(self.path.with_extension(WARNINGS)).unwrap_or_default();
         let mut lines = text.lines();
@@ -255,7 +259,7 @@ impl Running {
         Some(LoginRejection { cluster: cluster.to_owned(), problem: problem.to_owned() })
     }
 
-    /// Whether it has made this mount, or the one of which this is a copy.
+    /// Returns whether this process created the given mount, or the mount that it is a copy of.
     pub fn serves(&self, mounted: &Mounted) -> bool {
         match device_of(&self.path) {
             Some(device) => mounted.is_of_connection(device),
@@ -263,9 +267,9 @@ impl Running {
         }
     }
 
-    /// Waits until a process that goes on for copies of its mount has stored the files that programs have
-    /// closed, and returns [`Progress::Stored`] or [`Progress::Lost`]. `None`: it does not go on, or does not
-    /// say so.
+    /// Waits until a process that keeps serving copies of its mount has stored the files that programs have
+    /// closed, and returns [`Progress::Stored`] or [`Progress::Lost`]. Returns `None` if the process is not
+    /// staying alive or does not reply.
     pub async fn store_closed(&self) -> Option<Progress> {
         let socket = UnixStream::connect(self.path.with_extension(SOCKET)).await.ok()?;
         let mut answer = String::new();
@@ -280,7 +284,7 @@ impl Running {
     /// # Errors
     /// The record cannot be read.
     pub fn progress(&self) -> io::Result<Progress> {
-        // In this order: the process says the last word before it ends.
+        // Check the lock before reading, because the process writes its final status before it exits.
         let has_ended = is_free(&self.file)?;
         let end = Running::read(self.file.try_clone()?, &self.path)?.map(|now| now.end).unwrap_or_default();
         Ok(match (has_ended, &end[..]) {
@@ -293,7 +297,7 @@ impl Running {
     }
 
     fn find(path: &Path) -> io::Result<Option<Running>> {
-        // One that is being made is nobody's yet.
+        // Skip files with an extension, such as a record that is still being created.
         if path.extension().is_some() {
             return Ok(None);
         }
@@ -351,7 +355,7 @@ mod tests {
         assert_eq!(running.progress().unwrap(), Progress::Mounted);
         record.note(0, 1, None, STORING);
         assert_eq!(running.progress().unwrap(), Progress::Storing);
-        // Who waits for the end learns what was said last, although the record is gone.
+        // A waiter can still read the final status after the record is removed.
         record.note(0, 1, None, "not stored: /a\n");
         drop(record);
         assert!(Running::of(mountpoint).is_none());

@@ -6,7 +6,7 @@ use std::path::Path;
 use eggs_mount_point::{Mounted, full};
 use rustix::mount::{MountFlags, mount_remount};
 
-/// The words that set and that clear each flag.
+/// The option names that set and clear each flag.
 const WORDS: [(&str, &str, MountFlags); 4] = [
     ("ro", "rw", MountFlags::RDONLY),
     ("noexec", "exec", MountFlags::NOEXEC),

@@ -1,6 +1,6 @@
-//! A small process that looks after the one that has the mount, as systemd would. It keeps the connection
-//! with the kernel, and starts another process if that one dies or hangs. Also what keeps both alive when
-//! memory is short.
+//! A small supervisor for the mount process, similar to systemd. The supervisor keeps the kernel connection
+//! open, and starts a new mount process if the current one dies or hangs. This module also protects both
+//! processes when memory is low.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,23 +23,23 @@ use crate::kernel::Connection;
 use crate::process::held::HeldConnection;
 use crate::process::manager::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
 
-/// The exit code of a mount process that has ended because it was unmounted, or asked to, and has lost
-/// something that programs had written. Another one could not store it either.
+/// The exit code of a mount process that exited after an unmount or a stop request, and lost data that
+/// programs had written. A restarted process could not store that data either.
 pub const LOST: u8 = 4;
-/// Where a process says how soon the kernel should end it when memory is short, and what a mount process
-/// says.
+/// The file that controls how early the OOM killer picks this process. The next constant is the value that a
+/// mount process sets.
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 const LATE: i32 = -500;
-/// So many processes may begin within [`PERIOD`]. The next one waits.
+/// Maximum number of process starts within [`PERIOD`]. Further starts are delayed.
 const STARTS_MAX: usize = 5;
 const PERIOD: Duration = Duration::from_secs(60);
-/// How often requests are refused while no process may begin.
+/// How often pending requests are refused while the next start is delayed.
 const REFUSED_EVERY: Duration = Duration::from_millis(100);
 /// This program, even if its file was removed or replaced.
 const RUNNING: &str = "/proc/self/exe";
 
-/// As [`keep_running`], for a process that calls [`serve`](crate::serve), and does not report to its service
-/// manager.
+/// Works like [`keep_running`], for a process that calls [`serve`](crate::serve) and does not report to its
+/// service manager.
 ///
 /// # Errors
 /// The first process cannot be started.
@@ -51,9 +51,10 @@ pub async fn supervise(
     keep_running(|_| command(), PERIOD, stop, ready).await
 }
 
-/// Runs a mount process until it ends by itself or `stop` is cancelled, and begins another one whenever it
-/// ends otherwise, or does not answer for about the `grace` time. `command` gets the path of the program.
-/// `ready` gets what the first process says once it has mounted; then that closes its standard output.
+/// Runs a mount process until it exits normally or `stop` is cancelled. Restarts the process if it exits in
+/// any other way, or is unresponsive for about the `grace` time. `command` receives the path of the program.
+/// `ready` receives the output that the first process writes once it has mounted, before it closes its
+/// standard output.
 ///
 /// # Errors
 /// The first process cannot be started.
@@ -63,7 +64,8 @@ pub async fn keep_running(
     stop: &CancellationToken,
     ready: impl FnOnce(&[u8]) -> io::Result<()>,
 ) -> io::Result<ExitStatus> {
-    // The path is asked for only now. After an upgrade the kernel would name the file that was deleted.
+    // Look up the path only once, at startup. After an upgrade the kernel would return the name of the
+    // deleted file.
     let program = std::env::current_exe()?;
     let held = &HeldConnection::default();
     let supervisor = Supervisor { command, program, is_own_program: true, grace, stop, held };
@@ -73,7 +75,7 @@ pub async fn keep_running(
         stop.run_until_cancelled(stdout.read_to_end(&mut said)).await.transpose()?;
     }
     if said.is_empty() {
-        // There is no mount, and it has said why.
+        // Mounting failed, and the process has reported why.
         return supervisor.watch(&mut first).await;
     }
     ready(&said)?;
@@ -92,12 +94,13 @@ pub async fn keep_running(
     }
 }
 
-/// As [`keep_running`], for processes of `program` that use
+/// Works like [`keep_running`], for processes of `program` that use
 /// [`ServiceManager::keeper`](crate::ServiceManager::keeper). When `stop` is cancelled, the process stores
-/// what programs have written, and leaves the mount in place. The first process takes over what is `held`.
-/// Returns at once if that one fails before it has served the mount.
+/// what programs have written and leaves the mount in place. The first process takes over the connection in
+/// `held`. Returns immediately if that process fails before it has served the mount.
 ///
-/// Processes are killed when the thread that has polled this ends, so that two never serve one connection.
+/// Child processes are killed when the thread that polled this future exits, so that two processes never
+/// serve one connection.
 ///
 /// # Errors
 /// The first process cannot be started.
@@ -140,7 +143,7 @@ pub async fn keep_mounted(
 struct Supervisor<'a, C> {
     command: C,
     program: PathBuf,
-    /// This process runs `program`, too.
+    /// Whether the supervisor itself also runs `program`.
     is_own_program: bool,
     grace: Duration,
     stop: &'a CancellationToken,
@@ -151,13 +154,13 @@ struct Supervisor<'a, C> {
 struct Process {
     child: Child,
     socket: tokio::net::UnixDatagram,
-    /// It has begun to answer the kernel.
+    /// Whether the process has started serving kernel requests.
     has_reported: bool,
     is_stopping: bool,
 }
 
 impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
-    /// Runs the program that is installed now, or else the one of this process.
+    /// Starts the currently installed program, falling back to the supervisor's own executable.
     fn start(&self, stdout: fn() -> Stdio) -> io::Result<Process> {
         let start = |program: &Path| {
             let (socket, theirs) = UnixDatagram::pair()?;
@@ -182,7 +185,8 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
         )
     }
 
-    /// Starts the next process as soon as one may begin. `starts`: when the last ones began.
+    /// Starts the next process as soon as the restart limit allows. `starts` holds the times of recent
+    /// starts.
     async fn replace(&self, starts: &mut VecDeque<Instant>) -> Process {
         loop {
             starts.retain(|start| start.elapsed() < PERIOD);
@@ -198,9 +202,10 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
         }
     }
 
-    /// Waits for the end of a process, and kills it if it hangs.
+    /// Waits for a process to exit, and kills it if it hangs.
     async fn watch(&self, process: &mut Process) -> io::Result<ExitStatus> {
-        // Missed reports are counted, not timed: if the whole host stands still, no process is to blame.
+        // Count missed reports instead of measuring time, so that a stall of the whole host is not blamed on
+        // the process.
         let mut missed = 0;
         let status = loop {
             tokio::select! {
@@ -221,7 +226,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                         tracing::error!("the mount process does not respond; killing it");
                         let _ = process.child.start_kill();
                     } else if missed >= REPORTS {
-                        // It takes long to begin or to die.
+                        // The process is slow to start or to die.
                         self.held.refuse_unread();
                     }
                 }
@@ -245,12 +250,12 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
     }
 }
 
-/// Lets this process go on when memory is short: the kernel ends others first, and does not make it wait
-/// until programs' changes are written to its own mount. Must come before there are threads, which inherit
-/// that. Only root may, and not in every container.
+/// Keeps this process running when memory is low: the kernel kills other processes first, and does not make
+/// this one wait for writeback to its own mount. Call this before spawning threads, so that they inherit the
+/// settings. It requires root, and does not work in every container.
 pub fn stay_alive() {
-    /// With less memory than this, transparent huge pages are turned off. Buffers fill them sparsely, which
-    /// costs about a third more.
+    /// Transparent huge pages are disabled on hosts with less memory than this. Buffers fill them sparsely,
+    /// which costs about a third more memory.
     const HUGE_PAGES_FROM_BYTES: u64 = 2 << 30;
     if eggs_daemon::memory::of_host() < HUGE_PAGES_FROM_BYTES {
         let _ = rustix::thread::disable_transparent_huge_pages(true);

@@ -1,4 +1,4 @@
-//! Ends a mount from another process, and waits until what programs have written is stored.
+//! Unmounts from another process, and waits until the data that programs have written is stored.
 
 use std::io;
 use std::path::Path;
@@ -17,16 +17,17 @@ pub enum UmountError {
     Io(#[from] io::Error),
     #[error("no directory of a cluster is mounted there")]
     NotMounted,
-    /// With those of the programs that can be seen, as [`users`] names them.
+    /// The mount is in use. Lists the programs using it that are visible, as [`users`] names them.
     #[error("in use by {}", if .0.is_empty() { "other programs".to_owned() } else { .0.join(", ") })]
     Busy(Vec<String>),
-    /// The mount is gone, and this is why not everything is stored.
+    /// The mount is gone, but not all data was stored, for the given reason.
     #[error("unmounted, but {0}")]
     NotStored(String),
 }
 
-/// Unmounts, and waits for the mount's process: for `answer_within` until it notices, and for `store_within`
-/// while it stores files. `lazy`: unmounts even if programs use the mount, and does not wait.
+/// Unmounts and waits for the mount's process: up to `answer_within` for it to notice, and up to
+/// `store_within` while it stores files. If `lazy` is set, unmounts even if the mount is in use, and does not
+/// wait.
 ///
 /// # Errors
 /// See [`UmountError`].
@@ -64,7 +65,8 @@ pub async fn umount(
         let patience = match running.progress()? {
             Progress::Stored => return Ok(()),
             Progress::Lost(reason) => return Err(UmountError::NotStored(reason)),
-            // It hangs, or it is of version 0.2.0 and another mount namespace has the mount, too.
+            // The process is hung, or it is version 0.2.0 and the mount also exists in another mount
+            // namespace.
             Progress::Mounted => answer_within,
             Progress::Storing => store_within,
         };

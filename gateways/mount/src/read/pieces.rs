@@ -1,8 +1,7 @@
-//! What was fetched of one version of a file before it was asked for. All its handles share that
-//! ([`eggs_mount_core::ahead`]).
+//! Read-ahead data for one version of a file, shared by all its handles ([`eggs_mount_core::ahead`]).
 //!
-//! All files together have one budget. When it is used up, reads fetch what they need themselves: none waits
-//! for memory that another one has (MT-12).
+//! All files share one memory budget. When it is exhausted, reads fetch their data directly, so a read never
+//! waits for memory that another read holds (MT-12).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,16 +19,16 @@ use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
-/// The budget for the pieces of all files together, which shrinks with the memory. On a wide cluster, it
-/// grows to what one reader needs.
+/// The read-ahead budget for all files together, scaled down on hosts with little memory. On a wide cluster,
+/// it grows to what one reader needs.
 const BUDGET_BYTES_MIN: usize = 256 << 20;
-/// What was fetched for a program that has stopped reading is dropped after this time.
+/// Read-ahead data is dropped after its file has not been read for this long.
 const UNREAD_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     bytes: Arc<AtomicU64>,
-    /// The versions that have pieces.
+    /// Number of file versions that have read-ahead pieces.
     versions: Arc<AtomicU64>,
 }
 
@@ -39,7 +38,7 @@ impl Budget {
     }
 }
 
-/// A part of a count, until it is dropped.
+/// A share of a counter, which is released on drop.
 #[derive(Debug)]
 struct Part(Arc<AtomicU64>, u64);
 
@@ -62,16 +61,16 @@ impl Drop for Part {
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     sequences: Sequences,
-    /// By their offsets. They do not overlap.
+    /// The pieces by offset. They do not overlap.
     fetched: BTreeMap<u64, Piece>,
-    /// Of [`Budget::versions`].
+    /// This version's share of [`Budget::versions`].
     counted: Option<Part>,
     began: Option<Instant>,
-    /// When a read has last begun, or was seen to wait.
+    /// When a read last started or was seen waiting.
     used_at: Option<Instant>,
 }
 
-/// A piece that is there or on its way. It is given up when nobody has it any more.
+/// A read-ahead piece that is fetched or in flight. The fetch is aborted when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(super) struct Piece {
     range: Range<u64>,
@@ -90,8 +89,8 @@ impl Piece {
 }
 
 impl Pieces {
-    /// Fetches what will be asked for soon, and returns the pieces that the range is in, if all are there or
-    /// on their way.
+    /// Starts read-ahead, and returns the pieces that cover the range if all of them are fetched or in
+    /// flight.
     pub fn read(
         &mut self,
         reader: &FileReader,
@@ -103,7 +102,7 @@ impl Pieces {
         let now = self.began.get_or_insert_with(Instant::now).elapsed();
         let limit = wide_bytes.max(eggs_daemon::memory::scaled(BUDGET_BYTES_MIN) as u64);
         let versions = budget.versions.load(Ordering::Relaxed) + u64::from(self.counted.is_none());
-        // The rest is for the pieces that are being read, and those just behind them.
+        // Leave the rest of the budget for the pieces that are being read and those just before them.
         let ahead = self.sequences.read(range.clone(), reader.size(), limit / versions * 7 / 8, now);
         self.sequences.forget_left(now, |wanted| {
             self.fetched.values().any(|piece| piece.meets(wanted) && piece.is_awaited())
@@ -121,8 +120,8 @@ impl Pieces {
         Some(pieces)
     }
 
-    /// A sequence whose share has shrunk will still get to its pieces, so unread ones that follow a kept one
-    /// stay too.
+    /// Drops the pieces that no read sequence needs. Unread pieces that follow a kept piece are kept too,
+    /// because a sequence whose share has shrunk will still reach them.
     fn drop_unwanted(&mut self) {
         let mut kept_until = None;
         self.fetched.retain(|_, piece| {
@@ -142,7 +141,7 @@ impl Pieces {
     ) {
         let size = reader.size();
         let end = until.next_multiple_of(PIECE_MIN).min(size);
-        // What lies behind the read is kept for late requests, but not fetched for them.
+        // Data before the read is kept for late requests, but is not fetched for them.
         let mut at = read.start;
         while at < end {
             if let Some(piece) = self.at(at) {
@@ -151,7 +150,7 @@ impl Pieces {
             }
             let next = self.fetched.range(at..).next().map_or(size, |(&start, _)| start);
             let aligned = at - at % PIECE_MIN;
-            // The rest of a file needs no short pieces to get going.
+            // The remainder of a small file is fetched in one piece, without ramping up from short pieces.
             let length = if end == size && size <= PIECE_MAX {
                 size
             } else {
@@ -169,8 +168,8 @@ impl Pieces {
         }
     }
 
-    /// Whether its programs have stopped reading. On a full link, one read can wait for longer than that
-    /// takes.
+    /// Returns whether programs have stopped reading this version. A waiting read counts as activity, because
+    /// on a saturated link one read can take longer than the idle timeout.
     pub fn is_unread(&mut self, now: Instant) -> bool {
         if self.fetched.values().any(Piece::is_awaited) {
             self.used_at = Some(now);
@@ -206,20 +205,20 @@ fn fetch(reader: FileReader, range: Range<u64>, part: Part) -> Piece {
     let fetched = async move {
         let ended = |error| ClientError::Local { what: "reading ahead".to_owned(), error: Arc::new(error) };
         let read = fetching.await.map_err(|error| ended(std::io::Error::other(error)))?;
-        // The budget has room again when the piece is dropped, not when it is there.
+        // The budget is released when the piece is dropped, not when the fetch completes.
         read.map(|chunks| Arc::new(Budgeted { chunks, _part: part }))
     };
     Piece { range, fetched: fetched.boxed().shared(), task }
 }
 
-/// Bytes with their part of the budget.
+/// Fetched bytes, together with their share of the budget.
 #[derive(Debug)]
 struct Budgeted {
     chunks: Vec<Bytes>,
     _part: Part,
 }
 
-/// The bytes of a range that lies in these pieces.
+/// Returns the bytes of a range that these pieces cover.
 pub(super) async fn chunks_of(pieces: Vec<Piece>, range: Range<u64>) -> Result<Vec<Bytes>> {
     let mut chunks = Vec::new();
     for piece in pieces {

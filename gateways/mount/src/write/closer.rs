@@ -1,14 +1,15 @@
-//! What a process that closes a file is doing, as /proc says (MT-11).
+//! Determines from /proc the state of a process that is closing a file (MT-11).
 //!
-//! While a close waits for its answer, the thread that closes is still there. `statm` is read first, and
-//! `stat` only if that says that the process is exiting: some kernels let a reader of `stat` wait for a
-//! process in `exec`, which waits for our answer to its close. Then the program, the mount and every `ps` of
-//! the host hang for good. `cmdline`, `maps` and `exe` are never read. `statm`, `status` and `fdinfo` can be:
-//! the kernel takes only spinlocks for them, which no close holds.
+//! The closing thread still exists while its close waits for a reply. `statm` is read first, and `stat` only
+//! if `statm` shows that the process is exiting. Some kernels make a reader of `stat` wait for a process in
+//! `exec`, which in turn waits for our reply to its close. The program, the mount and every `ps` on the host
+//! would then hang forever. `cmdline`, `maps` and `exe` are never read. `statm`, `status` and `fdinfo` are
+//! safe, because the kernel takes only spinlocks for them, which a close never holds.
 //!
-//! The task that asks reads `statm` itself, which answers most closes. Everything else is read on threads of
-//! its own, and no close waits for them longer than a second. If nothing is found out, the answer is
-//! [`Closer::Unknown`]. If that is because /proc hides the process, the mount's warnings say so.
+//! The calling task reads `statm` itself, which is enough for most closes. Everything else is read on
+//! dedicated threads, and a close waits for them for at most a second. If the state cannot be determined, the
+//! result is [`Closer::Unknown`]. If the cause is that /proc hides the process, the mount's warnings report
+//! it.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -27,25 +28,25 @@ use tokio::time::timeout;
 use crate::backend::revoked::Reader;
 
 const PROC: &str = "/proc";
-/// A close waits for /proc this long at most. That takes microseconds, but a busy host may need much longer
-/// to run a thread.
+/// Maximum time that a close waits for /proc. Reading it takes microseconds, but a busy host may need much
+/// longer to schedule a thread.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Threads that may look, or hang in /proc. When all hang, nothing is found out any more.
+/// Maximum number of threads that read /proc. If all of them hang there, further queries go unanswered.
 const THREADS_MAX: usize = 16;
-/// Descriptors of a process that are looked at, each in some 10 µs. A process with more is not a shell, so
-/// each of its closes publishes.
+/// Maximum number of a process's descriptors to inspect, at about 10 µs each. A process with more is not a
+/// shell, so each of its closes publishes the file.
 const DESCRIPTORS_MAX: usize = 1024;
 /// `statm` has seven numbers.
 const STATM_BYTES_MAX: usize = 256;
 
-/// What must be found out.
+/// A query about the process that is closing a file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CloseQuery {
-    /// The thread that closes; 0 if it cannot be seen from here.
+    /// The closing thread, or 0 if it is not visible to this process.
     pub thread: u32,
     /// The thread that opened the file.
     pub opener: u32,
-    /// The file's number, as programs see it.
+    /// The file's inode number, as programs see it.
     pub file: u64,
     pub look: Look,
 }
@@ -54,20 +55,20 @@ pub(crate) struct CloseQuery {
 struct Job {
     question: CloseQuery,
     answer: oneshot::Sender<io::Result<Closer>>,
-    /// The way to the thread that has the job. It goes back to those that are idle.
+    /// The sender for the thread that runs the job. The thread puts it back on the idle list afterwards.
     again: mpsc::Sender<Job>,
-    /// Of [`Closers::threads`].
+    /// A permit from [`Closers::threads`].
     thread: OwnedSemaphorePermit,
 }
 
-/// Threads that look into /proc. Idle ones end when this is dropped.
+/// A pool of threads that read /proc. Idle threads exit when the pool is dropped.
 #[derive(Debug)]
 pub(crate) struct Closers {
     idle: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
-    /// Those that are idle or not yet begun.
+    /// One permit for each thread that is idle or not yet started.
     threads: Arc<Semaphore>,
-    /// /proc numbers processes as the kernel does in its requests. It does not if it was mounted for another
-    /// pid namespace.
+    /// Whether /proc uses the same process ids as the kernel's requests. This is false if /proc was mounted
+    /// for another pid namespace.
     is_proc_ours: bool,
     warnings: watch::Sender<MountWarnings>,
 }
@@ -104,14 +105,15 @@ impl Closers {
         seen.and_then(Result::ok).unwrap_or(Closer::Unknown)
     }
 
-    /// Whether the thread that closes is seen, and its process is neither exiting nor in `exec`.
+    /// Returns whether the closing thread is visible and its process is neither exiting nor in `exec`.
     pub fn lives(&self, thread: u32) -> bool {
         self.is_proc_ours
             && process_state(&Path::new(PROC).join(thread.to_string()))
                 .is_ok_and(|state| state == ProcessState::Living)
     }
 
-    /// The user of a thread that waits for an answer, unless that is root with its capabilities.
+    /// Returns the user of a thread that is waiting for a reply, unless that user is root with its
+    /// capabilities.
     pub fn reader(&self, thread: u32) -> Option<Reader> {
         let status = fs::read(format!("{PROC}/{thread}/status")).ok().filter(|_| self.is_proc_ours)?;
         let status = String::from_utf8_lossy(&status);
@@ -120,15 +122,16 @@ impl Closers {
         Some(Reader { uid: ids.split_whitespace().last()?.parse().ok()?, groups })
     }
 
-    /// The groups of a thread that waits for an answer. Its request names one of them at most.
+    /// Returns the groups of a thread that is waiting for a reply. The request itself names at most one of
+    /// them.
     pub fn groups(&self, thread: u32) -> Groups {
         let status = fs::read(format!("{PROC}/{thread}/status")).ok().filter(|_| self.is_proc_ours);
         status.and_then(|status| groups(&String::from_utf8_lossy(&status))).unwrap_or(Groups::Unknown)
     }
 
-    /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun
-    /// with `exec`, its other descriptors are not known. Then it counts as having one: if it had none, the
-    /// handle is released now.
+    /// Works like [`Closers::look`], for a live process whose close has already been answered. If the process
+    /// has since exited or started an `exec`, its other descriptors are unknown. It is then assumed to have
+    /// another one. If it had none, the handle is about to be released anyway.
     pub async fn look_back(&self, question: CloseQuery) -> Closer {
         match timeout(TIMEOUT, self.ask(question)).await {
             Ok(Some(Ok(closer @ Closer::Living { .. }))) => closer,
@@ -157,7 +160,7 @@ impl Closers {
                 if let Some(idle) = idle.upgrade() {
                     idle.lock().push(again);
                 }
-                // Whoever gets this place finds the idle thread.
+                // Release the permit only now, so that its next holder finds the idle thread.
                 drop(thread);
                 // The close may have stopped waiting.
                 let _ = answer.send(closer);
@@ -173,13 +176,14 @@ impl Closers {
     }
 }
 
-/// A program that was killed while it waited has got its answer, and may be gone.
+/// Returns whether a thread no longer exists. A program that was killed while waiting has already got its
+/// reply, and may be gone.
 fn has_ended(thread: u32) -> bool {
     let pid = i32::try_from(thread).ok().and_then(Pid::from_raw);
     pid.is_some_and(|pid| test_kill_process(pid) == Err(rustix::io::Errno::SRCH))
 }
 
-/// An error: /proc hides the process that closes, or what must be known of it.
+/// Inspects the closing process. Fails if /proc hides the process or the required details.
 fn see(proc: &Path, question: &CloseQuery) -> io::Result<Closer> {
     let closer = proc.join(question.thread.to_string());
     let state = process_state(&closer)?;
@@ -196,7 +200,7 @@ fn see(proc: &Path, question: &CloseQuery) -> io::Result<Closer> {
     })
 }
 
-/// Whether another process than the one that closes has opened the file, lives, and still has it.
+/// Returns whether the file was opened by a different process that is alive and still has it open.
 fn opener_has_it(proc: &Path, question: &CloseQuery) -> bool {
     if question.look != Look::Descriptors || question.opener == question.thread {
         return false;
@@ -208,21 +212,23 @@ fn opener_has_it(proc: &Path, question: &CloseQuery) -> bool {
         && has_file(&opener, question.file).unwrap_or(false)
 }
 
-/// What a process is doing.
+/// The lifecycle state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProcessState {
     Living,
     Exiting,
-    /// `exec` has let go of the old program, and the new one is not there yet.
+    /// `exec` has released the old program and has not loaded the new one yet.
     InExec,
 }
 
 fn process_state(process: &Path) -> io::Result<ProcessState> {
-    // Every close of a changed file comes here, and one read takes half the system calls of `read_to_string`.
+    // Every close of a changed file runs this, and a single read needs half the system calls of
+    // `read_to_string`.
     let mut statm = [0; STATM_BYTES_MAX];
     let length = fs::File::open(process.join("statm"))?.read(&mut statm)?;
     let statm = String::from_utf8_lossy(&statm[..length]);
-    // Pages of all its memory, and of its code. In `exec`, it has nothing but its arguments and environment.
+    // Look at the total pages and the code pages. During `exec`, a process has only its arguments and
+    // environment.
     let mut pages = statm.split_whitespace();
     Ok(match (pages.next(), pages.nth(2)) {
         (Some("0"), _) => ProcessState::Exiting,
@@ -231,9 +237,11 @@ fn process_state(process: &Path) -> io::Result<ProcessState> {
     })
 }
 
-/// The signal that ends a process; 0 if it ends by itself. Only for a process that is exiting.
+/// Returns the signal that killed an exiting process, or 0 if it is exiting by itself. Call this only for a
+/// process that is exiting.
 fn signal(process: &Path) -> io::Result<u8> {
-    // Without the right to trace the process, `stat` shows 0, and `fdinfo` is refused.
+    // `stat` shows 0 if we may not trace the process. Detect that case through `fdinfo`, which is then
+    // refused.
     fs::read_dir(process.join("fdinfo"))?;
     let stat = fs::read(process.join("stat"))?;
     let stat = String::from_utf8_lossy(&stat);
@@ -246,11 +254,12 @@ fn signal(process: &Path) -> io::Result<u8> {
 
 fn groups(status: &str) -> Option<Groups> {
     const CAP_FSETID: u64 = 1 << 4;
-    /// After the real, the effective and the saved id.
+    /// Index of the filesystem id, which follows the real, effective and saved ids.
     const ID_FOR_FILES: usize = 3;
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::split_whitespace);
     let capabilities = u64::from_str_radix(field("CapEff:")?.next()?, 16).ok()?;
-    // The capabilities of another user may be those of its own user namespace.
+    // Trust the capability only for root, because another user's capabilities may apply only in its own user
+    // namespace.
     if capabilities & CAP_FSETID != 0 && field("Uid:")?.nth(ID_FOR_FILES)? == "0" {
         return Some(Groups::All);
     }
@@ -258,14 +267,14 @@ fn groups(status: &str) -> Option<Groups> {
     Some(Groups::Only(groups.filter_map(|group| group.parse().ok()).collect()))
 }
 
-/// The process that a thread is of.
+/// Returns the id of the process that a thread belongs to.
 fn process(thread: &Path) -> Option<u32> {
     let status = fs::read(thread.join("status")).ok()?;
     let status = String::from_utf8_lossy(&status);
     status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
 }
 
-/// Whether a process has a descriptor that it can write to a file with this number.
+/// Returns whether a process has a writable descriptor for the file with this inode number.
 fn has_file(process: &Path, file: u64) -> io::Result<bool> {
     let descriptors: Vec<_> =
         fs::read_dir(process.join("fdinfo"))?.take(DESCRIPTORS_MAX + 1).flatten().collect();
@@ -276,7 +285,7 @@ fn has_file(process: &Path, file: u64) -> io::Result<bool> {
         match fs::read_to_string(descriptor.path()) {
             Ok(info) if is_written(&info, file)? => return Ok(true),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
-            // It is another file, or was closed meanwhile.
+            // The descriptor is for another file, or was closed in the meantime.
             _ => {}
         }
     }
@@ -300,7 +309,7 @@ mod tests {
     const IN_EXEC: &str = "1 1 0 0 0 1 0\n";
     const IN_EXEC_WITH_LONG_ENVIRONMENT: &str = "3 3 0 0 0 3 0\n";
 
-    /// A process in a directory that looks like /proc. `files`: numbers of files, and how they are open.
+    /// Adds a process to a fake /proc directory. `files` lists inode numbers and their open flags.
     fn add(proc: &Path, thread: u32, statm: &str, code: u32, files: &[(u64, &str)]) {
         let process = proc.join(thread.to_string());
         fs::create_dir_all(process.join("fdinfo")).unwrap();
@@ -355,7 +364,7 @@ mod tests {
             CloseQuery { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };
         for _ in 0..50 {
             assert_eq!(closers.look(question).await, Closer::DONE);
-            // That takes no thread.
+            // This query needs no thread.
             let living = CloseQuery { look: Look::Process, ..question };
             assert_eq!(Closers::new(watch::Sender::default()).look(living).await, Closer::DONE);
         }

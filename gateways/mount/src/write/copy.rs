@@ -1,7 +1,8 @@
-//! `copy_file_range`: the draft of the target refers to what the cluster has of the source, and its
-//! publication borrows that. Only changes of the source that wait on this host are copied.
+//! Implements `copy_file_range`. The target's draft refers to the source's data in the cluster, and the
+//! published version shares that data. Only unpublished changes of the source on this host are actually
+//! copied.
 //!
-//! `EOPNOTSUPP` makes the kernel read and write the bytes itself.
+//! Returning `EOPNOTSUPP` makes the kernel read and write the bytes itself.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,12 +16,13 @@ use crate::dispatch::Mount;
 use crate::write::file::{Borrow, WritableFile};
 use crate::write::sources::{Sources, StoredVersion};
 
-/// Shorter ranges are copied: a loan takes more requests, and keeps the whole source from being collected.
+/// Shorter ranges are copied, because a shared reference takes more requests and keeps the whole source from
+/// being collected.
 const BORROWED_BYTES_MIN: u64 = 64 << 10;
 
 impl Mount {
-    /// Copies a range of an open file to `offset` of the target. Returns how many bytes were copied, which
-    /// are fewer at the end of the source or after an error.
+    /// Copies a range of an open file to `offset` in the target. Returns the number of bytes copied, which is
+    /// short at the end of the source or after an error.
     pub async fn copy(
         &self,
         (from, range): ((NodeId, HandleId), Range<u64>),
@@ -48,7 +50,7 @@ impl Mount {
         Ok(copied)
     }
 
-    /// Where the bytes of a range of an open file are.
+    /// Returns where the bytes of a range of an open file are stored.
     async fn parts(
         &self,
         (node, handle): (NodeId, HandleId),
@@ -57,7 +59,7 @@ impl Mount {
         if let Some(file) = self.writable.get(node) {
             return file.parts(range).await;
         }
-        // The handle may be one of a former process.
+        // The handle may belong to a previous mount process.
         let reader = self.files.get(handle).ok_or(Errno::IO)?.reader.clone();
         reader.hold();
         if range.start == 0 {

@@ -1,20 +1,21 @@
-//! A file that is open for writing. One task owns its core ([`eggs_mount_core::file::FileCore`]), keeps what
-//! programs write, and publishes it.
+//! A file that is open for writing. One task owns its core ([`eggs_mount_core::file::FileCore`]), buffers
+//! what programs write, and publishes it.
 //!
-//! [`WritableFile::begin`] starts the task for a file that has a version: a file that was made just now has a
-//! placeholder, so that of two programs that make it with `O_EXCL` one loses. As long as there is a
-//! [`WritableFile`], every request about the contents of the file goes through it, also those of programs
-//! that only read. When the last clone is dropped, the task publishes what is left and ends.
+//! [`WritableFile::begin`] starts the task for a file that has a version. A newly created file has a
+//! placeholder version, so that only one of two programs that create it with `O_EXCL` succeeds. While a
+//! [`WritableFile`] exists, every request for the file's contents goes through it, including requests from
+//! programs that only read. When the last clone is dropped, the task publishes the remaining changes and
+//! exits.
 //!
-//! - Changes of attributes go through [`WritableFile::set_attributes`], so that the next version has them
-//!   too.
-//! - A rename or removal of the name goes between [`WritableFile::pause`] and [`Pause::renamed`] or
-//!   [`Pause::removed`]. A rename is preceded by [`WritableFile::sync`], since it says that the file is
-//!   ready.
-//! - The names core gets size and attributes as programs see them, before the request is answered that has
-//!   changed them.
+//! - Attribute changes go through [`WritableFile::set_attributes`], so that the next version has them too.
+//! - A rename or removal of the name happens between [`WritableFile::pause`] and [`Pause::renamed`] or
+//!   [`Pause::removed`]. A rename is preceded by [`WritableFile::sync`], because renaming signals that the
+//!   file is complete.
+//! - The names core is given the size and attributes that programs see before the request that changed them
+//!   is answered.
 //!
-//! A version borrows what has not changed. Where the policy `share` is off, it copies that.
+//! A new version shares the unchanged data with the previous one, or copies it where the `share` policy is
+//! off.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,10 +39,10 @@ use crate::write::shared::{Activity, while_rising};
 use crate::write::sources::{Sources, StoredVersion};
 use crate::write::task::Task;
 
-/// Requests of one file that its task has not taken yet. Each may be a write of 1 MiB; who has more waits.
+/// Maximum number of queued requests for one file's task. Each may be a 1 MiB write. Further requests wait.
 const REQUESTS_MAX: usize = 8;
 
-/// A change of the name that is over.
+/// A completed change of the file's name.
 #[derive(Debug)]
 pub(super) enum NameChange {
     Renamed(NameInDir),
@@ -50,7 +51,7 @@ pub(super) enum NameChange {
 
 pub(super) type ReplyTo<T> = oneshot::Sender<Result<T, Errno>>;
 
-/// Each but `Delayed` is a method of [`WritableFile`].
+/// A request to the file's task. Each variant except `Delayed` corresponds to a method of [`WritableFile`].
 #[derive(Debug)]
 pub(super) enum Command {
     /// [`WritableFile::open`]
@@ -75,7 +76,7 @@ pub(super) enum Command {
     GiveName { place: NameInDir, answer: ReplyTo<()> },
     /// [`WritableFile::release`]
     Release { handle: HandleId, answer: ReplyTo<()> },
-    /// While a release waits, nothing has moved for the whole grace time.
+    /// A pending release has made no progress for the whole grace time.
     Delayed,
     /// [`WritableFile::cut_off`]
     CutOff { answer: ReplyTo<()> },
@@ -104,7 +105,7 @@ pub(super) struct Write {
     pub answer: ReplyTo<()>,
 }
 
-/// A range of the file gets the bytes that a version has from `at` on.
+/// A request to fill a range of the file with a version's bytes, starting at offset `at` of that version.
 #[derive(Debug)]
 pub(super) struct Borrow {
     pub handle: HandleId,
@@ -113,7 +114,7 @@ pub(super) struct Borrow {
     pub at: u64,
 }
 
-/// Changes of attributes, and which extended attributes the file must have and must not have before.
+/// Attribute changes, with the extended attributes that must be present or absent beforehand.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SetAttributes {
     pub changes: AttributeChanges,
@@ -121,7 +122,7 @@ pub(crate) struct SetAttributes {
     pub without: Vec<Bytes>,
 }
 
-/// A file that is open for writing. Clones are the same file.
+/// A file that is open for writing. Clones refer to the same file.
 #[derive(Debug, Clone)]
 pub(crate) struct WritableFile {
     requests: mpsc::Sender<Command>,
@@ -130,7 +131,8 @@ pub(crate) struct WritableFile {
 }
 
 impl WritableFile {
-    /// `place`: the name of the file. `reader`: the version that has this name, if it is open.
+    /// Starts the file's task. `place` is the name of the file, and `reader` is the version that has this
+    /// name, if it is open.
     pub fn begin(
         mount: &Arc<Mount>,
         file: &Writable,
@@ -147,30 +149,31 @@ impl WritableFile {
         WritableFile { requests, moved, grace: shared.grace }
     }
 
-    /// Waits for the answer however long that takes.
+    /// Sends a request and waits for the reply without a timeout.
     async fn ask_patiently<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
         let (answer, answered) = oneshot::channel();
         self.requests.send(request(answer)).await.map_err(|_| Errno::IO)?;
         answered.await.unwrap_or(Err(Errno::IO))
     }
 
-    /// Waits for the answer as long as something moves. After that the task goes on, and sees that nobody
-    /// waits any more.
+    /// Sends a request and waits for the reply while the file makes progress. After a timeout the task
+    /// carries on, and can see that the caller has stopped waiting.
     async fn ask<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
         let asking = self.ask_patiently(request);
         tokio::pin!(asking);
         while_rising(&self.moved.file, self.grace, asking.as_mut()).await.unwrap_or(Err(Errno::TIMEDOUT))
     }
 
-    /// A program has opened the file for writing. Comes before every other request of that handle.
+    /// Registers a handle that a program has opened for writing. This must precede every other request for
+    /// that handle.
     ///
     /// # Errors
-    /// `STALE`: it was opened by its name, and has none any more.
+    /// `STALE` if the file was opened by name and no longer has one.
     pub async fn open(&self, handle: HandleId, opener: Opener, by_name: bool) -> Result<(), Errno> {
         self.ask(|answer| Command::Opened { handle, opener, by_name, answer }).await
     }
 
-    /// Up to `length` bytes at `offset`; fewer only at the end of the file.
+    /// Reads up to `length` bytes at `offset`. The result is short only at the end of the file.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Bytes, Errno> {
         let range = offset..offset.saturating_add(length.into());
         self.ask(|answer| Command::Read { range, answer }).await
@@ -186,7 +189,7 @@ impl WritableFile {
         self.ask(|answer| Command::Write(Write { handle, offset, data, kind, answer })).await
     }
 
-    /// Where the bytes of a range are, as far as the file goes.
+    /// Returns where the bytes of a range are stored, up to the end of the file.
     pub(super) async fn parts(&self, range: Range<u64>) -> Result<(Vec<Part>, Sources), Errno> {
         self.ask(|answer| Command::Parts { range, answer }).await
     }
@@ -210,7 +213,7 @@ impl WritableFile {
         self.ask(|answer| Command::Resize { handle, size, only_longer: false, answer }).await
     }
 
-    /// fallocate(2). Nothing is reserved.
+    /// Implements fallocate(2), without reserving any space.
     pub async fn allocate(&self, handle: HandleId, offset: u64, length: u64, mode: i32) -> Result<(), Errno> {
         let end = offset.checked_add(length).ok_or(Errno::FBIG)?;
         let keeps_size = mode & FALLOC_FL_KEEP_SIZE != 0;
@@ -222,24 +225,24 @@ impl WritableFile {
         }
     }
 
-    /// close(2) by a thread of one of the descriptors of a handle. Answered when what it wrote is published,
-    /// unless a later close will do that.
+    /// Handles a thread's close(2) of one of a handle's descriptors. Returns when the handle's writes are
+    /// published, unless a later close will publish them.
     pub async fn close(&self, handle: HandleId, thread: u32) -> Result<(), Errno> {
         self.ask(|answer| Command::Close { handle, thread, answer }).await
     }
 
-    /// Answered when all that was written before is published (MT-2).
+    /// Returns when all earlier writes are published (MT-2).
     pub async fn sync(&self) -> Result<(), Errno> {
         self.ask(|answer| Command::Sync { answer }).await
     }
 
-    /// Publishes a file that was made without a name. If that fails, it still has none.
+    /// Publishes a file that was created without a name. On failure, the file remains unnamed.
     pub async fn give_name(&self, place: NameInDir) -> Result<(), Errno> {
         self.ask(|answer| Command::GiveName { place, answer }).await
     }
 
-    /// The last descriptor of a handle is gone. Answered when what it has left is published, or was given up.
-    /// No program waits for that, so it may take as long as the cluster is away.
+    /// Releases a handle whose last descriptor was closed. Returns when its remaining changes are published
+    /// or abandoned. No program waits for this, so it may last for as long as the cluster is unreachable.
     pub async fn release(&self, handle: HandleId) -> Result<(), Errno> {
         let asking = self.ask_patiently(|answer| Command::Release { handle, answer });
         tokio::pin!(asking);
@@ -247,12 +250,13 @@ impl WritableFile {
             if let Some(answer) = while_rising(&self.moved.file, self.grace, asking.as_mut()).await {
                 return answer;
             }
-            // If the task is too busy to take it, it is told after the next grace time.
+            // If the task's queue is full, try again after the next grace time.
             let _ = self.requests.try_send(Command::Delayed);
         }
     }
 
-    /// Programs that have not closed the file have lost it. Each handle is released after that.
+    /// Cuts the file off, so that programs that have not closed it lose their changes. Each handle is
+    /// released afterwards.
     pub async fn cut_off(&self) -> Result<(), Errno> {
         self.ask(|answer| Command::CutOff { answer }).await
     }
@@ -261,35 +265,35 @@ impl WritableFile {
         self.ask(|answer| Command::SetAttributes { changes: Box::new(changes), answer }).await
     }
 
-    /// Another mount has published a version over `from`. If nothing is changed here, the file moves on to
-    /// it.
+    /// Switches the file to a version that another mount has published over `from`, provided that there are
+    /// no local changes.
     pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<Option<Hidden>, Errno> {
         self.ask(|answer| Command::Follow { from, to: Box::new(to), answer }).await
     }
 
-    /// Answered when the names core knows the version that the file has moved to.
+    /// Returns when the names core knows the version that the file has switched to.
     pub async fn reveal(&self, _: Hidden) -> Result<(), Errno> {
         self.ask(|answer| Command::Reveal { answer }).await
     }
 
-    /// As [`WritableFile::sync`], but what killed writers have left half-way stays unpublished.
+    /// Works like [`WritableFile::sync`], but partial writes of killed writers stay unpublished.
     pub async fn hand_over(&self) -> Result<(), Errno> {
         self.ask(|answer| Command::HandOver { answer }).await
     }
 
-    /// Whether it has a name, and a handle for writing that is not released yet.
+    /// Returns whether the file has a name and an unreleased write handle.
     pub async fn is_being_written(&self) -> Result<bool, Errno> {
         self.ask(|answer| Command::IsBeingWritten { answer }).await
     }
 
-    /// No publication begins with the changes that were made so far. Answered when the one under way has
-    /// ended.
+    /// Prevents the changes made so far from being published. Returns when any publication in progress has
+    /// finished.
     pub async fn lock_lost(&self) -> Result<(), Errno> {
         self.ask_patiently(|answer| Command::LockLost { answer }).await
     }
 
-    /// Waits until no version is on its way to the name, and keeps others from it until the answer is
-    /// dropped.
+    /// Waits until no version is being published under the name, and blocks further publications until the
+    /// returned guard is dropped.
     pub async fn pause(&self) -> Result<Pause, Errno> {
         let (sender, change) = oneshot::channel();
         self.ask(|answer| Command::Pause { change, answer }).await?;
@@ -297,14 +301,14 @@ impl WritableFile {
     }
 }
 
-/// The file reads a newer version. The names core is not told while this lives, unless a program changes the
-/// file.
+/// A guard for a file that has switched to a newer version. The names core is not notified while the guard
+/// exists, unless a program changes the file.
 #[derive(Debug)]
 pub(crate) struct Hidden {
     pub(super) _until_dropped: oneshot::Sender<()>,
 }
 
-/// While this lives, nothing is published. Dropped, the name is as it was.
+/// A guard that blocks publication. Dropping it means that the name is unchanged.
 #[derive(Debug)]
 pub(crate) struct Pause {
     change: oneshot::Sender<NameChange>,
@@ -315,7 +319,7 @@ impl Pause {
         let _ = self.change.send(NameChange::Renamed(place));
     }
 
-    /// The name was removed, or has another file now (MT-6).
+    /// Reports that the name was removed or now refers to another file (MT-6).
     pub fn removed(self) {
         let _ = self.change.send(NameChange::Removed);
     }
@@ -327,7 +331,8 @@ mod tests {
 
     use super::*;
 
-    /// The file counts as open for writing until then, so whoever opens it finds what is not published yet.
+    /// The file counts as open for writing until the release completes, so a program that opens it sees the
+    /// unpublished data.
     #[tokio::test]
     async fn a_release_waits_for_its_end_however_long_that_takes() {
         let (requests, mut received) = mpsc::channel(REQUESTS_MAX);
@@ -335,7 +340,7 @@ mod tests {
         let releasing = file.release(HandleId(1));
         tokio::pin!(releasing);
         assert!(poll!(releasing.as_mut()).is_pending());
-        // It was asked later, and is given up after the same time.
+        // The sync was requested later and has the same grace time, yet only the sync times out.
         assert_eq!(file.sync().await, Err(Errno::TIMEDOUT));
         assert!(poll!(releasing.as_mut()).is_pending());
 

@@ -1,4 +1,4 @@
-//! Keeps the chunks of versions in which programs read page after page while they write the file. Each read
+//! Caches chunks of versions that programs read page by page while writing the file. Otherwise each read
 //! would fetch a whole cell.
 
 use std::collections::VecDeque;
@@ -11,26 +11,26 @@ use parking_lot::Mutex;
 
 /// The default size of a cell.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Of all files together (MT-12).
+/// Maximum number of cached chunks, for all files together (MT-12).
 const CHUNKS_MAX: usize = 128;
-/// This read of a chunk fetches all of it. Earlier ones fetch only what they need, which is less if the file
-/// has many pieces.
+/// A chunk is fetched in full on its Nth read, where N is this value. Earlier reads fetch only what they
+/// need, which is less if the file has many pieces.
 const KEPT_FROM_READ: u32 = 3;
 
 #[derive(Debug)]
 struct Chunk {
-    /// The version, and the offset there.
+    /// The version, and the chunk's offset in it.
     key: (InodeId, u64),
     reads: u32,
     bytes: Option<Bytes>,
 }
 
-/// The chunk that was read last comes first.
+/// The cached chunks, most recently read first.
 #[derive(Debug, Default)]
 pub(crate) struct RecentChunks(Mutex<VecDeque<Chunk>>);
 
 impl RecentChunks {
-    /// `range` lies within the version.
+    /// Reads `range`, which must lie within the version.
     pub async fn read(&self, version: &FileReader, range: &Range<u64>) -> Result<Bytes> {
         let start = range.start - range.start % CHUNK_BYTES;
         let key = (version.inode(), start);

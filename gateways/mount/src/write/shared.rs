@@ -1,4 +1,4 @@
-//! What all files have in common that are open for writing: where their bytes wait, and how much of them is
+//! State shared by all files that are open for writing: the staging area, and the limits on how much data is
 //! in memory at a time.
 
 use std::path::PathBuf;
@@ -32,12 +32,12 @@ use crate::write::staging::Staging;
 
 /// Longer files are sent to the cluster while they are written.
 const STREAM_AFTER: u64 = 16 << 20;
-/// Files that are sent to the cluster while they are written. Each has up to two spans with their parity in
-/// memory, 192 MiB by default.
+/// Bounds on the number of files that are streamed to the cluster while they are written. Each has up to two
+/// spans with their parity in memory, 192 MiB by default.
 const STREAMS_MIN: u64 = 2;
 const STREAMS_MAX: u64 = 16;
-/// Within these bounds, there is a stream for each such part of the host's memory, or of the staging size if
-/// that is less.
+/// Within the bounds above, one stream is allowed per this many bytes of host memory, or of the staging size
+/// if that is smaller.
 const BYTES_PER_STREAM: u64 = 2 << 30;
 /// Files that are published when they are closed share this many MiB of contents in memory, which is two
 /// spans of the default length. The budget shrinks with the memory. A longer file takes all of it.
@@ -47,16 +47,17 @@ const UPLOADS_MIB: usize = 128;
 const WRITER_SHARE: u64 = 8;
 /// Spans do not get shorter than this, because each one costs a request and a block on every disk.
 const SPAN_BYTES_MIN: u64 = 4 << 20;
-/// A new cluster takes a few seconds until it can say what a file may replace.
+/// How long to wait for a new cluster, which takes a few seconds before it supports conditional publication.
 const NEW_CLUSTER: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// A change waits this long to learn of quotas, at most. It does not need the directories above it otherwise.
+/// Maximum time that a change waits to learn its quotas. The change needs its ancestor directories for
+/// nothing else.
 const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
-/// For how long the policies of the directories of hard links are used again.
+/// How long the policies of directories with hard links are cached.
 const LINKS_FRESH: Duration = Duration::from_secs(10);
 const MIB: u64 = 1 << 20;
 
-/// The files of a mount that are open for writing.
+/// State shared by all of a mount's files that are open for writing.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub client: Client,
@@ -67,32 +68,32 @@ pub(crate) struct Shared {
     pub rules: Rules,
     pub locks: LockTable,
     pub durable: Durable,
-    /// A request fails when nothing has moved for this long.
+    /// A request fails after making no progress for this long.
     pub grace: Duration,
-    /// Nothing can be changed through this mount.
+    /// Whether the mount is read-only.
     is_read_only: bool,
     policies: Mutex<KnownPolicies>,
     links: Mutex<Option<(Instant, Arc<ClaimFinder>)>>,
     started: Instant,
     pub streams: Arc<Semaphore>,
-    /// Rises with each write to a stream.
+    /// A counter that increases with each write to a stream.
     pub streamed: AtomicU64,
     uploads: Arc<Semaphore>,
     /// The most memory that one writer should use.
     writer_bytes_max: u64,
-    /// Rises while bytes of any file are on their way to the cluster.
+    /// A counter that increases while any file's data is being uploaded.
     pub moved: Arc<AtomicU64>,
     pub tasks: TaskTracker,
-    /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no
-    /// program hears of them any more.
+    /// Files with changes that were neither published nor saved for undeletion. These are tracked only during
+    /// shutdown, when programs can no longer be told of the loss.
     lost: Mutex<Option<Vec<NameInDir>>>,
-    /// What `eggsctl mounts` shows.
+    /// The warnings that `eggsctl mounts` shows.
     pub warnings: watch::Sender<MountWarnings>,
     /// The directory that the mount shows.
     pub shown: watch::Receiver<MountRoot>,
 }
 
-/// Rises while bytes of one file are on their way to the cluster.
+/// Progress counters that increase while one file's data is being uploaded.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Activity {
     pub file: Arc<AtomicU64>,
@@ -106,7 +107,8 @@ impl Activity {
     }
 }
 
-/// Waits for `work` as long as `progress` rises. `None`: it has not risen for the whole of `patience`.
+/// Waits for `work` while `progress` keeps increasing. Returns `None` if it has not increased for the whole
+/// of `patience`.
 pub(crate) async fn while_rising<T>(
     progress: &AtomicU64,
     patience: Duration,
@@ -124,7 +126,7 @@ pub(crate) async fn while_rising<T>(
 }
 
 impl Shared {
-    /// `stage`: the directory that was prepared for stages. A mount without one is read-only.
+    /// Creates the shared state. `stage` is the prepared staging directory. A mount without one is read-only.
     pub fn new(
         client: Client,
         shown: watch::Receiver<MountRoot>,
@@ -166,24 +168,24 @@ impl Shared {
         })
     }
 
-    /// Of a file that begins now.
+    /// Returns the progress counters for a newly opened file.
     pub fn moved(&self) -> Activity {
         Activity { file: Arc::default(), all: Arc::clone(&self.moved) }
     }
 
-    /// From now on, files that are lost are kept for [`Shared::lost`].
+    /// Starts recording lost files for [`Shared::lost`].
     pub fn note_losses(&self) {
         self.lost.lock().get_or_insert_default();
     }
 
-    /// Changes of a file are lost, unless [`Shared::keep`] follows.
+    /// Records that a file's changes are lost, unless [`Shared::keep`] is called afterwards.
     pub fn lose(&self, file: &NameInDir) {
         if let Some(lost) = &mut *self.lost.lock() {
             lost.push(file.clone());
         }
     }
 
-    /// Changes of a file can be undeleted at `path`.
+    /// Records that a file's changes can be undeleted at `path`.
     pub fn keep(&self, file: &NameInDir, path: &str) {
         if let Some(lost) = &mut *self.lost.lock() {
             lost.retain(|lost| lost != file);
@@ -198,7 +200,7 @@ impl Shared {
         });
     }
 
-    /// Files with changes that were lost since [`Shared::note_losses`].
+    /// Returns the files whose changes were lost since [`Shared::note_losses`].
     pub fn lost(&self) -> Vec<NameInDir> {
         self.lost.lock().clone().unwrap_or_default()
     }
@@ -209,12 +211,12 @@ impl Shared {
         self.tasks.wait().await;
     }
 
-    /// Waits until the cluster can publish files on a condition.
+    /// Waits until the cluster supports conditional publication.
     ///
     /// # Errors
-    /// `ACCESS`: the login of this mount may only read. Otherwise only close would fail, and many programs do
-    /// not look at its result. `ROFS`: the mount is read-only, or the cluster cannot, because a host runs an
-    /// earlier version.
+    /// `ACCESS` if the mount's login is read-only. Without this check only close would fail, and many
+    /// programs ignore its result. `ROFS` if the mount is read-only, or if the cluster lacks support because
+    /// a host runs an earlier version.
     pub async fn wait_for_cluster(&self) -> Result<(), Errno> {
         if self.is_read_only {
             return Err(Errno::ROFS);
@@ -233,7 +235,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Waits until there is room in memory to publish `size` bytes.
+    /// Waits until enough memory is available to publish `size` bytes.
     pub async fn room(&self, size: u64, moved: &Activity) -> Result<OwnedSemaphorePermit, Failure> {
         let wanted = (size / MIB).clamp(1, memory::scaled(UPLOADS_MIB) as u64) as u32;
         self.part(&self.uploads, wanted, moved).await
@@ -251,13 +253,13 @@ impl Shared {
         directory.short_span_bytes(u64::MAX, span_bytes)
     }
 
-    /// Waits until another file needs its stream no more. `None`: nothing is written to any stream.
+    /// Waits until another file releases its stream. Returns `None` if all streams are idle.
     pub async fn next_stream(&self, moved: &Activity) -> Option<OwnedSemaphorePermit> {
-        // Programs are told of a failure after the whole time.
+        // Wait only half the grace time, because programs get an error once all of it has passed.
         while_rising(&self.streamed, self.grace / 2, self.part(&self.streams, 1, moved)).await?.ok()
     }
 
-    /// Waits for a part of the memory. While files that have it are on their way, `moved` rises.
+    /// Waits for a share of the memory. `moved` increases while the files that hold the memory make progress.
     async fn part(
         &self,
         memory: &Arc<Semaphore>,
@@ -278,27 +280,28 @@ impl Shared {
         }
     }
 
-    /// When a version was changed last, as `stat` will say from now on. Programs such as tar compare that to
-    /// the nanosecond.
+    /// Returns a version's change time, as `stat` will report it from now on. Programs such as tar compare it
+    /// to the nanosecond.
     pub async fn changed_at(&self, version: InodeId) -> Time {
         self.client.stat_inode(version).await.map_or_else(|_| self.client.now(), |found| found.changed_at)
     }
 
-    /// A directory with the policies that hold there.
+    /// Returns a directory with its effective policies.
     pub async fn directory(&self, inode: InodeId) -> Result<Directory, ClientError> {
         self.client.directory_with(inode, self.policies(inode).await?, format!("inode {inode}"))
     }
 
-    /// The same, for changes that need the policies only for their quotas. `None`: the cluster does not
-    /// answer, or it is gone.
+    /// Returns a directory with its effective policies, for changes that need only the quotas. Returns `None`
+    /// if the cluster does not reply or the directory is gone.
     pub async fn with_quotas(&self, inode: InodeId) -> Option<Directory> {
         let policies = timeout(QUOTAS_TIMEOUT.min(self.grace / 4), self.policies(inode)).await.ok()?.ok()?;
         self.client.directory_with(inode, policies, "").ok()
     }
 
-    /// The same, for publications. Their writes were admitted, so no quota may refuse them.
+    /// Returns a directory with its effective policies but no quotas, for publications. Their writes were
+    /// already admitted, so a quota must not refuse them.
     pub async fn without_quotas(&self, inode: InodeId) -> Result<Directory, ClientError> {
-        // The defaults keep the least parity of the quotas.
+        // Apply the defaults first, which preserves the minimum parity of the quotas.
         let mut policies = self.client.with_defaults(self.policies(inode).await?);
         if let Some(retention) = &mut policies.retention {
             retention.quotas.clear();
@@ -306,7 +309,7 @@ impl Shared {
         self.client.directory_with(inode, policies, format!("inode {inode}"))
     }
 
-    /// What the hard links of a file ask of its next version.
+    /// Returns the claims that a file's hard links place on its next version.
     pub async fn claims_of_links(&self, anchor: InodeId) -> Result<Vec<Claim>, ClientError> {
         self.recent_links().of_links(anchor).await
     }
@@ -325,7 +328,8 @@ impl Shared {
             let missing = self.policies.lock().add_to(&mut lineage, self.started.elapsed());
             let Some(missing) = missing else { break };
             let metadata = match self.client.stat_inode(missing).await {
-                // A directory below it was moved, and this one purged, since that one was asked for.
+                // The cached ancestry is stale: a descendant was moved and this directory was purged since
+                // the descendant was looked up.
                 Err(error) if error.is_not_found() && missing != inode && again => {
                     again = false;
                     *self.policies.lock() = KnownPolicies::default();
@@ -342,15 +346,15 @@ impl Shared {
         Ok(lineage.policies)
     }
 
-    /// Notes the policies of a directory that was looked up anyway. That saves requests, and new quotas are
-    /// known sooner.
+    /// Caches the policies of a directory that was looked up anyway. This saves requests, and picks up new
+    /// quotas sooner.
     pub fn learn_of(&self, metadata: &Metadata) {
         if let (Some(own), Some(parent)) = (&metadata.policies, metadata.parent) {
             self.learn(metadata.inode, own.clone(), parent);
         }
     }
 
-    /// Notes which policies are set on a directory.
+    /// Caches the policies that are set on a directory.
     pub fn learn(&self, directory: InodeId, own: Policies, parent: InodeId) {
         self.policies.lock().learn(directory, own, parent, self.started.elapsed());
     }

@@ -23,21 +23,21 @@ use super::staging::Stage;
 use crate::backend::errors::Failure;
 use crate::kept::KeptVersion;
 
-/// A version that is opened when it is needed. No purge takes it while this lives (MT-22).
+/// A version that is opened lazily. The version cannot be purged while this value exists (MT-22).
 #[derive(Debug)]
 pub(crate) struct StoredVersion {
     client: Client,
     pub inode: InodeId,
     reader: OnceCell<FileReader>,
-    /// What the mount has of it in memory.
+    /// The mount's in-memory data for this version.
     kept: Option<KeptVersion>,
     in_use: Option<InUse>,
     parked: Option<Parked>,
     temporary: Option<Temporary>,
 }
 
-/// A deleted file stands in for a parked one while a host runs 0.3.0 or earlier. It is purged when it is not
-/// needed any more.
+/// A deleted file that substitutes for a parked file while a host runs 0.3.0 or earlier. The file is purged
+/// when it is no longer needed.
 #[derive(Debug)]
 struct Temporary {
     death: Death,
@@ -46,7 +46,7 @@ struct Temporary {
 }
 
 impl StoredVersion {
-    /// `reader`: of that version, if there is one already.
+    /// Creates a lazily opened version. `reader` is an existing reader for it, if any.
     pub fn new(client: &Client, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
         let reader = OnceCell::new_with(reader.filter(|reader| reader.inode() == inode));
         let in_use = (inode != UNPUBLISHED).then(|| Internal(client).use_for_writing(inode));
@@ -61,14 +61,14 @@ impl StoredVersion {
         }
     }
 
-    /// A version that has or had a name, with what the mount keeps of it.
+    /// Creates a version that has or had a name, using the mount's cached data for it.
     pub fn published(shared: &Shared, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
         let mut version = StoredVersion::new(&shared.client, inode, reader);
         version.kept = shared.kept.get(inode);
         version
     }
 
-    /// Its size without holes, if this mount has published it and keeps it.
+    /// Returns the size without holes, if this mount published the version and still caches it.
     pub fn data_bytes(&self) -> Option<u64> {
         match &self.kept {
             Some(KeptVersion::Written(written)) => Some(written.data_bytes()),
@@ -82,7 +82,8 @@ impl StoredVersion {
         version
     }
 
-    /// `tasks`: those that the mount waits for at its end.
+    /// Creates a version that is purged on drop. `tasks` tracks the tasks that the mount waits for at
+    /// shutdown.
     pub fn temporary(client: &Client, death: Death, tasks: &TaskTracker) -> StoredVersion {
         let mut version = StoredVersion::new(client, death.target, None);
         version.temporary = Some(Temporary { death, tasks: tasks.clone(), runtime: Handle::current() });
@@ -109,7 +110,7 @@ impl StoredVersion {
 
 impl Drop for StoredVersion {
     fn drop(&mut self) {
-        // The use ends first, since it would be in the way of the removal.
+        // End the use first, because it would block the purge.
         drop((self.reader.take(), self.in_use.take(), self.parked.take()));
         let Some(Temporary { death, tasks, runtime }) = self.temporary.take() else { return };
         let client = self.client.clone();
@@ -122,7 +123,7 @@ impl Drop for StoredVersion {
     }
 }
 
-/// All places that the bytes of a file may be in.
+/// All locations that may hold bytes of a file.
 #[derive(Debug, Clone)]
 pub(crate) struct Sources {
     pub base: Arc<StoredVersion>,
@@ -135,7 +136,7 @@ impl Sources {
         Sources { base: Arc::new(base), stages: BTreeMap::new(), versions: BTreeMap::new() }
     }
 
-    /// Keeps these versions and `more` from being collected for the next hour. They may have lost their
+    /// Keeps these versions and `more` from being collected for the next hour, even if they have lost their
     /// names.
     pub async fn hold(self, more: Vec<InodeId>) {
         let others = self.versions.values().map(|version| version.inode);
@@ -168,7 +169,7 @@ impl Sources {
         stage.read(range.clone(), recent).await
     }
 
-    /// As [`Sources::read`], but what a stage has in memory is not put together.
+    /// Works like [`Sources::read`], but does not concatenate the pieces that a stage has in memory.
     pub async fn pieces(&self, parts: &[Part], recent: &RecentChunks) -> Result<Vec<Bytes>, Failure> {
         if let [Part { range, source }] = parts
             && let Origin::Stage(stage) = source.origin
@@ -180,7 +181,7 @@ impl Sources {
         Ok(vec![self.read(parts, recent).await?])
     }
 
-    /// Puts parts together that follow each other.
+    /// Reads consecutive parts and concatenates them.
     pub async fn read(&self, parts: &[Part], recent: &RecentChunks) -> Result<Bytes, Failure> {
         let mut fetched = Vec::new();
         for fetch in fetches(parts) {

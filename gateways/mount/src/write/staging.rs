@@ -1,10 +1,11 @@
-//! Keeps written bytes on this host until they are published.
+//! Buffers written bytes on this host until they are published.
 //!
-//! What programs have written and no published version has is in a [`Stage`]: in memory while there is room,
-//! then in a sparse file of this host's disk. All stages of a mount share one budget for each (MT-12). A
-//! write beyond it is refused with ENOSPC.
+//! Data that programs have written and that is not in a published version yet is kept in a [`Stage`]: in
+//! memory while the budget allows, and then in a sparse file on the local disk. All stages of a mount share
+//! one memory budget and one disk budget (MT-12). A write that exceeds them fails with ENOSPC.
 //!
-//! If the `disk` fails, all later writes of the stage go to its `overflow`, which covers the earlier ones.
+//! If the `disk` fails, all later writes to the stage go to its `overflow`, which overlays the earlier
+//! writes.
 
 pub(crate) mod disk;
 mod memory;
@@ -34,45 +35,48 @@ use self::overflow::{Chunk, Overflow};
 use super::recent::RecentChunks;
 use crate::backend::errors::Failure;
 
-/// A stage with more bytes, or with a gap, is a file. One that is written in order becomes a stream before.
+/// A stage that is larger than this, or has a gap, is stored in a file. A stage that is written sequentially
+/// becomes a stream before it reaches this size.
 const MEMORY_BYTES_MAX: u64 = 32 << 20;
-/// Stages up to this length have some memory that longer ones cannot take.
+/// Stages up to this length can use a memory reserve that is not available to longer stages.
 const SHORT_BYTES_MAX: u64 = 256 << 10;
 const SHORT_BYTES_TOTAL: usize = 64 << 20;
-/// Longer stages get at most this part of the host's memory and of the staging size, and at most this much.
+/// Longer stages together get at most this fraction of the host's memory and of the staging size, capped at
+/// the total below.
 const LONG_SHARE: u64 = 32;
 const LONG_BYTES_TOTAL: u64 = 1 << 30;
-/// What `st_blocks` counts.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// Extents of an overflow that one read fetches at a time.
+/// Maximum number of overflow extents that one read fetches concurrently.
 const FETCHES_MAX: usize = 16;
 
-/// Where stages are, and how much room they have.
+/// The staging area: where stages are stored, and how much space they may use.
 #[derive(Debug)]
 pub(crate) struct Staging {
     disk: Disk,
-    /// Bytes on disk or in overflows, of all stages together.
+    /// Maximum bytes on disk or in overflows, for all stages together.
     limit: u64,
-    /// Bytes in memory from which only short stages may grow there.
+    /// Above this many bytes in memory, only short stages may grow in memory.
     memory_limit: u64,
     on_disk: AtomicU64,
     in_memory: AtomicU64,
-    /// The memory of overflows.
+    /// Bytes of memory used by overflows.
     in_chunks: AtomicU64,
     files: AtomicU64,
 }
 
-/// A sparse range of bytes. Each is at the offset that it has in the file it was written to.
+/// A sparse range of written bytes. Each byte is stored at its offset in the file that it was written to.
 #[derive(Debug)]
 pub(crate) struct Stage {
     staging: Arc<Staging>,
     storage: Mutex<Storage>,
-    /// From the first to the last byte that `storage` has taken.
+    /// The range from the first to the last byte in `storage`.
     stored: Mutex<Option<Range<u64>>>,
-    /// The kernel reports that only once.
+    /// Whether the kernel has failed to write back pages. This is remembered because the kernel reports it
+    /// only once.
     has_lost_pages: Mutex<bool>,
     overflow: Mutex<Overflow>,
-    /// What this stage has of [`Staging::on_disk`].
+    /// This stage's share of [`Staging::on_disk`].
     on_disk: AtomicU64,
 }
 
@@ -86,7 +90,7 @@ fn staged(medium: &'static str) -> metrics::Gauge {
     metrics::gauge!("eggs_mount_staged_bytes", "medium" => medium)
 }
 
-/// Adds to a counter, unless that goes beyond its limit.
+/// Adds to a counter unless that would exceed the limit, and returns whether it did.
 fn charge(counter: &AtomicU64, bytes: u64, limit: u64) -> bool {
     let add = |used: u64| used.checked_add(bytes).filter(|&used| used <= limit);
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
@@ -99,8 +103,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 impl Staging {
-    /// Stages with `limit` bytes on disk, in a directory that is made when it is needed. It must not be in a
-    /// mount of ours (MT-11).
+    /// Creates a staging area of `limit` bytes on disk, in a directory that is created on demand. The
+    /// directory must not be inside an EggsFS mount (MT-11).
     pub fn new(directory: PathBuf, limit: u64, grace: Duration) -> Arc<Staging> {
         let [on_disk, in_memory, in_chunks, files] = [const { AtomicU64::new(0) }; 4];
         let memory_limit = LONG_BYTES_TOTAL.min(limit.min(of_host()) / LONG_SHARE);
@@ -135,15 +139,15 @@ impl Staging {
         staged("memory").decrement(memory.bytes() as f64);
     }
 
-    /// A file without a name, so that nothing is left of it when the process ends.
+    /// Creates an unlinked file, so that nothing is left behind when the process exits.
     fn file(&self) -> io::Result<File> {
-        // People clear their caches.
+        // Recreate the directory, because users may clear their caches at any time.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.disk.directory)?;
         loop {
             let number = self.files.fetch_add(1, Ordering::Relaxed);
             let path = self.disk.directory.join(format!("{}-{number}", std::process::id()));
             match File::options().read(true).write(true).create_new(true).mode(0o600).open(&path) {
-                // Left by a process that was killed in this very moment.
+                // The file was left by a process that was killed between creating and unlinking it.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 file => {
                     let file = file?;
@@ -156,7 +160,7 @@ impl Staging {
 }
 
 impl Stage {
-    /// Only one write at a time. It fails only if the staging size is used up.
+    /// Writes bytes to the stage. Calls must not overlap. Fails only if the staging size is exhausted.
     pub async fn write(self: &Arc<Self>, at: u64, data: Bytes) -> Result<(), Errno> {
         let overflows = self.overflow.lock().is_used();
         if overflows || !(self.keep(at, &data) || self.write_to_disk(at, data.clone()).await?) {
@@ -168,12 +172,12 @@ impl Stage {
         Ok(())
     }
 
-    /// The chunk that must be parked before more is written.
+    /// Returns the chunk that must be parked before more is written, if any.
     pub fn full_chunk(&self) -> Option<Arc<Chunk>> {
         self.overflow.lock().full_chunk()
     }
 
-    /// Returns whether the disk has taken the bytes.
+    /// Writes bytes to the disk, and returns whether the disk accepted them.
     async fn write_to_disk(self: &Arc<Self>, at: u64, data: Bytes) -> Result<bool, Errno> {
         let disk = &self.staging.disk;
         if !disk.is_usable() {
@@ -186,7 +190,7 @@ impl Stage {
         };
         match disk.write(write).await {
             Ok(()) => Ok(true),
-            // The limit of the stages, and not that of the disk.
+            // The staging limit was reached. The disk itself is not full.
             Err(error) if error.kind() == io::ErrorKind::StorageFull && error.raw_os_error().is_none() => {
                 Err(Errno::NOSPC)
             }
@@ -198,7 +202,7 @@ impl Stage {
         }
     }
 
-    /// Keeps bytes in memory, if they are next to those that are there, and there is room.
+    /// Stores bytes in memory if they are contiguous with the existing bytes and the budget allows it.
     fn keep(&self, at: u64, data: &Bytes) -> bool {
         let mut storage = self.storage.lock();
         let Storage::Memory(memory) = &mut *storage else { return false };
@@ -214,7 +218,7 @@ impl Stage {
         true
     }
 
-    /// The file of this stage. What was in memory goes there first.
+    /// Returns this stage's file, first moving any data in memory to it.
     fn file(&self) -> io::Result<Arc<File>> {
         let memory = match &*self.storage.lock() {
             Storage::File(file) => return Ok(Arc::clone(file)),
@@ -242,7 +246,7 @@ impl Stage {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let written = file.write_all_at(data, at);
-        // What was overwritten takes no more room, and what was written takes whole blocks.
+        // Measure the actual usage, because overwrites take no extra space and new data takes whole blocks.
         let before = self.on_disk.load(Ordering::Relaxed);
         let now = file.metadata().map_or(before + most, |metadata| metadata.blocks() * BLOCK_BYTES);
         self.on_disk.store(now, Ordering::Relaxed);
@@ -252,7 +256,7 @@ impl Stage {
         written
     }
 
-    /// A range without a copy, if it is in memory.
+    /// Returns a range without copying it, if it is in memory.
     pub fn pieces(&self, range: &Range<u64>) -> Option<Vec<Bytes>> {
         let overflows = self.overflow.lock().is_used();
         match &*self.storage.lock() {
@@ -261,7 +265,7 @@ impl Stage {
         }
     }
 
-    /// Bytes that were written. What lies between them may be anything.
+    /// Reads written bytes. The contents of gaps between writes are undefined.
     pub async fn read(self: &Arc<Self>, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, Failure> {
         let extents = self.overflow.lock().extents.within(&range);
         if extents.is_empty() {
@@ -320,7 +324,7 @@ impl Drop for Stage {
         match std::mem::replace(&mut *self.storage.lock(), nothing) {
             Storage::Memory(memory) => self.staging.free_memory(&memory),
             Storage::File(file) => {
-                // To free the blocks of a long file takes long.
+                // Freeing the blocks of a large file is slow.
                 if let Ok(runtime) = Handle::try_current() {
                     runtime.spawn_blocking(move || drop(file));
                 }
@@ -329,7 +333,7 @@ impl Drop for Stage {
     }
 }
 
-/// Staged bytes cannot be read.
+/// Converts a failure to read staged bytes into a client error.
 fn local(error: io::Error) -> Failure {
     let what = "the disk of --cache-dir has lost written data".to_owned();
     Failure::Cluster(ClientError::Local { what, error: Arc::new(error) })
@@ -353,7 +357,7 @@ mod tests {
         assert_eq!(stage.read_stored(far..far + 11).await.unwrap(), "hellO world");
         assert!(stage.read_stored(far..far + 12).await.is_err());
         assert_eq!(staging.in_memory.load(Ordering::Relaxed), 11);
-        // Before the others: it becomes a file.
+        // A write before the existing bytes moves the stage to a file.
         stage.write(3, Bytes::from_static(b"first")).await.unwrap();
         assert_eq!(stage.read_stored(3..8).await.unwrap(), "first");
         assert_eq!(stage.read_stored(far + 1..far + 11).await.unwrap(), "ellO world");

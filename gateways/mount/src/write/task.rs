@@ -1,5 +1,5 @@
-//! The task that owns the core of a file: takes requests one after the other, and carries out what the core
-//! says.
+//! The task that owns a file's core. The task handles requests one at a time, and executes the core's
+//! outputs.
 
 mod attributes;
 mod background_publish;
@@ -44,19 +44,19 @@ use crate::write::closer::CloseQuery;
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Sources, StoredVersion};
 
-/// A killed program waits this long for its publication, so that what runs after it finds the file. Then that
-/// goes on without it.
+/// How long a killed program waits for its publication, so that whatever runs next finds the file. After
+/// that, the publication continues in the background.
 const KILLED_WAITS: Duration = Duration::from_secs(2);
-/// A file that is open for longer looks for changes of its attributes by other hosts. That costs each
-/// publication a read.
+/// A file that has been open for longer than this checks for attribute changes by other hosts, which costs
+/// one read per publication.
 const ATTRIBUTES_TRUSTED: Duration = Duration::from_secs(1);
 
-/// Now, by the clock of this host: programs compare it with that.
+/// Returns the current time by this host's clock, which is the clock that programs compare file times with.
 fn now() -> Time {
     file_time(SystemTime::now())
 }
 
-/// Whoever asked may have stopped waiting.
+/// Sends a reply, ignoring a requester that has stopped waiting.
 fn reply<T>(answer: ReplyTo<T>, result: Result<T, Errno>) {
     let _ = answer.send(result);
 }
@@ -68,7 +68,7 @@ struct Publishing {
     began_at: Instant,
 }
 
-/// Waits for ever if nothing is being published.
+/// Waits for the publication to finish. Never completes if there is none.
 async fn end_of(publication: &mut Option<Publishing>) -> Option<UploadOutcome> {
     match publication {
         Some(publishing) => (&mut publishing.ended).await.flatten(),
@@ -76,7 +76,7 @@ async fn end_of(publication: &mut Option<Publishing>) -> Option<UploadOutcome> {
     }
 }
 
-/// Waits for ever if there is nothing to wait for.
+/// Waits for the pending future and clears it. Never completes if there is none.
 async fn once<F: Future + Unpin>(pending: &mut Option<F>) -> F::Output {
     let Some(future) = pending else { return std::future::pending().await };
     let output = future.await;
@@ -91,38 +91,39 @@ pub(super) struct Task {
     /// [`Writable::first`]
     first: HandleId,
     place: NameInDir,
-    /// Those of the next version. Inode and size are those of the one that was opened.
+    /// The attributes of the next version. The inode and size still describe the version that was opened.
     attributes: Attributes,
     xattrs: Xattrs,
-    /// Some of them wait for the next version.
+    /// Whether some attributes will only be stored with the next version.
     has_unstored_attributes: bool,
     opened_at: Instant,
     /// The modification time before the file was emptied.
     older_mtime: Time,
-    /// The contents have changed since the last publication was begun.
+    /// Whether the contents have changed since the last publication started.
     is_touched: bool,
     sources: Sources,
     stream: Option<Stream>,
     blocked: Blocked,
     growth: Growth,
-    /// The answer to the latest page of a mapping, and the time after which it counts as the last.
+    /// The withheld reply to the latest page of a memory mapping. The timer below decides when that page
+    /// counts as the last one.
     last_page: Option<ReplyTo<()>>,
     pages_pause: Option<Timer>,
     publication: Option<Publishing>,
-    /// When the last publication has ended, or the task has begun.
+    /// When the last publication finished or, before that, when the task started.
     last_publication: Instant,
-    /// Changes of the name that are going on.
+    /// Name changes in progress.
     pauses: FuturesUnordered<oneshot::Receiver<NameChange>>,
     answers: BTreeMap<RequestId, ReplyTo<()>>,
     asked: u64,
     /// Requests that wait for the end of the publication.
     later: Vec<Command>,
-    /// What the names core was told last, and whether the file had a name then.
+    /// The state last reported to the names core, and whether the file had a name then.
     told: Option<(InodeInfo, bool)>,
     must_reread: bool,
-    /// Ends with the [`Hidden`] of the version that the file has moved to.
+    /// Completes when the [`Hidden`] for the version that the file has switched to is dropped.
     hidden: Option<oneshot::Receiver<()>>,
-    /// The mount has ended, and programs that still have the file get errors.
+    /// Whether the mount has ended, so that programs that still have the file open get errors.
     is_cut_off: bool,
     mount: Weak<Mount>,
     moved: Activity,
@@ -203,7 +204,7 @@ impl Task {
                 },
             }
         }
-        // Nobody has the file any more. What a handle has left that was never released is published.
+        // The file is no longer open. Publish any changes left by handles that were never released.
         let request = self.next_request();
         Box::pin(self.step(Event::Synced { request })).await;
         while self.publication.is_some() {
@@ -217,14 +218,14 @@ impl Task {
         RequestId(self.asked)
     }
 
-    /// The core will answer this request.
+    /// Registers a request that the core will reply to.
     fn expect(&mut self, answer: ReplyTo<()>) -> RequestId {
         let request = self.next_request();
         self.answers.insert(request, answer);
         request
     }
 
-    /// Reports what has happened, and does what the core says.
+    /// Reports an event to the core, and executes the resulting outputs.
     async fn step(&mut self, event: Event) {
         let mut outputs = VecDeque::from(self.report(event));
         while let Some(output) = outputs.pop_front() {
@@ -234,12 +235,14 @@ impl Task {
         }
     }
 
-    /// The kernel must not hear of the end of a request before the mount knows what has come of it.
+    /// Passes an event to the core and updates the mount's view. The mount must know a request's result
+    /// before the kernel gets the reply.
     fn report(&mut self, event: Event) -> Vec<Output> {
         let outputs = self.core.step(event);
         self.must_reread |= outputs.contains(&Output::Reread);
         if outputs.iter().any(|output| matches!(output, Output::Bury(_))) {
-            // The name is removed first, and a mount that ends does not wait for that if the cluster is away.
+            // Record the loss now, because the name is removed first, and a mount that is shutting down does
+            // not wait for that while the cluster is unreachable.
             self.shared.lose(&self.place);
         }
         self.shrink_claim();
@@ -251,7 +254,7 @@ impl Task {
         self.core.version().map_or(self.sources.base.inode, |version| version.inode)
     }
 
-    /// Takes over what the core has decided about version and size, and tells if something has changed.
+    /// Adopts the core's version and size, and notifies the names core if anything has changed.
     fn show(&mut self) {
         let version = self.version();
         if version != self.sources.base.inode {
@@ -276,7 +279,7 @@ impl Task {
         }
     }
 
-    /// Returns what has come of it, if the core must know.
+    /// Executes an output, and returns the resulting event if the core needs it.
     async fn act(&mut self, output: Output) -> Option<Event> {
         match output {
             Output::Reply { request, result } => {
@@ -300,7 +303,7 @@ impl Task {
                 self.sources.stages.remove(&stage);
                 self.sources.versions.remove(&stage);
             }
-            // It was told with the step.
+            // This was already reported with the step.
             Output::Reread => {}
             Output::Lost(errno) => {
                 let file = String::from_utf8_lossy(&self.place.name);
@@ -311,17 +314,17 @@ impl Task {
         None
     }
 
-    /// The path of the file's directory in the cluster, with a slash at its end.
+    /// Returns the cluster path of the file's directory, with a trailing slash.
     fn directory_path(&self) -> String {
         let Some(mount) = self.mount.upgrade() else { return String::new() };
         let below = mount.names().path_at(&NameInDir { name: Bytes::new(), ..self.place });
         mount.cluster.path_of(&below)
     }
 
-    /// What a version is made with that begins now.
+    /// Captures the inputs for a version that starts now.
     fn upload(&self) -> Upload {
         let &Attributes { mode, uid, gid, mtime, atime, born_at, identity, .. } = &self.attributes;
-        // A shard does not know when a file of another shard was born.
+        // A shard does not know the birth time of a file from another shard.
         let is_known = self.sources.base.inode.shard() == self.place.directory.shard();
         let more = MoreAttributes {
             atime: Some(atime),
@@ -377,7 +380,7 @@ impl Task {
             self.note_gone().await;
         }
         if let Some(published_at) = published_at.filter(|_| !self.is_touched) {
-            // As the cluster will say from now on.
+            // Use the change time that the cluster will report from now on.
             self.attributes.changed_at = published_at;
         }
         self.has_unstored_attributes &= !matches!(event, Event::Published(_));
@@ -393,7 +396,7 @@ impl Task {
         }
     }
 
-    /// The next changes go on top of a version that was just published.
+    /// Makes a newly published version the base for further changes.
     fn take_base(&mut self, version: InodeId, reader: Option<FileReader>) {
         let counted = reader.as_ref().map(|reader| reader.size() - reader.metadata().hole_bytes());
         let base = StoredVersion::published(&self.shared, version, reader);
@@ -403,7 +406,7 @@ impl Task {
         self.sources.base = Arc::new(base);
     }
 
-    /// Tells the core which requests were answered with an error while they waited here
+    /// Notifies the core of requests that already failed with a timeout while they waited here
     /// ([`super::file::WritableFile`]).
     async fn note_gone(&mut self) {
         let gone = self.answers.iter().filter(|(_, answer)| answer.is_closed());
@@ -414,7 +417,7 @@ impl Task {
         }
     }
 
-    /// Makes a version without a name of what was streamed, so that it can be read.
+    /// Turns the streamed data into an unnamed version, so that it can be read.
     async fn settle(&mut self, stage: StageId) -> Event {
         let Some(mut stream) = self.stream.take() else { return Event::StreamLost(Errno::IO) };
         match self.upload().park(&mut stream).await {
@@ -430,8 +433,8 @@ impl Task {
         }
     }
 
-    /// Asks the core, and first settles the stream if that is needed. `None`: the question must wait for the
-    /// publication.
+    /// Queries the core, first settling the stream if necessary. Returns `None` if the query must wait for
+    /// the publication.
     async fn try_ask<T>(
         &mut self,
         question: impl Fn(&FileCore) -> Result<T, Unready>,
@@ -448,7 +451,7 @@ impl Task {
         }
     }
 
-    /// As [`Task::try_ask`], for changes. Only reads have to wait.
+    /// Works like [`Task::try_ask`], for changes. Only reads ever have to wait.
     async fn ask<T>(&mut self, question: impl Fn(&FileCore) -> Result<T, Unready>) -> Result<T, Errno> {
         self.try_ask(question).await?.ok_or(Errno::BUSY)
     }
@@ -462,7 +465,7 @@ impl Task {
         let sources = self.sources.clone();
         let file = self.place.name.clone();
         let shared = Arc::clone(&self.shared);
-        // Others need not wait for the cluster.
+        // Read in a separate task, so that other requests do not wait for the cluster.
         self.shared.tasks.spawn(async move {
             let read = sources.read(&parts, &shared.recent).await.map_err(|error| {
                 tracing::warn!(file = %String::from_utf8_lossy(&file), %error, "read failed");
@@ -472,7 +475,7 @@ impl Task {
         });
     }
 
-    /// The contents change now.
+    /// Records that the contents are changing now.
     fn touch(&mut self) {
         let now = now();
         (self.attributes.mtime, self.attributes.changed_at) = (now, now);
@@ -489,8 +492,8 @@ impl Task {
                 let opener = opener.map_or(0, |opener| opener.thread);
                 let question = CloseQuery { thread, opener, file: self.node.0, look };
                 Some(if !self.core.is_changed() && closers.lives(thread) {
-                    // There is nothing to publish. What is found out tells only later closes apart, so this
-                    // one does not wait for it.
+                    // There is nothing to publish. The result is only used to classify later closes, so reply
+                    // without waiting for it.
                     reply(std::mem::replace(&mut answer, oneshot::channel().0), Ok(()));
                     closers.look_back(question).await
                 } else {
@@ -510,7 +513,7 @@ impl Task {
         self.step(Event::Flushed { request, handle, closer }).await;
     }
 
-    /// Moves on to a version of another mount, if the file is still what that has replaced.
+    /// Switches to a version from another mount, if the file is still at the version that it replaced.
     async fn follow(&mut self, from: InodeId, to: InodeInfo) -> Option<Hidden> {
         let inode = to.attributes.inode;
         let size = to.attributes.size;
@@ -532,7 +535,7 @@ impl Task {
         self.show();
     }
 
-    /// A change of the name is over. `None`: it was not made.
+    /// Resumes after a name change. `None` means that the change did not happen.
     async fn resume(&mut self, change: Option<NameChange>) {
         let is_named = !matches!(change, Some(NameChange::Removed));
         if let Some(NameChange::Renamed(place)) = change {
@@ -553,7 +556,7 @@ impl Task {
             let file = String::from_utf8_lossy(&self.place.name);
             tracing::warn!(%file, %error, "cannot remove the empty file of a killed writer");
         }
-        // Somebody may have looked the name up meanwhile.
+        // A program may have looked up the name in the meantime.
         self.must_reread = true;
         self.show();
     }

@@ -1,5 +1,5 @@
-//! Makes versions of what programs have written. It runs beside the task that owns the file, and tells it how
-//! it has ended.
+//! Turns written data into versions. An upload runs alongside the task that owns the file, and reports its
+//! outcome to that task.
 
 mod unfinished;
 
@@ -33,9 +33,11 @@ use crate::backend::errors::{Failure, errno, is_passing};
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Sources, StoredVersion};
 
-/// Between tries to publish while the cluster is away. The client has tried for long before each.
+/// Delay between publication attempts while the cluster is unreachable. The client has already retried for a
+/// long time within each attempt.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// The memory that a version counts for what it borrows. The writer may copy some of that.
+/// The memory that a version reserves for data that it shares with other versions, because the writer may
+/// copy some of that data.
 const BORROWING_BYTES: u64 = 8 << 20;
 
 /// The attributes of a new version.
@@ -46,7 +48,7 @@ pub(super) struct VersionAttributes {
 }
 
 impl VersionAttributes {
-    /// What must be changed of a file that was begun with these, so that it has `wanted`.
+    /// Returns the changes that turn these attributes into `wanted`.
     fn changes(&self, wanted: &VersionAttributes) -> Option<AttributeChanges> {
         if self == wanted {
             return None;
@@ -66,24 +68,25 @@ impl VersionAttributes {
     }
 }
 
-/// New contents on their way to the cluster.
+/// New contents that are being uploaded to the cluster.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub writer: FileWriter,
-    /// Where it began. That is an anchor if the file has hard links.
+    /// The directory in which the stream started. This is an anchor if the file has hard links.
     directory: InodeId,
     given: VersionAttributes,
-    /// The writer may borrow.
+    /// Whether the writer may share data with other versions.
     shares: bool,
-    /// The versions that it borrows from. No loan keeps them before it is published.
+    /// The versions whose data the stream shares. No shared reference protects them until the stream is
+    /// published.
     pub lenders: BTreeMap<InodeId, Arc<StoredVersion>>,
-    /// It has one of [`Shared::streams`], for which others may wait.
+    /// Whether the stream holds one of the [`Shared::streams`] permits, which other files may be waiting for.
     is_while_written: bool,
-    /// Its part of the memory for writers.
+    /// The stream's share of the memory for writers.
     _room: OwnedSemaphorePermit,
 }
 
-/// What a version is made with. It does not change while the version is written.
+/// The inputs for a new version. They do not change while the version is written.
 #[derive(Debug)]
 pub(super) struct Upload {
     pub shared: Arc<Shared>,
@@ -98,7 +101,7 @@ pub(super) struct Upload {
     pub moved: Activity,
 }
 
-/// What has become of a publication.
+/// The outcome of a publication.
 #[derive(Debug)]
 pub(super) struct UploadOutcome {
     pub event: Event,
@@ -106,8 +109,8 @@ pub(super) struct UploadOutcome {
     pub published_at: Option<Time>,
     /// The stream, if it can be used again.
     pub stream: Option<Stream>,
-    /// The new version, if it has borrowed and is not kept. It knows from where, which saves the next one
-    /// requests.
+    /// A reader for the new version, if it shares data and is not cached. The reader knows where the shared
+    /// data is, which saves requests for the next version.
     pub reader: Option<FileReader>,
     /// The attributes of the new version, if it has inherited them.
     pub inherited: Option<VersionAttributes>,
@@ -124,8 +127,8 @@ impl Upload {
         String::from_utf8_lossy(&self.place.name)
     }
 
-    /// Where the version is published, with the policies of the name by which the file was opened, and the
-    /// strongest layout of all its names.
+    /// Returns where the version is published, with the policies of the name by which the file was opened and
+    /// the strongest layout of all its names.
     async fn destination(&self) -> Result<(Directory, &Bytes), ClientError> {
         let named = self.shared.without_quotas(self.place.directory).await;
         let Some(anchored) = &self.anchored else { return Ok((named?, &self.place.name)) };
@@ -138,7 +141,8 @@ impl Upload {
         Ok((self.shared.client.directory_with(anchored.directory, policies, "")?, &anchored.name))
     }
 
-    /// Writes a whole file that has no name yet. `room`: that of a stream. Any other file waits for its own.
+    /// Writes a whole file that has no name yet. `room` is the memory permit of a stream. Any other file
+    /// waits for its own permit.
     pub async fn write(&self, plan: &Plan, room: Option<OwnedSemaphorePermit>) -> Result<Stream, Failure> {
         let is_while_written = room.is_some();
         let (directory, name) = self.destination().await?;
@@ -149,7 +153,7 @@ impl Upload {
             None => self.shared.room(stored, &self.moved).await?,
         };
         let replace = if self.sources.base.inode == UNPUBLISHED { Replace::Refuse } else { Replace::File };
-        // A stream goes on, so it takes the buffer of a whole span at once.
+        // A stream keeps growing, so it allocates the buffer for a whole span up front.
         let expected = if is_while_written { u64::MAX } else { stored };
         let new = directory.make(name).replace(replace).size_hint(expected);
         let mut writer =
@@ -165,21 +169,21 @@ impl Upload {
             _room: room,
         };
         if is_while_written {
-            // It will have the only copy of what is written.
+            // The stream will hold the only copy of the written data.
             stream.writer.outlive_directory().await?;
         }
         self.extend(&mut stream, plan).await?;
         Ok(stream)
     }
 
-    /// Writes the part of the file that follows what the writer has.
+    /// Writes the part of the file that follows the data already in the writer.
     pub async fn extend(&self, stream: &mut Stream, plan: &Plan) -> Result<(), Failure> {
         let Stream { writer, shares, lenders, is_while_written, .. } = stream;
         let mut note = |_| {
             self.moved.note();
             self.shared.streamed.fetch_add(u64::from(*is_while_written), Ordering::Relaxed);
         };
-        // A window fetches the short ranges in it together, if they must be copied anyway.
+        // If short ranges must be copied anyway, fetch all of those in one window together.
         for step in plan.steps(if *shares { 1 } else { WINDOW_BYTES }) {
             match step {
                 PlanStep::Hole { end } => writer.write_zeros(end - writer.written()).await?,
@@ -204,7 +208,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Writes all of a version that the stream does not have yet.
+    /// Writes the rest of a version that the stream does not have yet.
     async fn finish(&self, contents: &Contents, stream: Option<Stream>) -> Result<Stream, Failure> {
         match contents {
             Contents::Plan(plan) => self.write(plan, None).await,
@@ -215,7 +219,8 @@ impl Upload {
         }
     }
 
-    /// The cluster does not answer. What was written waits for it, whoever has given up.
+    /// Pauses before a retry while the cluster is not replying. Written data keeps waiting for the cluster
+    /// even if the requester has given up.
     async fn wait(&self, error: &ClientError) {
         tracing::warn!(file = %self.name(), %error, "not published yet; trying again");
         sleep(AGAIN_AFTER).await;
@@ -241,7 +246,7 @@ impl Upload {
                 tracing::error!(file = %self.name(), %error, "written data is lost");
                 return UploadOutcome::with(Event::StreamLost(error.errno()));
             }
-            // Its directory is gone, or the version that it was made on.
+            // The file's directory or its base version is gone.
             if error.errno() == Errno::NOENT {
                 return UploadOutcome::with(self.newest().await);
             }
@@ -252,7 +257,7 @@ impl Upload {
         }
     }
 
-    /// Gives a file that was made without a name its first one, if that is free. Such a file has no stream.
+    /// Gives an unnamed file its first name, if that name is free. Such a file has no stream.
     async fn publish_first(mut self, contents: &Contents) -> UploadOutcome {
         loop {
             let finished =
@@ -267,7 +272,7 @@ impl Upload {
                 }
                 Err(failure) => failure,
             };
-            // The answer to the try before may have been lost.
+            // The reply to the previous attempt may have been lost.
             if failure.errno() == Errno::EXIST
                 && let Event::Changed(Some(Newest { version, is_same_file: true })) = self.newest().await
             {
@@ -279,8 +284,8 @@ impl Upload {
         }
     }
 
-    /// Gives a file that was written the name, if that leads to `expected`. It fails if some of what was
-    /// written is lost.
+    /// Publishes a written file under its name, if that name refers to `expected`. Fails if some of the
+    /// written data is lost.
     async fn link(
         &self,
         written: &mut Stream,
@@ -294,7 +299,7 @@ impl Upload {
             if let Some(fence) = self.shared.locks.fence(&self.place, self.given.more.identity) {
                 written.writer.set_fence(Some(fence));
             }
-            // Trying again is not progress.
+            // A retry does not count as progress.
             let moved = moved.take();
             let published = async {
                 written.writer.send_pieces(&mut || moved.map_or((), Activity::note)).await?;
@@ -341,7 +346,7 @@ impl Upload {
         }
     }
 
-    /// The attributes that follow from a version that has just been replaced.
+    /// Returns the attributes inherited from a version that has just been replaced.
     async fn inherited(&self, replaced: InodeId) -> Option<VersionAttributes> {
         if !self.inherits {
             return None;
@@ -350,7 +355,7 @@ impl Upload {
         let Metadata { mode, uid, gid, identity, .. } = replaced;
         let mut xattrs = replaced.stored_xattrs();
         drop_notes(&mut xattrs);
-        // What a write leaves of the notes comes from the writer, since the client hides it.
+        // The notes that survive a write come from the writer, because the client hides them.
         let mut notes = take_notes(&mut self.given.more.xattrs.clone());
         outdate(&mut notes, Time(self.given.new.mtime.unwrap_or_default()));
         notes.retain(|(name, _)| xattrs.iter().all(|(other, _)| other != name));
@@ -375,14 +380,14 @@ impl Upload {
         true
     }
 
-    /// What the name leads to now.
+    /// Looks up what the name refers to now.
     async fn newest(&self) -> Event {
         loop {
             let found = async {
                 let (directory, name) = self.destination().await?;
                 match directory.lookup(name).await {
                     Ok(found) if found.metadata.identity == self.given.more.identity => Ok(found),
-                    // Another host may have linked the file before it took this name away.
+                    // Another host may have linked the file before removing this name.
                     found => match self
                         .shared
                         .client
@@ -418,12 +423,14 @@ impl Upload {
         }
     }
 
-    /// Waits a moment, if writing the contents once more may work then. A stream cannot be written again.
+    /// Waits briefly and returns true if writing the contents again may succeed. A stream cannot be written
+    /// again.
     async fn tries_again(&mut self, contents: &Contents, failure: &Failure) -> bool {
         match (contents, failure) {
             (Contents::Plan(_), Failure::Cluster(error)) if is_passing(error) || is_unwritten(error) => {
                 self.wait(error).await;
-                // To send the same once more is no progress: a request that waits for it gives up.
+                // Resending the same data does not count as progress, so a request that waits for it times
+                // out.
                 self.moved = Activity::default();
                 true
             }
@@ -432,7 +439,8 @@ impl Upload {
     }
 }
 
-/// All disks that could take a block may have been restarted just now.
+/// Returns whether a block write failed. This is worth retrying, because all eligible disks may have just
+/// restarted.
 fn is_unwritten(error: &ClientError) -> bool {
     matches!(error, ClientError::WriteFailed { .. })
 }

@@ -1,8 +1,8 @@
-//! Rewrites a body in `aws-chunked` before `s3s` sees it, which holds each chunk in memory whatever its size
-//! (S3-5).
+//! Rewrites an `aws-chunked` body before it reaches `s3s`, which buffers each chunk in memory regardless of
+//! its size (S3-5).
 //!
-//! SDKs send a whole body as one unsigned chunk, so those are cut as they arrive. A signed chunk cannot be
-//! cut, and has a limit.
+//! SDKs send a whole body as one unsigned chunk, so unsigned chunks are split as they arrive. A signed chunk
+//! cannot be split, so its size is limited.
 
 use std::collections::VecDeque;
 
@@ -11,24 +11,24 @@ use bytes::{Bytes, BytesMut};
 use crate::refusal::{Result, refuse};
 
 pub const SIGNED_BYTES_MAX: u64 = 16 << 20;
-/// A size and a signature take about 100.
+/// Maximum length of a chunk's header line. A size and a signature take about 100 bytes.
 const LINE_BYTES_MAX: usize = 256;
 const END: &[u8] = b"\r\n";
 
 #[derive(Debug, Clone, Copy)]
 enum State {
     Size,
-    /// With the bytes that are still to come.
+    /// Chunk data, with the number of bytes remaining.
     Data(u64),
     EndOfData,
-    /// `s3s` limits these.
+    /// The trailers, whose size `s3s` limits.
     Trailers,
 }
 
 #[derive(Debug)]
 pub struct Chunks {
     is_signed: bool,
-    /// No more memory is reserved for a signed chunk.
+    /// The most memory that is reserved for a signed chunk.
     signed_bytes_max: u64,
     state: State,
     line: Vec<u8>,
@@ -38,7 +38,7 @@ pub struct Chunks {
 }
 
 impl Chunks {
-    /// `length`: of all chunks together, as the request claims.
+    /// Creates a rewriter. `length` is the total length of all chunks, as claimed by the request.
     pub fn new(is_signed: bool, length: u64) -> Chunks {
         Chunks {
             is_signed,
@@ -57,7 +57,7 @@ impl Chunks {
         }
     }
 
-    /// Takes the next bytes of the body, and appends to `output` what can be passed on.
+    /// Consumes the next bytes of the body, and appends to `output` the bytes that can be passed on.
     pub fn take(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
         while !input.is_empty() {
             match self.state {
@@ -114,13 +114,13 @@ impl Chunks {
             }
             self.signed.reserve(size as usize);
         }
-        // The size is written again, so that `s3s` cannot read another one.
+        // Re-encode the size, so that `s3s` cannot parse it differently.
         output.extend((self.is_signed || size == 0).then(|| format!("{size:x}{rest}").into()));
         self.state = if size == 0 { State::Trailers } else { State::Data(size) };
         Ok(())
     }
 
-    /// Checks that the body may end here. `s3s` would accept one that is cut between two chunks.
+    /// Checks that the body may end here. `s3s` would accept a body that is truncated between two chunks.
     pub fn end(&self) -> Result<()> {
         match self.state {
             State::Trailers => Ok(()),

@@ -2,7 +2,7 @@
 
 use crate::refusal::{Result, refuse};
 
-/// Times are whole seconds since 1970.
+/// The conditional headers of a request. Times are whole seconds since 1970.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Conditions<'a> {
     pub if_match: Option<&'a str>,
@@ -17,7 +17,7 @@ pub fn lists(header: &str, etag: &str) -> bool {
 }
 
 impl Conditions<'_> {
-    /// Whether the reader lacks this object. If not, the answer is 304.
+    /// Returns whether the client lacks the current object. If this is false, the response is 304.
     pub fn is_modified(&self, etag: &str, modified: i64) -> Result<bool> {
         let is_expected = match self.if_match {
             Some(header) => lists(header, etag),
@@ -32,12 +32,12 @@ impl Conditions<'_> {
         })
     }
 
-    /// Whether a write depends on what has the key.
+    /// Returns whether a write depends on the object currently at the key.
     pub fn limit_writes(&self) -> bool {
         self.if_match.or(self.if_none_match).is_some()
     }
 
-    /// Checks a write against the ETag of what has the key.
+    /// Checks a write against the ETag of the object currently at the key.
     pub fn allow_write(&self, etag: Option<&str>) -> Result<()> {
         match etag {
             None if self.if_match.is_some() => refuse!(NoSuchKey, "If-Match names a key that does not exist"),

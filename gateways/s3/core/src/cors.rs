@@ -13,12 +13,13 @@ use crate::refusal::{Result, refuse};
 pub const RULES: &str = "eggs.s3.cors";
 /// The methods of S3.
 pub const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
-/// As in S3.
+/// Maximum number of rules, the same as in S3.
 const RULES_MAX: usize = 100;
-/// The attributes of a directory have 64 KiB, and its tags need room, too.
+/// Maximum size of the rules. A directory's attributes are limited to 64 KiB, which must also hold its tags.
 const RULES_BYTES_MAX: usize = 16 << 10;
 
-/// A rule of a bucket. Only a preflight could obey `headers` and `max_age_s`, so these are only stored.
+/// A CORS rule of a bucket. `headers` and `max_age_s` are stored but not applied, because they only affect
+/// preflights.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rule {
@@ -28,14 +29,14 @@ pub struct Rule {
     pub methods: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<String>,
-    /// The headers of an answer that a page may read, beside `ETag`.
+    /// The response headers that a page may read, in addition to `ETag`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exposed: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_age_s: Option<i32>,
 }
 
-/// What a page may read of an answer.
+/// The parts of a response that a page may read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sharing {
     Nothing,
@@ -69,7 +70,8 @@ pub fn is_listed(patterns: &[String], origin: &str) -> bool {
 }
 
 impl Sharing {
-    /// For a request from an origin that the gateway lists. The first rule that matches decides, as in S3.
+    /// Returns what is shared with an origin that the gateway lists. The first matching rule decides, as in
+    /// S3.
     pub fn of(rules: Option<Vec<Rule>>, origin: &str, method: &str) -> Sharing {
         let Some(rules) = rules else { return Sharing::Everything };
         let allows = |rule: &Rule| {
@@ -79,12 +81,13 @@ impl Sharing {
     }
 }
 
-/// The rules of the bucket whose directory has these attributes. Damaged rules allow nothing.
+/// Returns the rules of the bucket whose directory has these attributes. Damaged rules allow nothing.
 pub fn rules(xattrs: &Xattrs) -> Option<Vec<Rule>> {
     record::find(xattrs, RULES).map(|json| serde_json::from_slice(json).unwrap_or_default())
 }
 
-/// The attribute for these rules, which must stay within the origins that the gateway has `listed`.
+/// Returns the attribute that stores these rules, which must stay within the origins that the gateway has
+/// `listed`.
 pub fn rules_xattr(rules: &[Rule], listed: &[String]) -> Result<(Bytes, Bytes)> {
     if listed.is_empty() {
         refuse!(NotImplemented, "this gateway allows no other origins: start it with --cors-origin");

@@ -1,8 +1,8 @@
-//! Uploads by HTML form: what the fields of a form mean.
+//! Interprets the fields of uploads by HTML form.
 //!
-//! `s3s` 0.14.1 never sees a form. It would hold the file in memory, end a form of SigV4 after 15 minutes
-//! whatever its policy says, take a policy without a bucket for all buckets, and ignore `acl`, `tagging` and
-//! `${filename}`.
+//! Forms are never passed to `s3s` 0.14.1. It would buffer the file in memory, expire a SigV4 form after 15
+//! minutes regardless of its policy, apply a policy without a bucket to all buckets, and ignore `acl`,
+//! `tagging` and `${filename}`.
 
 mod multipart;
 mod policy;
@@ -14,25 +14,26 @@ pub use self::policy::Policy;
 use crate::record::HEADERS;
 use crate::refusal::{Result, refuse};
 
-/// Stands for the name of the file in any field.
+/// Placeholder for the file's name, allowed in any field.
 const FILENAME: &str = "${filename}";
-/// Begins the names of fields that mean nothing here.
+/// Prefix of field names that are ignored.
 const IGNORED: &str = "x-ignore-";
 const OF_SIGV4: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
-/// Beside those that an object keeps and `x-amz-*`, these fields are headers of the upload.
+/// Fields that become headers of the upload, in addition to `x-amz-*` and the headers that an object keeps.
 const CHECKS: [&str; 3] = ["content-md5", "if-match", "if-none-match"];
-/// As headers, these would make the upload a copy, or change how its body is read.
+/// Fields that are rejected, because as headers they would turn the upload into a copy or change how its body
+/// is read.
 const REFUSED: [&str; 4] =
     ["x-amz-copy-source", "x-amz-content-sha256", "x-amz-decoded-content-length", "x-amz-trailer"];
 
 /// The fields that come before the file.
 #[derive(Debug, Default)]
 pub struct Form {
-    /// Their names are in lower case.
+    /// The fields, by lowercase name.
     fields: BTreeMap<String, String>,
 }
 
-/// How a form says who allows it. What is signed is the text of the policy, in base64.
+/// The signature that authorises a form. The signed text is the policy in base64.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Signature<'a> {
     pub key_id: &'a str,
@@ -50,7 +51,7 @@ pub enum Version<'a> {
     },
 }
 
-/// What the browser gets after the upload.
+/// The response that the browser gets after the upload.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Success<'a> {
     Redirect(&'a str),
@@ -65,7 +66,7 @@ impl Form {
         match self.fields.get_mut(&name) {
             None => drop(self.fields.insert(name, value.to_owned())),
             Some(_) if name == "key" => refuse!(InvalidArgument, "the field {name:?} is repeated"),
-            // The policy sees them together, as in S3.
+            // The policy is checked against the joined values, as in S3.
             Some(values) => values.extend([",", value]),
         }
         Ok(())
@@ -82,7 +83,7 @@ impl Form {
         Ok(self)
     }
 
-    /// Notes the bucket that the form was sent to, so that its policy must have a condition for it.
+    /// Records the bucket that the form was sent to, so that its policy must have a condition for the bucket.
     pub fn set_bucket(&mut self, bucket: &str) -> Result<()> {
         if self.fields.insert("bucket".to_owned(), bucket.to_owned()).is_some_and(|named| named != bucket) {
             refuse!(AccessDenied, "the form names another bucket than its URL");
@@ -105,7 +106,7 @@ impl Form {
         self.needed("key")
     }
 
-    /// `None`: the form is anonymous.
+    /// Returns the form's signature, or `None` if the form is anonymous.
     pub fn signature(&self) -> Result<Option<Signature<'_>>> {
         let has_any = |names: &[&str]| names.iter().any(|name| self.fields.contains_key(*name));
         if has_any(&OF_SIGV4) {
@@ -143,7 +144,7 @@ impl Form {
         })
     }
 
-    /// The headers of the `PutObject` that this form stands for, without its tags. The guard judges them.
+    /// Returns the headers of the equivalent `PutObject` request, without its tags. The guard checks them.
     pub fn headers(&self) -> Result<Vec<(&str, &str)>> {
         let mut headers = Vec::new();
         for (name, value) in &self.fields {
@@ -161,7 +162,7 @@ impl Form {
         Ok(headers)
     }
 
-    /// A URL or a status that is not valid is ignored, as in S3.
+    /// Returns the response that the form asks for. An invalid URL or status is ignored, as in S3.
     pub fn success(&self) -> Success<'_> {
         let is_url = |url: &&str| {
             (url.starts_with("https://") || url.starts_with("http://")) && !url.contains(char::is_control)

@@ -1,37 +1,37 @@
-//! Which requests the gateway takes. `s3s` 0.14.1 would obey headers that nobody has signed (S3-1), and
-//! ignore all that it does not know.
+//! Decides which requests the gateway accepts. `s3s` 0.14.1 would obey unsigned headers (S3-1), and ignore
+//! everything that it does not know.
 //!
-//! A header or parameter that an operation does not take is ignored, as in S3, unless it asks for a promise
-//! or for another operation.
+//! A header or parameter that an operation does not support is ignored, as in S3, unless it asks for a
+//! guarantee or selects another operation.
 
 use std::collections::BTreeSet;
 
 use crate::refusal::{Result, refuse};
 
-/// How long a presigned URL may last, as in S3.
+/// Maximum lifetime of a presigned URL, as in S3.
 const EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
-/// These can only restrict a request, or mean nothing.
+/// Headers that may be unsigned, because they can only restrict a request or have no effect.
 const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
 const PRESIGNING: &str = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expires x-amz-signedheaders x-amz-signature x-amz-content-sha256";
 
-/// The checksums of no bytes. The SDK for JavaScript signs one into every URL for an upload, whose body it
-/// has not seen.
+/// The checksums of an empty body. The JavaScript SDK signs one into every upload URL, although it has not
+/// seen the body.
 const EMPTY_SUMS: &str = "x-amz-checksum-crc32=AAAAAA== x-amz-checksum-crc32c=AAAAAA== \
     x-amz-checksum-crc64nvme=AAAAAAAAAAA= x-amz-checksum-sha1=2jmj7l5rSw0yVb/vlWAYkK/YBwk= \
     x-amz-checksum-sha256=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
 
-/// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and `=`
-/// gives the only value that is meant.
+/// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and
+/// `name=value` matches only that value.
 const PROMISES: &str = "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
-/// Headers that a change may not ignore. Caches add conditions to any read, and may always get the whole
-/// answer.
+/// Headers that a modifying operation may not ignore. Reads are exempt, because caches add conditions to any
+/// read, and can always handle a full response.
 const PROMISES_OF_CHANGES: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* \
     x-amz-acl x-amz-grant-* x-amz-object-ownership x-amz-object-lock-* x-amz-bucket-* x-amz-mfa \
     x-amz-storage-class x-amz-website-redirect-location x-amz-write-offset-bytes x-amz-rename-source* \
     x-amz-copy-source-* x-amz-source-expected-bucket-owner x-amz-checksum-* x-amz-trailer \
     x-amz-decoded-content-length";
-/// Parameters with which S3 selects an operation, or what that works on.
+/// Parameters that select an S3 operation or its target.
 const SELECTORS: &str = "abac accelerate acl analytics annotation attributes bucket-region cors \
     default-storage-class delete encryption intelligent-tiering inventory legal-hold lifecycle location logging \
     metadataAnnotationTable metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable \
@@ -39,27 +39,30 @@ const SELECTORS: &str = "abac accelerate acl analytics annotation attributes buc
     renameObject replication requestPayment restore retention select session tagging torrent uploadId uploads \
     versionId versioning versions website";
 
-/// The selectors of supported operations that a signature of SigV2 does not cover.
+/// The selectors of supported operations that a SigV2 signature does not cover.
 const UNSIGNED_BY_V2: &str = "attributes legal-hold retention";
 
-/// Every operation takes these.
+/// Checksum headers, which every operation accepts.
 const CHECKSUMS: &str = "x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
     x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256";
-/// Of a body in `aws-chunked`. Nothing would verify the trailer of XML.
+/// Headers of an `aws-chunked` body. They are not accepted for XML bodies, whose trailer nothing would
+/// verify.
 const CHUNKS: &str = "x-amz-trailer x-amz-decoded-content-length";
-/// What every object and bucket is. Programs repeat these in all their requests.
+/// Headers that only state what is true of every object and bucket. Programs repeat these in all their
+/// requests.
 const DEFAULTS: &str = "x-amz-acl=private x-amz-acl=bucket-owner-full-control x-amz-storage-class=STANDARD \
     x-amz-object-lock-legal-hold=OFF x-amz-server-side-encryption-bucket-key-enabled=false \
     x-amz-bucket-object-lock-enabled=false x-amz-bucket-namespace=global x-amz-object-ownership=BucketOwnerEnforced";
 const WRITE_IF: &str = "if-match if-none-match";
 const SOURCE_IF: &str = "x-amz-copy-source-if-*";
 const VERSION: &str = "?versionId";
-/// The gateway takes this where a grant makes it true already.
+/// The gateway accepts this header where a grant already makes the target publicly readable.
 const PUBLIC: &str = "x-amz-acl=public-read";
-/// The lock of a new object.
+/// Headers that set the object lock of a new object.
 const LOCK: &str = "x-amz-object-lock-mode x-amz-object-lock-retain-until-date x-amz-object-lock-legal-hold";
 
-/// The operations, whether they change something, and which of the promises and `?selectors` they take.
+/// The supported operations, whether each modifies anything, and which guarantee headers and `?selectors`
+/// each accepts.
 const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetObject", false, &[VERSION, "?partNumber"]),
     ("PutObject", true, &[WRITE_IF, CHUNKS, LOCK, PUBLIC]),
@@ -107,7 +110,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("DeleteBucketTagging", true, &["?tagging"]),
 ];
 
-/// Words in the names of refused operations and headers, and how EggsFS reaches the same end.
+/// Keywords in the names of rejected operations and headers, each with the EggsFS alternative.
 const OUR_WAYS: [(&str, &str); 5] = [
     (
         "acl grant policy publicaccess ownership",
@@ -129,13 +132,13 @@ pub struct Head<'a> {
     pub query: &'a [(String, String)],
 }
 
-/// How a request says who sends it.
+/// How a request is authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signing {
     Anonymous,
     Url,
     Header,
-    /// Its body is in `aws-chunked`.
+    /// The body uses `aws-chunked` encoding.
     Chunks {
         are_signed: bool,
     },
@@ -159,7 +162,7 @@ pub fn is_form(content_type: &[u8]) -> bool {
     memchr::memmem::find(&content_type.to_ascii_lowercase(), b"multipart/form-data").is_some()
 }
 
-/// The end of a message that refuses this operation or header.
+/// Returns the hint that is appended to the error message for this unsupported operation or header.
 fn our_way(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     let found = OUR_WAYS.iter().find(|(words, _)| words.split(' ').any(|word| name.contains(word)));
@@ -167,7 +170,7 @@ fn our_way(name: &str) -> String {
 }
 
 impl<'a> Head<'a> {
-    /// `s3s` takes a header that is there twice for a missing one.
+    /// Returns a header's value, and rejects a repeated header, which `s3s` would treat as missing.
     fn header(&self, name: &str) -> Result<Option<&'a str>> {
         let mut values = self.headers.iter().filter(|(known, _)| *known == name).map(|(_, value)| *value);
         match (values.next(), values.next()) {
@@ -183,7 +186,8 @@ impl<'a> Head<'a> {
     /// Checks what must hold before `s3s` verifies the signature.
     pub fn signing(&self) -> Result<Signing> {
         let authorization = self.header("authorization")?;
-        // `s3s` does not check the date of SigV2 in a header, so such a request could be repeated for ever.
+        // `s3s` does not check the date of a SigV2 header signature, so such a request could be replayed
+        // forever.
         if authorization.is_some_and(|value| !value.starts_with("AWS4-HMAC-SHA256 ")) {
             refuse!(InvalidRequest, "only AWS4-HMAC-SHA256 is supported; set signature_version = s3v4");
         }
@@ -234,7 +238,8 @@ impl<'a> Head<'a> {
         self.parameter("Signature").is_some()
     }
 
-    /// SigV2 covers all headers `x-amz-*`. But `s3s` leaves what else is repeated out of the signature.
+    /// Checks a SigV2 URL for repeated headers and parameters. SigV2 covers all `x-amz-*` headers, but `s3s`
+    /// leaves anything else that is repeated out of the signature.
     fn check_v2_url(&self) -> Result<()> {
         self.header("content-type")?;
         self.header("content-md5")?;
@@ -245,8 +250,8 @@ impl<'a> Head<'a> {
         Ok(())
     }
 
-    /// Refuses a region that `s3s` would not take, such as the `US` of s3cmd. After this code, clients sign
-    /// again for the region that the answer names.
+    /// Rejects a region that `s3s` would not accept, such as s3cmd's `US`. This error code makes clients sign
+    /// again for the region in the response.
     pub fn check_region(&self) -> Result<()> {
         let scope = self.header("authorization")?.unwrap_or_default();
         let region = scope.split('/').nth(2).unwrap_or_default();
@@ -267,17 +272,17 @@ impl<'a> Head<'a> {
         }
     }
 
-    /// The headers that a presigned URL carries as parameters.
+    /// Returns the headers that a presigned URL carries as parameters.
     pub fn headers_in_url(&self) -> impl Iterator<Item = (String, &'a str)> {
         let all = self.query.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
-        // Without this parameter, a checksum other than the SDK's default is the signer's own.
+        // If this parameter is absent, a checksum other than the SDK's default was chosen by the signer.
         let is_sum_of_sdk = self.parameter("x-amz-sdk-checksum-algorithm").is_some()
             || self.query.iter().any(|(name, _)| name.eq_ignore_ascii_case("x-amz-checksum-crc32"));
         all.filter(|(name, value)| name.starts_with("x-amz-") && !lists(PRESIGNING, name, value))
             .filter(move |(name, value)| !(is_sum_of_sdk && lists(EMPTY_SUMS, name, value)))
     }
 
-    /// Checks that the gateway supports an operation, and keeps every promise that the request asks for.
+    /// Checks that the gateway supports an operation and every guarantee that the request asks for.
     pub fn operation(&self, name: &str) -> Result<Operation> {
         let Some(&(name, changes, takes)) = OPERATIONS.iter().find(|(known, ..)| *known == name) else {
             refuse!(NotImplemented, "{name} is not supported{}", our_way(name));
@@ -313,8 +318,8 @@ impl<'a> Head<'a> {
             }
         }
         for (parameter, value) in self.query {
-            // S3 gains operations, and `DELETE /bucket?new` must not delete the bucket. It leaves `x-` to
-            // clients.
+            // S3 keeps gaining operations, and `DELETE /bucket?new` must not delete the bucket. S3 leaves
+            // names that start with `x-` to clients.
             let may_be_new = changes && value.is_empty() && !parameter.to_ascii_lowercase().starts_with("x-");
             let selects = may_be_new || lists(SELECTORS, parameter, value);
             if selects && !is_taken(&format!("?{parameter}"), value) {

@@ -3,7 +3,7 @@
 use crate::key;
 use crate::refusal::{Result, refuse};
 
-/// Checks a domain that an operator has typed, and returns it in lower case.
+/// Validates a domain entered by an operator, and returns it in lower case.
 pub fn domain(text: &str) -> std::result::Result<String, String> {
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -16,8 +16,8 @@ pub fn domain(text: &str) -> std::result::Result<String, String> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// The bucket that the header `Host` names. `None`: the host is not below a domain, so the path names the
-/// bucket.
+/// Returns the bucket that the `Host` header names, or `None` if the host is not under a configured domain,
+/// in which case the path names the bucket.
 pub fn bucket(domains: &[String], host: &str) -> Result<Option<String>> {
     if domains.is_empty() {
         return Ok(None);

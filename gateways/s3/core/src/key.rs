@@ -4,22 +4,22 @@ use bytes::Bytes;
 
 use crate::refusal::{Result, refuse};
 
-/// The directory of unfinished multipart uploads. No key has this name, and lists leave it out.
+/// The directory for unfinished multipart uploads. No key may contain this name, and listings omit it.
 pub const UPLOADS: &str = eggs_proto::names::UPLOADS;
-/// Ends the name of the object `a` if there is a directory `a`. No text has these bytes, and the name sorts
-/// right after `a`.
+/// Suffix for the file name of object `a` when a directory `a` also exists. These bytes never occur in text,
+/// and the name sorts right after `a`.
 const BESIDE: &[u8] = b"\x01\xff";
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 pub(crate) const KEY_BYTES_MAX: usize = 1024;
-/// Between the names of a bucket and a snapshot.
+/// Separator between a bucket name and a snapshot name.
 const AT: &str = "--at--";
 
 /// The path of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Key {
-    /// The directories on the way.
+    /// The directories along the path.
     pub directories: Vec<Bytes>,
-    /// `None`: the key ends with a slash, and the last directory is the object.
+    /// The file name, or `None` if the key ends with a slash and the last directory is the object.
     pub file: Option<Bytes>,
 }
 
@@ -33,7 +33,7 @@ impl Key {
     }
 }
 
-/// The directories of a key or prefix, and what follows its last slash.
+/// Splits a key or prefix into its directories and the text after its last slash.
 pub fn split(key: &str) -> Result<(Vec<Bytes>, &str)> {
     match key.rsplit_once('/') {
         Some((directories, rest)) => Ok((directories.split('/').map(name).collect::<Result<_>>()?, rest)),
@@ -57,7 +57,8 @@ fn is_name(text: &str) -> bool {
         && !text.contains(['\0', '\x01'])
 }
 
-/// The name of an object whose own name a directory has. `None`: it would be too long.
+/// Returns the file name for an object whose own name is taken by a directory, or `None` if it would be too
+/// long.
 pub fn beside(name: &[u8]) -> Option<Bytes> {
     (name.len() + BESIDE.len() <= NAME_BYTES_MAX).then(|| [name, BESIDE].concat().into())
 }
@@ -67,7 +68,7 @@ pub fn is_beside(name: &[u8]) -> bool {
     name.ends_with(BESIDE)
 }
 
-/// What a name adds to the key of its directory. `None`: no key leads there.
+/// Returns the text that a name adds to its directory's key, or `None` if no key maps to the name.
 pub fn of_name(name: &[u8], is_file: bool) -> Option<&str> {
     let name = name.strip_suffix(BESIDE).filter(|_| is_file).unwrap_or(name);
     std::str::from_utf8(name).ok().filter(|text| is_name(text))
@@ -78,12 +79,12 @@ pub fn fits_xml(text: &str) -> bool {
     !text.contains(|c| matches!(c, '\0'..='\x08' | '\x0b'..='\x1f' | '\u{fffe}' | '\u{ffff}'))
 }
 
-/// The directory that a bucket's name means, and the snapshot in which it is read.
+/// Splits a bucket name into the directory name and the snapshot to read from.
 pub fn bucket(name: &str) -> (&str, Option<&str>) {
     name.split_once(AT).map_or((name, None), |(directory, snapshot)| (directory, Some(snapshot)))
 }
 
-/// Whether a directory with this name is a bucket. S3's clients send no other names; new buckets have
+/// Returns whether a directory with this name is a bucket. S3 clients send no other names. New buckets have
 /// stricter rules.
 pub fn is_bucket(name: &str) -> bool {
     is_name(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))

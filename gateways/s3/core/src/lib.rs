@@ -1,10 +1,10 @@
-//! What the S3 gateway decides: which requests it takes, which path a key is, what a list has, and whether a
-//! condition holds.
+//! The decision logic of the S3 gateway: which requests it accepts, how keys map to paths, what a listing
+//! contains, and whether a condition holds.
 //!
-//! It has no sockets and no clock, and knows neither `s3s` nor the client library. The crate `eggs-s3` joins
-//! the three.
+//! This crate uses no sockets and no clock, and depends on neither `s3s` nor the client library. The
+//! `eggs-s3` crate connects the three.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 pub mod chunks;
 pub mod conditions;

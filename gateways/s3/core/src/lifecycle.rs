@@ -1,8 +1,8 @@
-//! Lifecycle rules are another spelling of the policies `expire` and `noncurrent` (ADR 0082).
+//! Maps lifecycle rules to and from the `expire` and `noncurrent` policies (ADR 0082).
 //!
-//! Only the policies act. A note on the bucket has the rules as they were put, for what policies lack: ids,
-//! disabled rules and spelling. [`Configuration::policies`] goes from rules to policies, and
-//! [`Configuration::showing`] goes back.
+//! Only the policies have an effect. A note on the bucket stores the rules as they were submitted, to
+//! preserve what policies lack: ids, disabled rules and spelling. [`Configuration::policies`] converts rules
+//! to policies, and [`Configuration::showing`] converts them back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,15 +20,16 @@ use crate::refusal::{Result, refuse};
 pub const NOTE: &str = eggs_proto::names::LIFECYCLE;
 /// The policies that rules set on the directories of their prefixes.
 pub const WORDS: [Lifetime; 2] = [Lifetime::Expire, Lifetime::Noncurrent];
-/// The attributes of a bucket have 64 KiB, also for its tags and CORS rules.
+/// Maximum size of the note. A bucket's attributes are limited to 64 KiB, which must also hold its tags and
+/// CORS rules.
 const NOTE_BYTES_MAX: usize = 32 << 10;
-/// As in S3.
+/// Maximum length of a rule's id, as in S3.
 const ID_CHARS_MAX: usize = 255;
 const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
-/// More days do not fit into a policy, and count as this many.
+/// Larger numbers of days do not fit into a policy, and are clamped to this.
 const DAYS_MAX: u32 = 200_000;
 
-/// How a rule has given its prefix. Programs that manage buckets compare that.
+/// The XML form in which a rule specified its prefix. Programs that manage buckets compare it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Spelling {
@@ -55,8 +56,8 @@ pub struct Rule {
     pub noncurrent_days: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub abort_days: Option<u32>,
-    /// `ExpiredObjectDeleteMarker`. `noncurrent` ends a marker together with the version before it, so `true`
-    /// needs that policy.
+    /// `ExpiredObjectDeleteMarker`. The `noncurrent` policy removes a marker together with the version before
+    /// it, so `true` requires that policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends_markers: Option<bool>,
 }
@@ -66,8 +67,8 @@ pub struct Rule {
 #[serde(default)]
 pub struct Configuration {
     pub rules: Vec<Rule>,
-    /// `x-amz-transition-default-minimum-object-size`. It has no effect, but Terraform waits until it reads
-    /// what it has put.
+    /// `x-amz-transition-default-minimum-object-size`. The value has no effect, but Terraform waits until it
+    /// reads back what it wrote.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub minimum_size: Option<String>,
 }
@@ -75,7 +76,7 @@ pub struct Configuration {
 /// The policies of a bucket's directories, in nanoseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// By the prefix of the directory, which is empty or ends with a slash.
+    /// The lifetimes, keyed by directory prefix. A prefix is empty or ends with a slash.
     pub words: BTreeMap<(String, Lifetime), u64>,
     /// `expire` of the bucket's `.eggs-uploads`.
     pub uploads_ns: Option<u64>,
@@ -85,12 +86,13 @@ fn nanoseconds(days: u32) -> u64 {
     u64::from(days.min(DAYS_MAX)) * DAY_NS
 }
 
-/// Rounds up. `None`: it is forever, which no rule can say.
+/// Converts to days, rounding up. Returns `None` for an unlimited time, which a rule cannot express.
 fn days(ns: u64) -> Option<u32> {
     u32::try_from(ns.div_ceil(DAY_NS).max(1)).ok().filter(|_| ns != ALL_TIME)
 }
 
-/// Whether a directory has no other policies than rules set. Then it may exist only for a rule.
+/// Returns whether a directory has only policies that rules can set. Such a directory may exist only for a
+/// rule.
 pub fn has_only_rules(own: &pb::Policies) -> bool {
     let mut retention = own.retention.clone().unwrap_or_default();
     let mut kept = retention.kept.take().unwrap_or_default();
@@ -121,7 +123,7 @@ impl Rule {
         !self.is_disabled && key.starts_with(&self.prefix)
     }
 
-    /// Whether it gives the directory of its prefix this policy.
+    /// Returns whether the rule sets this policy on the directory of its prefix.
     fn sets(&self, word: Lifetime) -> bool {
         !self.is_disabled && self.days(word).is_some()
     }
@@ -180,7 +182,8 @@ impl Configuration {
         Ok(configuration)
     }
 
-    /// What was put last, from the attributes of a bucket. The policies may have changed since.
+    /// Returns the last submitted configuration from a bucket's attributes. The policies may have changed
+    /// since.
     pub fn noted(xattrs: &Xattrs) -> Configuration {
         record::find(xattrs, NOTE).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
     }
@@ -197,13 +200,14 @@ impl Configuration {
         }
     }
 
-    /// Of the rules that cover a key, S3 follows the one with the shortest time.
+    /// Returns the rule with the shortest time among those that cover a key, which is the rule that S3
+    /// follows.
     fn shortest(&self, key: &str, word: Lifetime) -> Option<(u64, &Rule)> {
         let covering = self.rules.iter().filter(|rule| rule.covers(key));
         covering.filter_map(|rule| Some((nanoseconds(rule.days(word)?), rule))).min_by_key(|&(ns, _)| ns)
     }
 
-    /// Whether a rule says that delete markers end, and no rule ends them.
+    /// Returns whether a rule asks for delete markers to expire although no rule makes them expire.
     fn leaves_markers(&self, rule: &Rule) -> bool {
         let is_asked = !rule.is_disabled && rule.ends_markers == Some(true);
         is_asked && self.shortest(&rule.prefix, Lifetime::Noncurrent).is_none()
@@ -213,7 +217,7 @@ impl Configuration {
         self.rules.iter().filter(|rule| !rule.is_disabled).filter_map(|rule| rule.abort_days).min()
     }
 
-    /// The policies that do what the rules say.
+    /// Returns the policies that implement the rules.
     pub fn policies(&self) -> Policies {
         let mut words = BTreeMap::new();
         for word in WORDS {
@@ -225,8 +229,9 @@ impl Configuration {
         Policies { words, uploads_ns: self.shortest_abort_days().map(nanoseconds) }
     }
 
-    /// The policies after a put of these rules. A directory can have a longer time than one above it, which
-    /// rules cannot say. It keeps that time if a client puts back the rules that it was shown for it.
+    /// Returns the policies after these rules are submitted. A directory can have a longer time than an
+    /// ancestor, which rules cannot express. The directory keeps that time if a client resubmits the rules
+    /// that it was shown for it.
     pub fn policies_after(&self, noted: Configuration, actual: &Policies) -> Policies {
         let shown = noted.showing(actual).policies();
         let mut wanted = self.policies();
@@ -241,11 +246,11 @@ impl Configuration {
         wanted
     }
 
-    /// The rules that say what these policies do. Where they agree with the note, its rules stay exactly as
-    /// they were put.
+    /// Returns the rules that describe these policies. Rules in the note that agree with the policies stay
+    /// exactly as they were submitted.
     #[must_use]
     pub fn showing(mut self, actual: &Policies) -> Configuration {
-        // What a rule gives its directory depends on the rules above it.
+        // Process parents first, because a rule's effect on its directory depends on the rules above it.
         let mut order = (0..self.rules.len()).collect::<Vec<_>>();
         order.sort_by_key(|&index| self.rules[index].prefix.len());
         let mut unshown = actual.words.clone();
@@ -280,7 +285,7 @@ impl Configuration {
         self
     }
 
-    /// Shows what [`Configuration::upload_age_ns`] does under this policy.
+    /// Updates the rules to reflect what [`Configuration::upload_age_ns`] does under this policy.
     fn show_uploads(&mut self, own_ns: Option<u64>) {
         let shortest = self.shortest_abort_days();
         if own_ns == shortest.map(nanoseconds) {
@@ -298,8 +303,8 @@ impl Configuration {
         }
     }
 
-    /// The age at which the janitor ends the upload of a key. All uploads share one directory, whose policy
-    /// has the shortest time of all rules. So the note can only make an upload last longer.
+    /// Returns the age at which the janitor aborts an upload for a key. All uploads share one directory,
+    /// whose policy has the shortest time of all rules, so the note can only make an upload last longer.
     pub fn upload_age_ns(&self, key: &str, policy_ns: u64) -> u64 {
         let covering = self.rules.iter().filter(|rule| rule.covers(key));
         match covering.filter_map(|rule| rule.abort_days).min() {
@@ -309,25 +314,26 @@ impl Configuration {
         }
     }
 
-    /// The id of the rule by which a key has this `expire`. `None`: the policy was not set by a rule.
+    /// Returns the id of the rule that gives a key this `expire` time, or `None` if the policy was not set by
+    /// a rule.
     pub fn expiring_rule(&self, key: &str, expire_ns: u64) -> Option<&str> {
         self.shortest(key, Lifetime::Expire).filter(|&(ns, _)| ns == expire_ns).map(|(_, rule)| &rule.id[..])
     }
 }
 
 impl Policies {
-    /// Takes in the own policies of the directory with this prefix.
+    /// Adds the policies that are set directly on the directory with this prefix.
     pub fn add(&mut self, prefix: &str, own: &pb::Kept) {
         for word in WORDS {
             self.words.extend(word.of(own).map(|ns| ((prefix.to_owned(), word), ns)));
         }
     }
 
-    /// What each directory must get so that these become the `wanted` ones, parents first. `None` unsets a
-    /// word.
+    /// Returns the changes for each directory that turn these policies into `wanted`, parents first. `None`
+    /// unsets a policy.
     ///
-    /// `never` and `all` stay unless a rule has that very prefix. No rule shows them, so a client cannot have
-    /// meant to remove them.
+    /// `never` and `all` are kept unless a rule has that exact prefix. No rule shows them, so a client cannot
+    /// have meant to remove them.
     pub fn changes_to(&self, wanted: &Policies) -> BTreeMap<String, Vec<(Lifetime, Option<u64>)>> {
         let mut changes = BTreeMap::<String, Vec<_>>::new();
         for place in self.words.keys().chain(wanted.words.keys()).collect::<BTreeSet<_>>() {

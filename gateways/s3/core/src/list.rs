@@ -1,8 +1,8 @@
-//! Turns pages of directories into one page of keys (S3-3).
+//! Turns pages of directory entries into one page of keys (S3-3).
 //!
-//! S3 sorts `a-b` before `a/x`, and a directory sorts `a` before `a-b`. So an entry waits until the names
-//! that were read have passed its key. A later page knows only the last key, and looks up the few directories
-//! that may have been waiting then.
+//! S3 sorts `a-b` before `a/x`, whereas a directory sorts `a` before `a-b`. An entry is therefore held back
+//! until the names read so far have passed its key. A later page knows only the last key, and looks up the
+//! few directories that may have been held back at that point.
 
 pub mod merge;
 pub mod order;
@@ -14,39 +14,39 @@ use bytes::Bytes;
 
 use crate::key::{self, KEY_BYTES_MAX, NAME_BYTES_MAX};
 
-/// The most keys and common prefixes of a page, as in S3.
+/// Maximum number of keys and common prefixes in a page, as in S3.
 pub const ITEMS_MAX: usize = 1000;
-/// Directories that are read before the walk enters them.
+/// Maximum number of directories that are prefetched before the walk enters them.
 const AHEAD_MAX: usize = 8;
-/// Entries that are read at once of a directory that has directories, since each of those yields many keys.
+/// Page size for a directory that contains directories. It is small because each of those yields many keys.
 const FEW_ENTRIES: usize = 64;
 
 #[derive(Debug, Clone, Default)]
 pub struct Query {
     pub prefix: String,
-    /// Empty: none.
+    /// The delimiter, or empty for none.
     pub delimiter: String,
     /// Only keys and common prefixes after this one are listed.
     pub after: String,
     pub items_max: usize,
-    /// Without URL encoding, names that XML cannot carry are left out.
+    /// Whether keys are URL-encoded. If they are not, names that XML cannot carry are omitted.
     pub is_encoded: bool,
 }
 
 impl Query {
-    /// The common prefix that stands for this key.
+    /// Returns the common prefix that this key is rolled up into.
     pub fn rolled_up<'a>(&self, key: &'a str) -> Option<&'a str> {
         let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
         Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
     }
 }
 
-/// What a name leads to. `T` describes an object.
+/// The target of a directory entry. `T` describes an object.
 #[derive(Debug, Clone)]
 pub enum Node<T> {
     File(T),
     Directory(u64, Shown<T>),
-    /// A link, a special file, or something that has gone.
+    /// A link, a special file, or an entry that no longer exists.
     Other,
 }
 
@@ -65,17 +65,17 @@ pub struct Read {
     pub prefix: Bytes,
     pub after: Bytes,
     pub limit: usize,
-    /// Single names that are wanted too. None of them is after `after`.
+    /// Individual names to look up as well. None of them sorts after `after`.
     pub earlier: Vec<Bytes>,
 }
 
 /// The answer to a [`Read`].
 #[derive(Debug)]
 pub struct Page<T> {
-    /// Those of `earlier` that exist come first.
+    /// The entries, starting with the names in `earlier` that exist.
     pub entries: Vec<(Bytes, Node<T>)>,
     pub has_more: bool,
-    /// Whether none of the entries is a living one.
+    /// Whether the page has no living entries.
     pub is_empty: bool,
 }
 
@@ -102,19 +102,20 @@ impl<T> Item<T> {
 /// A directory that the walk is in.
 #[derive(Debug)]
 struct Level<T> {
-    /// How its keys begin.
+    /// The common prefix of the directory's keys.
     key: String,
-    /// `None` once its first page has come.
+    /// Whether the directory is an object itself. This is `None` once its first page has arrived.
     shown: Option<Shown<T>>,
     next: Read,
     has_more: bool,
     has_directories: bool,
-    /// By what they add to `key`.
+    /// Held-back entries, keyed by the text that they add to `key`.
     waiting: BTreeMap<String, Node<T>>,
 }
 
 impl<T> Level<T> {
-    /// A text up to which all its keys were read, and which XML can carry. `None` before its first page.
+    /// Returns an XML-safe string up to which all of the directory's keys have been read, or `None` before
+    /// its first page.
     fn read_until(&self) -> Option<String> {
         let text = self.next.after.utf8_chunks().next().map_or("", |chunk| chunk.valid());
         let end = text.find(|c: char| !key::fits_xml(c.encode_utf8(&mut [0; 4]))).unwrap_or(text.len());
@@ -126,21 +127,22 @@ impl<T> Level<T> {
 /// empty list.
 #[derive(Debug)]
 pub struct Lister<T> {
-    /// Its `after` is the last item so far.
+    /// The query, whose `after` is updated to the last item so far.
     query: Query,
     levels: Vec<Level<T>>,
-    /// The pages that were taken and not used yet, by directory.
+    /// The pages that were received but not used yet, by directory.
     pages: BTreeMap<u64, Page<T>>,
-    /// One more than the query wants, if there are more.
+    /// The items so far. This holds one more than the query asks for if there are more.
     items: Vec<Item<T>>,
-    /// How many directories the walk has left.
+    /// Number of directories that the walk has finished.
     finished: usize,
-    /// No key up to this text is still to come. Unlike the last item, it advances over names without objects.
+    /// All keys up to this string have been handled. Unlike the last item, it also advances over names
+    /// without objects.
     passed: String,
 }
 
 impl<T> Lister<T> {
-    /// `top` is what the prefix leads to, up to its last slash.
+    /// Creates a lister. `top` is the node that the prefix resolves to, up to its last slash.
     pub fn new(query: Query, top: Node<T>) -> Lister<T> {
         let prefix = query.prefix.clone();
         let (key, name) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
@@ -161,7 +163,8 @@ impl<T> Lister<T> {
         lister
     }
 
-    /// Goes on as far as the pages allow, and returns what it needs next. These can be read at the same time.
+    /// Advances as far as the received pages allow, and returns the reads that are needed next. They may run
+    /// concurrently.
     pub fn reads(&mut self) -> Vec<Read> {
         while self.wanted() > 0 {
             let Some(level) = self.levels.last_mut() else { break };
@@ -190,7 +193,7 @@ impl<T> Lister<T> {
         self.pages.insert(directory, page);
     }
 
-    /// The page, and whether there is more after it.
+    /// Returns the page, and whether more items follow it.
     pub fn finish(mut self) -> (Vec<Item<T>>, bool) {
         let has_more = self.wanted() == 0;
         self.items.truncate(self.query.items_max);
@@ -201,7 +204,7 @@ impl<T> Lister<T> {
         self.query.items_max + 1 - self.items.len()
     }
 
-    /// Call this only while no entry that waits in the innermost directory is due.
+    /// Advances `passed`. Call this only while no held-back entry of the innermost directory is due.
     fn note_passed(&mut self) {
         if let Some(passed) = self.levels.last().and_then(Level::read_until).filter(|new| *new > self.passed)
         {
@@ -227,7 +230,7 @@ impl<T> Lister<T> {
         }
     }
 
-    /// Begins with the names that have this prefix, after the last item.
+    /// Enters a directory, starting with the names that have this prefix and follow the last item.
     fn enter(&mut self, directory: u64, key: String, prefix: &str, shown: Shown<T>) {
         let rest = match self.query.after.strip_prefix(&key) {
             Some(rest) => rest,
@@ -237,11 +240,11 @@ impl<T> Lister<T> {
         let rest = &rest[..rest.floor_char_boundary(NAME_BYTES_MAX + 1)];
         let rest = rest.split('\0').next().unwrap_or_default();
         let (name, is_inside) = rest.split_once('/').map_or((rest, false), |(name, _)| (name, true));
-        // The directory `a` comes after the key `a-b`, and its name before.
+        // The keys of directory `a` sort after the key `a-b`, but its name sorts before.
         let ends = (1..=name.len()).filter(|&end| name.as_bytes().get(end).is_none_or(|&byte| byte < b'/'));
         let earlier = ends.map(|end| &name[..end]).filter(|name| name.starts_with(prefix));
         let earlier = earlier.filter(|name| key::of_name(name.as_bytes(), false).is_some());
-        // Inside `a/`, all names up to `a.` and more have been listed.
+        // If the last item is inside `a/`, all names up to those that start with `a.` have been listed.
         let after = [name.as_bytes(), if is_inside { b".\xff" } else { b"" }].concat();
         let next = Read {
             directory,
@@ -273,7 +276,7 @@ impl<T> Lister<T> {
                 && (self.query.is_encoded || key::fits_xml(text))
                 && level.key.len() + text.len() + usize::from(!is_file) <= KEY_BYTES_MAX
             {
-                // Of two files with one key, that with the plain name comes first, and counts.
+                // If two files map to one key, the file with the plain name comes first and wins.
                 level.waiting.entry([text, if is_file { "" } else { "/" }].concat()).or_insert(node);
             }
             if name > level.next.after {
@@ -286,8 +289,8 @@ impl<T> Lister<T> {
         }
     }
 
-    /// The next page of the innermost directory, and the first pages of as many after it as the keys so far
-    /// suggest.
+    /// Returns reads for the next page of the innermost directory, and for the first pages of as many
+    /// following directories as are likely to be needed, judging by the keys so far.
     fn next_reads(&self) -> Vec<Read> {
         let Some((level, outer)) = self.levels.split_last() else { return Vec::new() };
         let is_few = level.has_directories && self.query.delimiter != "/";
@@ -318,7 +321,7 @@ mod tests {
 
     use super::*;
 
-    /// Directories as the gateway makes them for these keys. An object is described by its key.
+    /// The directories that the gateway would create for a set of keys. Each object is described by its key.
     pub(super) struct Tree(Vec<BTreeMap<Bytes, Node<String>>>);
 
     impl Tree {
@@ -365,7 +368,7 @@ mod tests {
             Page::new(entries, later.next().is_some())
         }
 
-        /// Also returns the number of rounds of reads.
+        /// Lists one page, and also returns the number of read rounds.
         fn list(&self, query: Query, page_max: usize) -> (Vec<Item<String>>, bool, usize) {
             let top = self.top(&query.prefix);
             let mut lister = Lister::new(query, top);

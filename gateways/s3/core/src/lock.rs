@@ -1,8 +1,8 @@
-//! Which requests about object locks are valid (ADR 0081). Only the mode COMPLIANCE exists.
+//! Validates object lock requests (ADR 0081). Only the COMPLIANCE mode is supported.
 //!
-//! `policy` is always the value of `object-lock` in the directory: `None` without that policy, else its
-//! default retention in nanoseconds, which may be 0. A request is validated whole before it is refused for
-//! the mode GOVERNANCE.
+//! `policy` is always the directory's `object-lock` value: `None` if that policy is not set, and otherwise
+//! its default retention in nanoseconds, which may be 0. A request is fully validated before it is rejected
+//! for using the GOVERNANCE mode.
 
 use eggs_proto::Time;
 use eggs_proto::pb::VersionState;
@@ -15,24 +15,24 @@ const GOVERNANCE: &str = "GOVERNANCE";
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_NS: u64 = 24 * 3600 * SECOND_NS;
 const YEAR_DAYS: u64 = 365;
-/// Whole years that were given in days last this much longer. So they are read back as days, and Terraform
+/// Added to a whole number of years that was given in days, so that it is read back as days and Terraform
 /// sees no change.
 const IN_DAYS_NS: u64 = 1_000_000_000;
-/// Of a default retention, as in S3.
+/// Maximum default retention, as in S3.
 const DAYS_MAX: u64 = 100 * YEAR_DAYS;
-/// In the year 2262. Later times cannot be printed.
+/// The latest allowed date, in the year 2262. Later times cannot be printed.
 const UNTIL_MAX: Time = Time(u64::MAX / 2);
 
 /// The lock that an upload asks for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Asked {
-    /// 0: the default retention of its directory.
+    /// The retain-until time, or 0 for the directory's default retention.
     pub until: u64,
     pub has_legal_hold: bool,
 }
 
-/// A mode and a date, as a request has them.
+/// A retention mode and date, as given in a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention<'a> {
     pub mode: Option<&'a str>,
@@ -47,7 +47,7 @@ pub enum Period {
 }
 
 impl Asked {
-    /// From the headers of an upload. `None`: they ask for nothing.
+    /// Parses the lock headers of an upload. Returns `None` if they request no lock.
     pub fn of(
         retention: Retention<'_>,
         legal_hold: Option<&str>,
@@ -75,11 +75,12 @@ impl Asked {
         Ok(Some(Asked { until: until.0, has_legal_hold }))
     }
 
-    /// The lock of a version that is published `now`. `None`: it gets no lock.
+    /// Returns the lock of a version that is published `now`, or `None` if it gets no lock.
     pub fn or_default(asked: Option<Asked>, policy: Option<u64>, now: Time) -> Option<Asked> {
         let mut lock = asked.unwrap_or_default();
         if let Some(lasts_ns) = policy.filter(|&lasts_ns| lasts_ns != 0 && lock.until == 0) {
-            // Dates are shown in milliseconds, and a client must be able to repeat what it was shown.
+            // Round up, because dates are shown in milliseconds and a client must be able to send back what
+            // it was shown.
             lock.until =
                 now.0.saturating_add(lasts_ns).min(UNTIL_MAX.0 - SECOND_NS).next_multiple_of(SECOND_NS);
         }
@@ -88,8 +89,8 @@ impl Asked {
 }
 
 impl Retention<'_> {
-    /// The new date of a version, for `PutObjectRetention`. `None`: the request ends a lock that does not
-    /// exist.
+    /// Returns a version's new date for `PutObjectRetention`, or `None` if the request removes a lock that
+    /// does not exist.
     pub fn change(self, state: VersionState, policy: Option<u64>, now: Time) -> Result<Option<Time>> {
         let until = match (self.mode, self.until) {
             (None, None) => None,
@@ -126,7 +127,7 @@ impl Period {
         Ok(period)
     }
 
-    /// That of a policy, rounded up to whole days. `None`: it has no default retention.
+    /// Returns a policy's default retention rounded up to whole days, or `None` if it has none.
     pub fn of(lasts_ns: u64) -> Option<Period> {
         let days = lasts_ns.div_ceil(DAY_NS);
         let number = |count: u64| i32::try_from(count).unwrap_or(i32::MAX);

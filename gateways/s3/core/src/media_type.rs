@@ -1,6 +1,7 @@
-//! The `Content-Type` of a file: the one that was stored with it, or else that of its extension.
+//! Determines the `Content-Type` of a file: the stored type if there is one, and otherwise the type for its
+//! extension.
 //!
-//! The table is built in, so that all gateways agree, whatever their machines have installed.
+//! The table is built in, so that all gateways agree regardless of what their machines have installed.
 
 use crate::record::Record;
 
@@ -67,7 +68,7 @@ const TYPES: &[(&str, &[&str])] = &[
     ("video/x-matroska", &["mkv"]),
 ];
 
-/// The type that the extension of a name or path stands for.
+/// Returns the type for the extension of a name or path.
 pub fn of_name(name: &[u8]) -> &'static str {
     let Some(dot) = name.iter().rposition(|&byte| byte == b'.') else { return UNKNOWN };
     let is_it = |extension: &&str| name[dot + 1..].eq_ignore_ascii_case(extension.as_bytes());
@@ -80,15 +81,15 @@ pub fn is_text(media_type: &str) -> bool {
         || ["json", "sql", "toml", "xml", "yaml"].iter().any(|syntax| media_type.ends_with(syntax))
 }
 
-/// The type of the file with this name and record.
+/// Returns the type of the file with this name and record.
 pub fn of<'a>(name: &[u8], record: &'a Record) -> &'a str {
     record.headers.get("content-type").map_or_else(|| of_name(name), String::as_str)
 }
 
-/// The type for a port that also has an API: [`UNKNOWN`] in place of one that a browser could load as a page,
-/// a script or a style of that origin (DB-4).
+/// Returns a type that is safe to serve from a port that also has an API. Any type that a browser could load
+/// as a page, script or stylesheet of that origin is replaced with [`UNKNOWN`] (DB-4).
 pub fn passive(media_type: &str) -> &str {
-    // Of a list of types, browsers take the last one.
+    // Reject lists of types, because browsers use the last one.
     let is_one = media_type.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b',');
     let essence = media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let is_active = essence.ends_with("xml")

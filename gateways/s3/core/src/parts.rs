@@ -6,18 +6,18 @@ use std::ops::Range;
 use crate::refusal::{Result, refuse};
 
 pub const NUMBER_MAX: i32 = 10_000;
-/// Of every part but the last.
+/// Minimum size of every part except the last.
 const BYTES_MIN: u64 = 5 << 20;
-/// An upload ends after this many seconds.
+/// An upload expires after this many seconds.
 pub const LIFETIME_S: u64 = 7 * 24 * 3600;
 
 /// The name of an upload's directory. Ids sort by age.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UploadId {
-    /// In the cluster's time.
+    /// The start time, by the cluster's clock.
     pub began_ns: u64,
     pub random: u64,
-    /// How many directories of its key are between the bucket and the directory of uploads.
+    /// Number of the key's directories that lie between the bucket and the uploads directory.
     pub depth: u16,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for UploadId {
     }
 }
 
-/// The name of a part's file. Names sort by number.
+/// Returns the name of a part's file. Names sort by number.
 pub fn name(number: i32) -> Result<String> {
     if !(1..=NUMBER_MAX).contains(&number) {
         refuse!(InvalidArgument, "a part number is from 1 to {NUMBER_MAX}");
@@ -70,7 +70,7 @@ pub fn check_sizes(sizes: &[u64]) -> Result<()> {
     Ok(())
 }
 
-/// The range in a header `x-amz-copy-source-range`.
+/// Parses the range in an `x-amz-copy-source-range` header.
 pub fn copied_range(header: Option<&str>, size: u64) -> Result<Range<u64>> {
     let Some(header) = header else { return Ok(0..size) };
     let ends = header.strip_prefix("bytes=").and_then(|range| range.split_once('-'));

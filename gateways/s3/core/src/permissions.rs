@@ -5,7 +5,7 @@ use bytes::Bytes;
 use eggs_proto::acl::{ACCESS, DEFAULT, SETGID};
 use eggs_proto::properties::Permissions;
 
-/// Setgid, sticky and writable for all. No usual umask gives these.
+/// The setgid, sticky and world-writable bits. No common umask produces these.
 const UNUSUAL: u32 = 0o3002;
 const GROUP_ENTERS: u32 = 0o010;
 const OTHERS_ENTER: u32 = 0o001;
@@ -13,17 +13,19 @@ const GROUP_WRITES: u32 = 0o020;
 const GROUP_READS: u32 = 0o050;
 const OTHERS_READ: u32 = 0o005;
 
-/// `again` is what the caller would give a new directory in its place.
+/// Returns whether recreating the directory would lose permissions. `again` is what the caller would give a
+/// new directory in its place.
 pub fn would_be_lost(own: &Permissions, parent: &Permissions, again: &Permissions) -> bool {
     let come_back = (own.mode, own.uid, own.gid) == (again.mode, again.uid, again.gid)
         && [ACCESS, DEFAULT].into_iter().all(|name| acl(own, name) == acl(again, name));
-    // Only the top of a user's tree has an owner of its own, so the rest of that tree goes.
+    // Only the top of a user's tree has an owner that differs from its parent's, so the rest of the tree can
+    // be removed.
     let has_own_owner = own.uid != parent.uid && own.uid != again.uid;
     let would_open = again.mode & !own.mode & reachable_below(parent) != 0;
     !come_back && (has_own_owner || would_open || adds_to(own, parent))
 }
 
-/// The bits for reading of those who may pass through a directory.
+/// Returns the read bits for the classes of users who may traverse a directory.
 fn reachable_below(parent: &Permissions) -> u32 {
     let of_group = if parent.mode & GROUP_ENTERS == 0 { 0 } else { GROUP_READS };
     let of_others = if parent.mode & OTHERS_ENTER == 0 { 0 } else { OTHERS_READ };

@@ -1,4 +1,5 @@
-//! What the extended attributes of a file or directory say about its object (docs/internals/formats.md).
+//! The S3 object metadata that is stored in the extended attributes of a file or directory
+//! (docs/internals/formats.md).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Result, refuse};
 
-/// Marks a directory that exists only for the keys below it, and goes with the last of them.
+/// Marks a directory that exists only for the keys below it, and is removed with the last of them.
 pub const IMPLIED: &str = "eggs.s3.implied";
 
 /// The headers that an object keeps.
@@ -22,13 +23,14 @@ pub const HEADERS: [&str; 6] = [
     "content-type",
     "expires",
 ];
-/// Of names and values together: of the metadata, as in S3, and of those headers.
+/// Limits on the combined size of names and values: first for user metadata, as in S3, and then for the
+/// stored headers.
 const METADATA_BYTES_MAX: usize = 2 << 10;
 const HEADER_BYTES_MAX: usize = 8 << 10;
-/// The attributes of a file have 64 KiB. An object forgets the sizes of its parts if they change more often
-/// than this, …
+/// An object's part sizes are not stored if they change more often than this, because a file's attributes are
+/// limited to 64 KiB.
 const RUNS_MAX: usize = 1000;
-/// … and their checksums if there are more than this, since every list carries them.
+/// Part checksums are not stored if there are more than this, because every listing carries them.
 const PART_SUMS_MAX: usize = 100;
 
 pub type Tags = BTreeMap<String, String>;
@@ -46,7 +48,7 @@ pub enum Algorithm {
 impl Algorithm {
     pub const ALL: [Algorithm; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64nvme, Self::Sha1, Self::Sha256];
 
-    /// The header or trailer that has such a checksum.
+    /// Returns the name of the header or trailer that carries such a checksum.
     pub fn header(self) -> &'static str {
         match self {
             Self::Crc32 => "x-amz-checksum-crc32",
@@ -69,7 +71,7 @@ impl Algorithm {
     }
 }
 
-/// A checksum in base64. One of the parts' checksums ends with a dash and their number.
+/// A checksum in base64. A checksum of part checksums ends with a dash and the number of parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum(pub Algorithm, pub String);
 
@@ -79,8 +81,8 @@ impl Sum {
     }
 }
 
-/// Says how [`properties::drop_notes`] finds the notes of an object. A record of 0.3.0 has no version, and
-/// its object no [`NOTED`].
+/// The record format version, which determines how [`properties::drop_notes`] finds the notes of an object. A
+/// record written by 0.3.0 has no version, and its object has no [`NOTED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version(Option<u8>);
 
@@ -101,13 +103,15 @@ impl Default for Version {
     }
 }
 
-/// What S3 knows of an object, a part or an upload beyond the file itself. It is stored as JSON.
+/// The S3 metadata of an object, part or upload, beyond what the file itself provides. The record is stored
+/// as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// The size and CRC of the contents that it describes. Mounts of 0.3.0 pass it on to other contents.
+    /// The size and CRC of the contents that the record describes. Mounts of version 0.3.0 carry the record
+    /// over to other contents.
     pub of: (u64, u32),
-    /// Without quotes.
+    /// The ETag, without quotes.
     pub etag: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
@@ -118,33 +122,33 @@ pub struct Record {
     pub parts: Vec<(u64, u32)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub part_sums: Vec<String>,
-    /// Of an object: the upload that has made it.
+    /// For an object, the upload that created it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upload: Option<String>,
-    /// Of a part that borrows its bytes: the file, and where they begin in it.
+    /// For a part that shares another file's bytes, that file and the offset in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<(u64, u64)>,
-    /// Of a copied part: its object must not get the readers of a new key.
+    /// For a copied part, whether its object must not get the readers that a new key would get.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_private: bool,
-    /// Of an upload: its key. Its `sum` has the kind of checksum in place of a value.
+    /// For an upload, its key. An upload's `sum` holds the checksum type instead of a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Of an upload: the lock that its object gets.
+    /// For an upload, the lock that its object gets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock: Option<crate::lock::Asked>,
-    /// It must stay the last field, because shards find it without parsing the JSON.
+    /// The format version. This must stay the last field, because shards find it without parsing the JSON.
     #[serde(rename = "v", default = "Version::missing", skip_serializing_if = "Version::is_missing")]
     pub version: Version,
 }
 
 impl Record {
-    /// A record with the headers of a request. `header` finds one by its name.
+    /// Creates a record with the headers of a request. `header` looks up a header by name.
     pub fn with_headers<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Record> {
         let mut headers = BTreeMap::new();
         for (name, value) in HEADERS.into_iter().filter_map(|name| Some((name, header(name)?))) {
             let mut value = value.to_owned();
-            // That encoding is of the request, not of the object.
+            // `aws-chunked` describes the request, not the object.
             if name == "content-encoding" && value.contains("aws-chunked") {
                 let others = value.split(',').map(str::trim).filter(|coding| *coding != "aws-chunked");
                 value = others.collect::<Vec<_>>().join(", ");
@@ -160,8 +164,8 @@ impl Record {
         Ok(Record { headers, ..Record::default() })
     }
 
-    /// The record of an inode whose contents have this size and CRC. If none fits, the ETag has a dash, so no
-    /// client takes it for an MD5.
+    /// Returns the record of an inode whose contents have this size and CRC. If no stored record matches, the
+    /// generated ETag contains a dash, so that clients do not mistake it for an MD5.
     pub fn read(xattrs: &Xattrs, inode: u64, of: (u64, u32)) -> Record {
         let stored: Record =
             find(xattrs, RECORD).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
@@ -189,8 +193,8 @@ impl Record {
         self.part_sums = if sums.len() <= PART_SUMS_MAX { sums } else { Vec::new() };
     }
 
-    /// The ranges of its parts. The list is empty if it was put in one request, or if the sizes were not
-    /// kept.
+    /// Returns the byte ranges of the object's parts. The list is empty if the object was uploaded in one
+    /// request, or if the sizes were not kept.
     pub fn part_ranges(&self) -> Vec<Range<u64>> {
         let sizes = self.parts.iter().flat_map(|&(size, count)| (0..count).map(move |_| size));
         let range = |end: &mut u64, size| {
@@ -205,8 +209,8 @@ pub fn find<'a>(xattrs: &'a Xattrs, name: &str) -> Option<&'a Bytes> {
     xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
 
-/// Removes the notes that a file with this size and CRC has from other contents. Its headers stay, since
-/// 0.3.0 served those.
+/// Removes notes that describe other contents than a file with this size and CRC. The headers are kept,
+/// because 0.3.0 served them.
 pub fn drop_outdated(xattrs: &mut Xattrs, of: (u64, u32)) {
     let stored = find(xattrs, RECORD).and_then(|json| serde_json::from_slice::<Record>(json).ok());
     let Some(Record { headers, .. }) = stored.filter(|stored| stored.of != of) else { return };
@@ -222,7 +226,7 @@ pub fn is_metadata(name: &[u8]) -> bool {
     name.starts_with(USER.as_bytes()) || name == NOTED.as_bytes()
 }
 
-/// The attributes for the `x-amz-meta-*` of a request, whose names come without that prefix.
+/// Returns the attributes for a request's `x-amz-meta-*` headers, whose names are passed without that prefix.
 pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Result<Xattrs> {
     let mut xattrs = metadata
         .into_iter()
@@ -236,7 +240,7 @@ pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Resu
     Ok(xattrs)
 }
 
-/// The metadata of an object, and how many `user.*` attributes no header can carry.
+/// Returns an object's metadata, and the number of `user.*` attributes that cannot be sent as headers.
 pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
     let mut shown = Vec::new();
     let mut missing = 0;
@@ -259,7 +263,7 @@ pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
     (shown, missing)
 }
 
-/// The attribute for these tags, of which there may be `count_max`.
+/// Returns the attribute that stores these tags. At most `count_max` tags are allowed.
 pub fn tags_xattr(given: Vec<(String, String)>, count_max: usize) -> Result<(Bytes, Bytes)> {
     let count = given.len();
     let tags = Tags::from_iter(given);

@@ -1,11 +1,11 @@
-//! Why a request is refused, in the words of S3.
+//! The reason why a request is refused, as an S3 error.
 
 pub type Result<T> = std::result::Result<T, Refusal>;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct Refusal {
-    /// One of S3's error codes, which also says the status of HTTP.
+    /// An S3 error code, which also determines the HTTP status.
     pub code: &'static str,
     pub message: String,
 }

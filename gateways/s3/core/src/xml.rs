@@ -3,11 +3,11 @@
 
 use crate::refusal::{Result, refuse};
 
-/// The most digits of a character reference that are read, with its `x` and `;`.
+/// Maximum length of a character reference's digits, including its `x` and `;`.
 const REFERENCE_BYTES_MAX: usize = 16;
 
-/// The same document without CDATA sections, comments, processing instructions and such references. It is at
-/// most five times as long.
+/// Returns an equivalent document without CDATA sections, comments, processing instructions or references
+/// beyond U+FFFF. The result is at most five times as long.
 pub fn plain(xml: &[u8]) -> Result<String> {
     let Ok(mut rest) = std::str::from_utf8(xml) else { refuse!(MalformedXML, "the XML is not UTF-8") };
     let mut plain = String::with_capacity(xml.len());
@@ -26,7 +26,7 @@ fn rewrite_markup<'a>(xml: &'a str, plain: &mut String) -> Result<&'a str> {
         plain.push_str(&text.replace('&', "&amp;").replace('<', "&lt;"));
         return Ok(rest);
     }
-    // No section begins inside these.
+    // A CDATA section cannot start inside a comment or processing instruction.
     for (start, end) in [("<!--", "-->"), ("<?", "?>")] {
         if let Some(ignored) = xml.strip_prefix(start) {
             return Ok(split_at_end(ignored, end)?.1);
@@ -45,7 +45,7 @@ fn split_at_end<'a>(xml: &'a str, end: &str) -> Result<(&'a str, &'a str)> {
     Ok(halves)
 }
 
-/// The character of a leading `&#…;`, and what follows it.
+/// Parses a leading `&#…;`, and returns its character and the remaining text.
 fn reference(xml: &str) -> Option<(char, &str)> {
     let rest = xml.strip_prefix("&#")?;
     let end = rest.bytes().take(REFERENCE_BYTES_MAX).position(|byte| byte == b';')?;

@@ -1,5 +1,5 @@
-//! Deletes under versioning: without an id a key gets a marker, and with one that version is dropped. Both
-//! leave the past as it is.
+//! Deletion under versioning. A request without a version id adds a delete marker, and a request with one
+//! drops that version. Neither changes history.
 
 use bytes::Bytes;
 use eggs_client::key_versions::{KeyVersion, VersionId};
@@ -13,12 +13,12 @@ use super::{Bucket, Prune, TRIES_MAX, Version};
 use crate::callers::Callers;
 use crate::error::{InS3 as _, QUOTA_EXCEEDED, failed, is_race};
 
-/// No program opens the empty file of a marker.
+/// The mode of a marker's empty file, which no program opens.
 const MARKER_MODE: u32 = 0o600;
-/// Keys of one directory whose replaced versions are dropped at the same time.
+/// Maximum number of keys in one directory whose replaced versions are dropped concurrently.
 const DROPS_IN_FLIGHT: usize = 16;
 
-/// What a deletion has added or removed.
+/// The version or marker that a deletion added or removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deleted {
     /// No version is involved.
@@ -42,8 +42,8 @@ impl Bucket {
     }
 
     /// Deletes these names below `path`, which the walk `reached` has followed. As in S3, a key that does not
-    /// exist gets a marker, too. So missing directories live for that moment. The results are in the order of
-    /// the names.
+    /// exist gets a marker too, so missing directories are created temporarily. The results are in the order
+    /// of the names.
     pub async fn delete_with_markers(
         &self,
         path: &[Bytes],
@@ -101,7 +101,7 @@ impl Bucket {
         Ok(results)
     }
 
-    /// Deletes a key if `current` still is its object. `None`: it is not.
+    /// Deletes a key if `current` is still its object, and returns `None` otherwise.
     pub async fn delete_current_with_marker(
         &self,
         key: &Key,
@@ -119,8 +119,9 @@ impl Bucket {
         Ok(Some(Deleted::Marker(marked.id)))
     }
 
-    /// While versioning is suspended, a new version takes the place of the key's version `null`. That one is
-    /// hidden already, so a failure only leaves its space to the next request.
+    /// Drops replaced `null` versions. While versioning is suspended, a new version replaces the key's `null`
+    /// version. The old one is already hidden, so a failure only delays freeing its space until the next
+    /// request.
     pub(super) async fn drop_replaced_nulls(&self, path: &[Bytes], names: &[Bytes]) {
         if names.is_empty() {
             return;
@@ -135,11 +136,11 @@ impl Bucket {
         }
     }
 
-    /// Drops one version. If it was the newest, the one below becomes the object (S3-11). It is no error if
-    /// the version does not exist.
+    /// Drops one version. If it was the newest, the previous version becomes the object (S3-11). A missing
+    /// version is not an error.
     ///
-    /// If a put has replaced the `expected` version `null`, its object stays, as if the deletion had come
-    /// just before it.
+    /// If a put has replaced the `expected` version `null`, the new object stays, as if the deletion had
+    /// happened just before the put.
     pub async fn delete_version(
         &self,
         callers: &Callers,
@@ -147,7 +148,7 @@ impl Bucket {
         id: VersionId,
         expected: Option<InodeId>,
     ) -> S3Result<Deleted> {
-        // This can bring an old version back, so it takes the right to read them (S3-8).
+        // This can expose an old version, so it requires the right to read old versions (S3-8).
         if self.is_unsigned()
             && let Version::Missing =
                 self.for_history(callers).await?.look_up_old(key, Some(id), false).await?

@@ -16,14 +16,14 @@ pub(super) fn implied() -> Xattrs {
 }
 
 impl Bucket {
-    /// Makes those of these directories that are missing. A new last one gets `own` attributes, if there are
-    /// any.
+    /// Creates any of these directories that are missing. If the last one is new, it gets the `own`
+    /// attributes, if given.
     pub async fn make_directories(&self, names: &[Bytes], own: Option<&Xattrs>) -> S3Result<Directory> {
         self.make_directories_along(names, own, &[]).await
     }
 
-    /// The same. Under versioning it prefers removed directories to new ones, and above all those of the
-    /// `way`.
+    /// Creates missing directories. Under versioning it prefers reviving removed directories to creating new
+    /// ones, especially the directories in `way`.
     pub(super) async fn make_directories_along(
         &self,
         names: &[Bytes],
@@ -61,7 +61,7 @@ impl Bucket {
                     }
                     Ok(made) => directory = made,
                 }
-                // The way ends where the names do.
+                // `way` and `names` end at the same directory.
                 if let Some(removed) = way.iter().nth_back(names.len() - number - 1) {
                     Box::pin(self.protect_as(&directory, removed)).await?;
                 }
@@ -71,7 +71,7 @@ impl Bucket {
         Err(s3_error!(SlowDown, "other clients keep changing the directories of this key"))
     }
 
-    /// The `.eggs-uploads` in a directory. It is made if it is missing.
+    /// Returns the `.eggs-uploads` in a directory, creating it if it is missing.
     pub async fn make_uploads(&self, home: &Directory) -> S3Result<Directory> {
         if let Some(uploads) = if_found(home.directory(UPLOADS).await)? {
             return Ok(uploads);
@@ -84,8 +84,8 @@ impl Bucket {
 
     /// Makes a directory an object with these attributes.
     pub async fn put_directory(&self, names: &[Bytes], xattrs: Xattrs) -> S3Result<()> {
-        // The last look also finds out whether `prune` has removed it meanwhile, and sees a revived one
-        // without the attributes.
+        // Loop until a check succeeds. The final check also detects that `prune` has removed the directory in
+        // the meantime, or that it was revived without the attributes.
         for _ in 0..TRIES_MAX {
             match self.directory(names).await?.and_then(|reached| reached.metadata) {
                 Some(found)
@@ -101,7 +101,8 @@ impl Bucket {
         Err(s3_error!(SlowDown, "other clients keep changing this key"))
     }
 
-    /// Gives an object other metadata. If the object is gone, the change counts as made before its deletion.
+    /// Replaces an object's metadata. If the object is gone, the change is treated as having happened before
+    /// its deletion.
     pub async fn replace_xattrs(&self, object: &Metadata, set_xattrs: Xattrs) -> S3Result<()> {
         let remove_xattrs = dropped(object, &set_xattrs);
         let mtime = Some(eggs_client::file_time(SystemTime::now()));
@@ -110,8 +111,8 @@ impl Bucket {
     }
 }
 
-/// The attributes of S3 that an object has, and that are not among the new ones. A `user.*` attribute that no
-/// header can carry stays.
+/// Returns the names of an object's S3 attributes that are not among the new ones. A `user.*` attribute that
+/// cannot be sent as a header is kept.
 fn dropped(object: &Metadata, new: &Xattrs) -> Vec<Bytes> {
     let is_ours = |xattr: &&(Bytes, Bytes)| {
         let (_, hidden) = record::metadata(&vec![(*xattr).clone()]);

@@ -17,22 +17,21 @@ use s3s::S3Result;
 use super::{Bucket, Prune};
 use crate::error::{InS3 as _, if_found};
 
-/// Policies that no rule has set are searched level by level, with this many requests for pages of
-/// directories …
+/// Maximum number of directory page requests in the level-by-level search for policies that no rule has set.
 const PAGES_MAX: usize = 1024;
-/// … and among this many directories.
+/// Maximum number of directories that the search for policies visits.
 const DIRECTORIES_MAX: usize = 1 << 16;
 const PAGES_IN_FLIGHT: usize = 32;
 
-/// New values of some words. `None` unsets one.
+/// New values for some lifetime policies. `None` unsets a policy.
 type Words = Vec<(Lifetime, Option<u64>)>;
 
-/// What a replacement has done so far.
+/// The changes that a lifecycle replacement has made so far.
 #[derive(Default)]
 struct Progress {
-    /// The directories that it has changed, and their former values.
+    /// The changed directories, with their previous values.
     changed: Vec<(InodeId, Words)>,
-    /// The paths that it has made, or that may be left without a purpose.
+    /// Paths that were created, or that may no longer be needed.
     paths: Vec<Vec<Bytes>>,
 }
 
@@ -43,7 +42,7 @@ pub struct FirstDirectories {
 }
 
 impl Bucket {
-    /// The rules that were put last, and the policies as they are now.
+    /// Returns the last submitted rules, and the current policies.
     pub async fn lifecycle(&self) -> S3Result<(Configuration, Policies)> {
         let top = self.reach(&[], false).await?;
         let noted = Configuration::noted(&top.metadata.map(|top| top.xattrs).unwrap_or_default());
@@ -67,8 +66,9 @@ impl Bucket {
         Ok((noted, policies))
     }
 
-    /// The directories nearest to the top, with their prefixes. Only daemons can ask a shard for all that
-    /// have policies. Below the top, it enters only the names that `begin` so.
+    /// Returns the directories nearest to the top, with their prefixes. A search is needed because only
+    /// daemons can ask a shard for all directories with policies. Directly below the top, only names that
+    /// start with `begin` are entered.
     pub async fn first_directories(&self, top: InodeId, begin: &str) -> S3Result<FirstDirectories> {
         let mut uploads = Vec::new();
         let upkeep = Upkeep::new(&self.caller.client);
@@ -99,7 +99,7 @@ impl Bucket {
         Ok(FirstDirectories { prefixes, uploads })
     }
 
-    /// Makes the policies do what these rules say. After a failure, it sets back what it has changed.
+    /// Sets the policies that implement these rules. On failure, the changes are rolled back.
     pub async fn set_lifecycle(&self, rules: &Configuration) -> S3Result<()> {
         let mut progress = Progress::default();
         let result = self.replace_lifecycle(rules, &mut progress).await;
@@ -116,8 +116,8 @@ impl Bucket {
         result
     }
 
-    /// The note comes last. So if the gateway dies here, a repeated request still finds the directories of
-    /// the former rules.
+    /// Sets the policies, and writes the note last. If the gateway dies in between, a retried request can
+    /// still find the directories of the previous rules.
     async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut Progress) -> S3Result<()> {
         let (noted, actual) = self.lifecycle().await?;
         let wanted = rules.policies_after(noted, &actual);
@@ -153,7 +153,7 @@ impl Bucket {
         }
     }
 
-    /// Lets a rename of the directories above a prefix look for its rule.
+    /// Marks the ancestors of a prefix, so that renaming one of them checks for the prefix's rule.
     async fn mark_above(&self, names: &[Bytes]) -> S3Result<()> {
         for depth in 1..names.len() {
             let Some(above) = self.directory(&names[..depth]).await? else { break };
@@ -166,14 +166,14 @@ impl Bucket {
         Ok(())
     }
 
-    /// What keeps less waits a day, as always.
+    /// Sets lifetime policies on a directory. As always, a change that retains less takes effect after a day.
     async fn set_words(&self, directory: InodeId, words: &[(Lifetime, Option<u64>)]) -> S3Result<()> {
         let client = &self.caller.client;
         let Some(found) = if_found(client.stat_inode(directory).await)? else { return Ok(()) };
         let own = found.policies.and_then(|own| own.retention).unwrap_or_default();
         let is_waiting = |former: &&pb::FormerKept| former.until > client.now().0;
-        // A directory remembers only a few changes a day, and S3 has no such limit. "Forever" can replace
-        // those at once, since it keeps more.
+        // A directory remembers only a few changes per day, whereas S3 has no such limit. Setting "forever"
+        // clears them immediately, because it retains more.
         if own.before.iter().filter(is_waiting).count() >= FORMER_KEPT_MAX {
             let at_once = LifetimeChange::new().at_once(true);
             let forever = words.iter().fold(at_once, |change, &(word, _)| change.set(word, Duration::MAX));

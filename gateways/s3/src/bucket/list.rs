@@ -15,7 +15,7 @@ use super::modified::dated;
 use super::{Bucket, shown};
 use crate::error::{InS3 as _, if_found};
 
-/// Attributes of files that were moved here from other shards, asked for at once.
+/// Maximum number of concurrent attribute requests for files that were moved here from other shards.
 pub(super) const STATS_IN_FLIGHT: usize = 32;
 
 pub(super) fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata> {
@@ -26,11 +26,11 @@ pub(super) fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata>
     }
 }
 
-/// Since when the directories that a list has met have their paths.
+/// For each directory that a listing has visited, the time since which it has had its path.
 pub(super) type NamedAt = Mutex<BTreeMap<InodeId, Time>>;
 
 impl Bucket {
-    /// One page, and whether there is more.
+    /// Returns one page, and whether there are more.
     pub async fn list(&self, query: Query) -> S3Result<(Vec<Item<Metadata>>, bool)> {
         let top = match key::split(&query.prefix) {
             Ok((names, _)) => self.directory(&names).await?,
@@ -76,13 +76,14 @@ impl Bucket {
         page
     }
 
-    /// A snapshot may have entries that were moved out of the caller's area before it became one. Such a file
-    /// is left out, and a directory is empty.
+    /// Returns whether an error is for an entry that has left the caller's area. A snapshot may have entries
+    /// that were moved out before the directory became an area. Such a file is omitted, and such a directory
+    /// appears empty.
     fn has_left(&self, error: &S3Error) -> bool {
         !self.at.is_unset() && *error.code() == S3ErrorCode::AccessDenied
     }
 
-    /// Only a list that `descends` needs the attributes of directories.
+    /// Reads one page of a directory. Only a listing that `descends` needs the attributes of directories.
     pub(super) async fn read(
         &self,
         read: &Read,
@@ -123,7 +124,8 @@ impl Bucket {
         let (earlier, listed) = tokio::join!(earlier, listing.next_page());
         let listed = if_found(listed)?.flatten();
         let has_more = listed.is_some() && !listing.has_ended();
-        // The next page has a listing of its own, which would not know that this one lacks collected names.
+        // Check now, because the next page uses a new listing, which would not know that this one lacks
+        // collected names.
         listing.check_whole().s3()?;
         let mut listed = listed.unwrap_or_default();
         // A page must not end between the two names of an object, which may move back to the first.

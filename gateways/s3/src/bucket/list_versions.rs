@@ -1,4 +1,4 @@
-//! One page of versions and delete markers. `version_pages` finds them, and this file says who may see them
+//! Builds one page of versions and delete markers. `version_pages` finds them, and this module checks access
 //! and describes them.
 
 use std::time::SystemTime;
@@ -22,7 +22,7 @@ pub struct ListedVersion {
     pub id: VersionId,
     pub is_latest: bool,
     pub modified: SystemTime,
-    /// `None`: it is a delete marker.
+    /// The object, or `None` for a delete marker.
     pub object: Option<Object>,
 }
 
@@ -42,8 +42,8 @@ impl ListedVersion {
 type VersionPage = (Vec<Item<ListedVersion>>, Option<Marker>);
 
 impl Bucket {
-    /// `query.after` is the key marker. An unsigned request without the right to history is refused where it
-    /// meets versioning (S3-8).
+    /// Lists one page of versions. `query.after` is the key marker. An unsigned request without the right to
+    /// read history is refused when it reaches a versioned directory (S3-8).
     pub async fn list_versions(
         &self,
         callers: &Callers,
@@ -68,7 +68,7 @@ impl Bucket {
         Pages::new(self, self.key_place(&[]).await?, History::Shown).has_versions().await
     }
 
-    /// Each object of a past instant has the one version `null`.
+    /// Lists a past instant, at which each object has the single version `null`.
     async fn list_past(&self, query: Query) -> S3Result<VersionPage> {
         let (items, has_more) = self.list(query).await?;
         let last = items.last().filter(|_| has_more);
@@ -97,7 +97,8 @@ impl Bucket {
         Ok((items.into_iter().flatten().collect(), next))
     }
 
-    /// `None`: it was collected meanwhile, or is the hard link of a special file.
+    /// Describes a listed item. Returns `None` if it was collected in the meantime, or is the hard link of a
+    /// special file.
     async fn describe(&self, item: Item<Entry>) -> S3Result<Option<Item<ListedVersion>>> {
         let (key, version) = match item {
             Item::Prefix(prefix) => return Ok(Some(Item::Prefix(prefix))),

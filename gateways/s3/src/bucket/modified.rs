@@ -14,10 +14,11 @@ use super::{Bucket, Found, Object, seconds};
 use crate::error::if_found;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Only the first of the versions that have ended since a second began can be older than that second.
+/// Number of old versions to read. Among the versions that ended since a given second began, only the first
+/// can be older than that second.
 const VERSIONS_READ: u32 = 2;
 
-/// For S3, a file was created when the names of its key began to lead to it.
+/// Adjusts a file's creation time for S3, which dates a file from when its key began to refer to it.
 pub(super) fn dated(mut found: Metadata, named_at: Time) -> Metadata {
     if found.is_file() {
         found.created_at = found.created_at.max(named_at);
@@ -25,7 +26,7 @@ pub(super) fn dated(mut found: Metadata, named_at: Time) -> Metadata {
     found
 }
 
-/// A version keeps its time, whatever happens to its file later.
+/// Fixes a version's times at `since`, so that later changes to its file do not affect them.
 pub(super) fn of_version(file: Metadata, since: Time) -> Metadata {
     Metadata { created_at: since, changed_at: since, ..file }
 }
@@ -49,8 +50,8 @@ impl Object {
 }
 
 impl Bucket {
-    /// Whether a client that knows the object by `date` may have other contents, because dates in HTTP have
-    /// whole seconds. History answers this, so versions that were collected do not count.
+    /// Returns whether a client that knows the object by `date` may have other contents, because HTTP dates
+    /// have whole seconds. The answer comes from history, so collected versions are not considered.
     pub async fn is_ambiguous(&self, key: &str, found: &Found, date: i64) -> S3Result<bool> {
         let Some(name) = found.name.as_ref().filter(|_| date == seconds(found.object.modified())) else {
             return Ok(false);

@@ -1,8 +1,8 @@
-//! Finds the directories that are no common prefixes, because no key is below them: a mount has emptied them,
-//! or they have only links.
+//! Finds the directories that are not common prefixes because there is no key below them. A mount may have
+//! emptied them, or they may contain only links.
 //!
-//! The stored totals clear most directories with one request to each of their shards. Only those without
-//! files are searched.
+//! For most directories the stored totals settle the question, with one request to each of their shards. Only
+//! directories without files are searched.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{Bucket, shown};
 use crate::error::InS3 as _;
 
-/// A list must not fail for a shard that has none of its names. This long after its start, it shows the
-/// directories that are in doubt.
+/// After this time, a listing shows the directories that are still undecided. A listing must not fail because
+/// of a shard that holds none of its names.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const SEARCHES_IN_FLIGHT: usize = 32;
-/// A directory is listed if this many entries below it do not decide.
+/// A directory is listed if it is still undecided after this many entries below it.
 const ENTRIES_MAX: usize = 4096;
 const PAGE_ENTRIES: u32 = 64;
 
 impl Bucket {
-    /// Those of these directories that surely have neither a key nor a setting in their trees. Snapshots have
-    /// no totals, and show all.
+    /// Returns the given directories that are known to have neither a key nor a setting in their trees.
+    /// Snapshots have no totals, so they show all directories.
     pub(super) async fn without_keys(
         &self,
         directories: Vec<InodeId>,

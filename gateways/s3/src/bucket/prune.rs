@@ -1,5 +1,5 @@
-//! A directory goes with its last object, whichever door has made it. It stays if it was put as a key, or if
-//! settings or permissions would end with it.
+//! Removes a directory together with its last object, whichever interface created it. The directory stays if
+//! it was put as a key, or if settings or permissions would be lost with it.
 
 use std::time::Duration;
 
@@ -20,12 +20,13 @@ use crate::error::{InS3 as _, if_found, is_race};
 /// If the registry is silent for this long, an empty directory stays, and the deletion succeeds (WI-10).
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which empty directories go.
+/// Which empty directories are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prune {
-    /// The request has deleted nothing, so an empty directory of a mount was an object before, and stays.
+    /// Only implied directories. The request deleted nothing, so an empty directory from a mount was already
+    /// an object, and stays.
     Implied,
-    /// The request has emptied them.
+    /// Directories that the request has emptied.
     Emptied,
 }
 
@@ -39,14 +40,14 @@ enum Removal {
 }
 
 impl Bucket {
-    /// Ends the object that a directory is, also if the directory stays.
+    /// Deletes the object that a directory represents, even if the directory itself stays.
     pub async fn delete_directory(&self, names: &[Bytes]) -> S3Result<()> {
         let Some(Reached { directory, metadata: Some(metadata), .. }) = self.directory(names).await? else {
             return Ok(());
         };
         let is_empty = self.is_empty(&directory).await?;
-        // Under versioning it becomes implied first, so that `revive` can bring it back with the versions in
-        // it.
+        // Under versioning, mark the directory as implied first, so that `revive` can restore it with the
+        // versions in it.
         let goes_as_it_is = is_empty && self.versioned(&directory).is_none();
         if goes_as_it_is && self.remove(names, directory.inode()).await? == Removal::Done {
             self.prune(&names[..names.len() - 1], Prune::Emptied).await;
@@ -61,8 +62,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// As [`Bucket::prune`], after a deletion in this directory. Mostly one request shows that there is
-    /// nothing to do.
+    /// Works like [`Bucket::prune`], after a deletion in this directory. Usually a single request shows that
+    /// there is nothing to do.
     pub async fn prune_from(&self, directory: &Directory, names: &[Bytes], which: Prune) {
         if !names.is_empty() && self.is_empty(directory).await.unwrap_or(false) {
             self.prune(names, which).await;
@@ -96,7 +97,7 @@ impl Bucket {
             Removal::Kept if !is_implied => return self.mark_implied(&directory).await.map(|()| false),
             Removal::Kept | Removal::Overtaken => return Ok(false),
         }
-        // A removal has no conditions, so the directory may have become an object after the look at it.
+        // A removal is unconditional, so the directory may have become an object after it was checked.
         let removed = if_found(self.caller.client.stat_inode(directory.inode()).await)?;
         if let Some(Shown::Always(object)) = removed.map(shown) {
             return self.put_directory(names, object.stored_xattrs()).await.map(|()| false);
@@ -104,13 +105,13 @@ impl Bucket {
         Ok(true)
     }
 
-    /// From now on the directory is no object, even while it is empty.
+    /// Marks the directory as implied, so that it is not an object even while it is empty.
     pub(super) async fn mark_implied(&self, directory: &Directory) -> S3Result<()> {
         let changes = AttributeChanges { set_xattrs: implied(), ..AttributeChanges::default() };
         if_found(self.caller.client.set_attributes_inode(directory.inode(), changes).await).map(drop)
     }
 
-    /// True also if the registry does not answer.
+    /// Returns whether the directory has settings. Also returns true if the registry does not reply.
     pub(super) async fn may_have_settings(&self, directory: InodeId) -> S3Result<bool> {
         self.may_have_settings_but(directory, None).await
     }
@@ -132,7 +133,8 @@ impl Bucket {
         permissions::would_be_lost(&directory.permissions(), &parent, &again)
     }
 
-    /// Removes an empty directory. An object that has stepped aside for it gets the name back.
+    /// Removes an empty directory. An object that moved to its second name because of the directory gets its
+    /// first name back.
     async fn remove(&self, names: &[Bytes], meant: InodeId) -> S3Result<Removal> {
         let Some((name, above)) = names.split_last() else { return Ok(Removal::Kept) };
         if self.may_have_settings(meant).await? {

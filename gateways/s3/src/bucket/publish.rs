@@ -17,17 +17,17 @@ use crate::error::{InS3 as _, failed, is_race};
 /// Where a new object goes.
 #[derive(Debug)]
 pub struct Place {
-    /// The last directory on its way that exists. The missing ones will inherit its policies.
+    /// The deepest existing directory on the object's path. The missing ones will inherit its policies.
     pub directory: Directory,
     pub is_complete: bool,
     name: Bytes,
     replace: Replace,
-    /// What the name must lead to; null: anything.
+    /// The inode that the name must refer to, or null for any.
     expected: InodeId,
     /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must
     /// be looked up.
     inherits_from: Option<Metadata>,
-    /// Only its owner may read the new file.
+    /// Whether only the owner may read the new file.
     pub is_private: bool,
 }
 
@@ -41,7 +41,8 @@ pub struct Written {
 }
 
 impl Bucket {
-    /// Checks the conditions as they are now. Missing directories are made only if `makes`.
+    /// Finds where a new object goes, and checks the conditions against the current state. Missing
+    /// directories are created only if `makes` is set.
     pub async fn place(&self, key: &Key, conditions: &Conditions<'_>, makes: bool) -> S3Result<Place> {
         let Some(name) = key.file.clone() else {
             return Err(s3_error!(
@@ -94,8 +95,8 @@ impl Bucket {
         })
     }
 
-    /// Whether a copy would have readers that its source lacks. It has none if it inherits the same group and
-    /// ACL, and no wider mode.
+    /// Returns whether a copy would have readers that its source lacks. This is false if the copy inherits
+    /// the same group and ACL, and no wider mode.
     pub fn would_widen(&self, place: &Place, source: &Metadata) -> bool {
         if source.mode & 0o004 != 0 {
             return false;
@@ -118,7 +119,8 @@ impl Bucket {
         Ok(writer)
     }
 
-    /// Publishes a file that was `written` for this place. If either fails, no directory stays for it.
+    /// Publishes a file that was `written` for this place. If writing or publishing fails, the directories
+    /// created for it are removed.
     pub async fn publish(
         &self,
         key: &Key,
@@ -138,11 +140,11 @@ impl Bucket {
         Ok(Written { directory: place.directory, name: place.name, file: published.inode, id })
     }
 
-    /// Returns the id of a new version, and drops the version `null` if it replaces that. The object is
-    /// published, whatever happens here.
+    /// Returns the id of a new version, and drops the version `null` if the new one replaces it. The object
+    /// is already published, so failures here are ignored.
     async fn settle_version(&self, key: &Key, place: &Place, published: &Published) -> VersionId {
-        // Versioning may have been suspended or resumed while the body came, and the id of a file with hard
-        // links is that of its link.
+        // Look the object up, because versioning may have been suspended or resumed during the upload, and a
+        // file with hard links has its link's id.
         let id = match self.find(key, false).await {
             Ok(Some(found)) if found.object.metadata.inode == published.inode => found.id(),
             found => {
@@ -164,22 +166,22 @@ impl Bucket {
         mut place: Place,
         writer: &mut FileWriter,
     ) -> S3Result<(Place, Published)> {
-        // While the body came, the key may have got an object under its other name, which the shard would not
-        // see.
+        // During the upload, the key may have gained an object under its other name, which the shard would
+        // not notice.
         place.is_complete &= place.replace != Replace::Refuse;
         for _ in 0..TRIES_MAX {
             if !place.is_complete {
                 place = Box::pin(self.place(key, conditions, true)).await?;
-                // Its directory went with its last object, and the new one is on another shard. SDKs send the
-                // request again.
+                // The move fails if the directory was removed with its last object and the new one is on
+                // another shard. SDKs then retry the request.
                 if !writer.move_to(&place.directory, &place.name).s3()? {
                     break;
                 }
             }
             match writer.publish_as(place.replace, place.expected).await {
                 Ok(published) => {
-                    // The directory with the first name may be gone. The object is published, whatever
-                    // happens here.
+                    // The directory with the first name may be gone by now. The object is already published,
+                    // so failures here are ignored.
                     if let Some(first) = key.file.as_ref().filter(|first| **first != place.name) {
                         let _ = second_name::settle(&place.directory, first).await;
                     }

@@ -1,5 +1,5 @@
-//! Under versioning, a prefix that returns gets its removed directory back, so that the versions of its keys
-//! stay in one place.
+//! Under versioning, restores the removed directory of a prefix that is used again, so that the versions of
+//! its keys stay in one place.
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, Death, Directory, Metadata, Policies};
@@ -11,7 +11,7 @@ use super::directories::implied;
 use super::{Bucket, shown};
 use crate::error::InS3 as _;
 
-/// `None` if the cluster has refused, for whatever reason: a new directory will do, too.
+/// Maps any refusal by the cluster to `None`, because a new directory works as a fallback.
 fn unless_refused<T>(result: eggs_client::Result<T>) -> S3Result<Option<T>> {
     match result {
         Err(error) if error.refusal().is_some() => Ok(None),
@@ -24,8 +24,9 @@ fn default_acl(directory: &Metadata) -> Option<Bytes> {
 }
 
 impl Bucket {
-    /// Undeletes a directory of this name: the one on the `way` to a version that should come back, or else
-    /// the last one if that was implied. `None`: the caller should make a new one.
+    /// Undeletes a directory with this name: the one on the `way` to a version being restored, or else the
+    /// most recently removed one if it was implied. Returns `None` if the caller should create a new
+    /// directory.
     pub(super) async fn revive(
         &self,
         parent: &Directory,
@@ -44,7 +45,7 @@ impl Bucket {
         if needed.is_none() && !matches!(was, Shown::Never) {
             return Ok(None);
         }
-        // The ACLs of the parent may have changed since, and an upload inherits those of today.
+        // The parent's ACLs may have changed since, and an upload inherits the current ones.
         let passed_on = default_acl(&client.stat_inode(parent.inode()).await.s3()?);
         let is_outdated = matches!(was, Shown::Never) && default_acl(&metadata) != passed_on;
         let has_own_acl = passed_on.is_none() && metadata.xattrs.iter().any(|(name, _)| name == acl::ACCESS);
@@ -60,7 +61,7 @@ impl Bucket {
             return Ok(None);
         }
         let Some(directory) = unless_refused(parent.below(death.target).await)? else { return Ok(None) };
-        // The object that it was stays deleted.
+        // If the directory was an object, that object stays deleted.
         match was {
             Shown::Always(object) => self.replace_xattrs(&object, implied()).await?,
             Shown::WhileEmpty(_) => self.mark_implied(&directory).await?,
@@ -81,8 +82,8 @@ impl Bucket {
         Ok(Some((directory, metadata)))
     }
 
-    /// Gives a new directory the permissions of the removed one that it stands for, so that a version which
-    /// comes back stays protected.
+    /// Gives a new directory the permissions of the removed one that it replaces, so that a restored version
+    /// stays protected.
     pub(super) async fn protect_as(&self, made: &Directory, removed: &Death) -> S3Result<()> {
         let client = &self.caller.client;
         let was = client.stat_inode(removed.target).await.s3()?;

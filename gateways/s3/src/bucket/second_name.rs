@@ -1,5 +1,5 @@
-//! The object `a` has a second name while a directory has the name `a`. It moves there and back in one step
-//! each, so only a listing, which reads both names at once, can say that it does not exist.
+//! The object `a` uses a second name while a directory is named `a`. Each move between the names is atomic,
+//! so only a listing, which reads both names together, can prove that the object does not exist.
 
 use bytes::Bytes;
 use eggs_client::{Directory, InodeId, ListOptions, Reached, Replace};
@@ -10,10 +10,10 @@ use s3s::{S3Error, S3Result, s3_error};
 use super::Bucket;
 use crate::error::{if_found, unless_race};
 
-/// Only names that no key leads to can be between the two.
+/// Number of entries read to cover both names. Only names that no key maps to can sort between the two.
 const ENTRIES_READ: u32 = 4;
 
-/// What a name leads to.
+/// The kind of entry that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     Nothing,
@@ -28,14 +28,14 @@ pub(super) enum Target {
 pub(super) struct Destination {
     pub name: Bytes,
     pub reached: Reached,
-    /// The old version, if it has the second name. The write must fail if it has moved back, since it would
-    /// hide the new one.
+    /// The old version, if it has the second name. The write must fail if that version has moved back,
+    /// because it would hide the new one.
     pub moving: Option<InodeId>,
 }
 
 impl Bucket {
-    /// A new version goes where the old one is, and a new object takes the first name unless a directory has
-    /// it.
+    /// Chooses the name for a write. A new version goes where the old one is, and a new object takes the
+    /// first name unless a directory has it.
     pub(super) async fn destination(&self, directories: &[Bytes], name: Bytes) -> S3Result<Destination> {
         let reach = async |name: Bytes| self.reach(&[directories, &[name]].concat(), false).await;
         let beside = key::beside(&name);
@@ -62,7 +62,7 @@ impl Bucket {
     }
 }
 
-/// What both names of a key led to at one instant.
+/// Returns what both names of a key referred to at a single instant.
 pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(Target, Target)> {
     let mut listing =
         directory.list(ListOptions { prefix: name.clone(), page: ENTRIES_READ, ..Default::default() });
@@ -78,7 +78,8 @@ pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(Ta
     Ok((target(name), key::beside(name).as_ref().map_or(Target::Nothing, target)))
 }
 
-/// Refuses a key whose name, or a name on whose way, belongs to an entry that must stay as it is (S3-7).
+/// Returns the error for a key whose name, or a name along whose path, belongs to an entry that must not be
+/// changed (S3-7).
 pub(super) fn in_the_way() -> S3Error {
     s3_error!(InvalidArgument, "a link or another file is in the way of this key")
 }
@@ -103,15 +104,16 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
         }
         _ => return Err(in_the_way()),
     }
-    // A move has no conditions: another client may have made the directory, and deleted the file.
+    // A move is unconditional, and another client may have deleted the file and created the directory. Undo
+    // the move in that case.
     if rename(directory, name, &beside).await? && targets(directory, name).await?.1 == Target::Directory {
         rename(directory, &beside, name).await?;
     }
     Ok(())
 }
 
-/// Gives an object its first name back if that is free. If a newer object has it, the older one is deleted,
-/// or it would show again later.
+/// Gives an object its first name back if that name is free. If a newer object has the name, the older one is
+/// deleted, so that it cannot reappear later.
 pub async fn settle(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let Some(beside) = key::beside(name) else { return Ok(()) };
     match targets(directory, name).await? {

@@ -1,5 +1,5 @@
-//! Reads what the core's [`VersionLister`] asks for. To the core, all directories of one path are one
-//! directory, with a number of its own.
+//! Performs the reads that the core's [`VersionLister`] requests. The core sees all directories that have had
+//! one path as a single directory, identified by its own number.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,9 +23,11 @@ use super::prefixes::{SEARCHES_IN_FLIGHT, TIMEOUT};
 use super::{Bucket, parse_id, shown};
 use crate::error::{InS3 as _, if_found};
 
-/// Many entries are not versions, so even a short list reads this many of each map.
+/// Minimum number of entries to read from each map, even for a short listing, because many entries are not
+/// versions.
 const ENTRIES_MIN: usize = 128;
-/// Of each key with hard links. The lister asks for more when it gets there.
+/// Number of versions initially read for each key with hard links. The lister asks for more when it reaches
+/// the key.
 const FIRST_VERSIONS: usize = 8;
 
 /// Whether the caller may see the directories that have versioning.
@@ -46,7 +48,7 @@ type Key = Versions<Entry>;
 type Named = (Bytes, Node<Key>);
 type InDirectory = (Stay, pb::Entry);
 
-/// A name that leads or led to directories.
+/// A name that refers, or used to refer, to directories.
 #[derive(Debug, Clone)]
 struct Child {
     parent: Arc<KeyPlace>,
@@ -58,12 +60,12 @@ struct Child {
 pub(super) struct Pages<'a> {
     bucket: &'a Bucket,
     history: History,
-    /// What the prefix leads to, up to its last slash. Its number is 0.
+    /// The place that the prefix resolves to, up to its last slash. Its number is 0.
     top: Arc<KeyPlace>,
-    /// These have the numbers from 1.
+    /// The other directories, numbered from 1.
     children: Mutex<Vec<Child>>,
     pub named_at: NamedAt,
-    /// For the searches below common prefixes.
+    /// The deadline for the searches below common prefixes.
     deadline: Instant,
 }
 
@@ -84,7 +86,7 @@ fn with_marker((version, bookmark): (KeyVersion, Bookmark)) -> (Entry, String) {
     (Entry::Version(Box::new(version)), bookmark.to_string())
 }
 
-/// Takes all entries of a key.
+/// Builds the versions of a key from all of its entries.
 fn whole_key(place: &Place, entries: Vec<InDirectory>, now: Time) -> Key {
     let mut bookmark = Bookmark::default();
     let entries =
@@ -118,7 +120,7 @@ impl<'a> Pages<'a> {
         }
     }
 
-    /// `living` is the living directory of the top.
+    /// Lists one page. `living` is the living directory at the top.
     pub async fn list(
         &self,
         query: Query,
@@ -143,8 +145,8 @@ impl<'a> Pages<'a> {
         }
     }
 
-    /// Whether a directory with versioning has anything to list. It is boxed because a list with a delimiter
-    /// calls it.
+    /// Returns whether a versioned directory has anything to list. The future is boxed because a listing with
+    /// a delimiter calls it recursively.
     pub fn has_versions(&self) -> BoxFuture<'_, S3Result<bool>> {
         Box::pin(async move {
             let mut next = Some(Marker::default());
@@ -167,7 +169,7 @@ impl<'a> Pages<'a> {
         children.len() as u64
     }
 
-    /// `None` for the top.
+    /// Returns the directory with this number, or `None` for the top.
     fn child(&self, number: u64) -> Option<Child> {
         self.children.lock().get((number as usize).checked_sub(1)?).cloned()
     }
@@ -252,14 +254,14 @@ impl<'a> Pages<'a> {
         Ok(Page { entries, has_more, is_empty })
     }
 
-    /// The versions behind hard links are in their anchors, so such a key is read by itself.
+    /// Reads a key with hard links separately, because the versions behind hard links are in their anchors.
     async fn linked_key(&self, here: &KeyPlace, name: Bytes) -> S3Result<Named> {
         let versions = self.versions(here, &name, Bookmark::default(), FIRST_VERSIONS).await?;
         Ok((name, versions.into_node()))
     }
 
-    /// A page of each map. The living one is read before and after the others, since files move between them
-    /// in both directions.
+    /// Reads a page of each map. The living map is read before and after the others, because files move
+    /// between them in both directions.
     async fn maps(&self, place: &KeyPlace, read: &Read) -> S3Result<Vec<MapPage<InDirectory>>> {
         let client = &self.bucket.caller.client;
         let options = |limit: usize| ListOptions {
@@ -291,7 +293,7 @@ impl<'a> Pages<'a> {
         Ok(maps)
     }
 
-    /// The directories among all entries of a key.
+    /// Returns one node for the directories among all entries of a key, if there are any.
     fn directory_among(
         &self,
         here: &Arc<KeyPlace>,
@@ -323,7 +325,7 @@ impl<'a> Pages<'a> {
         Ok(Versions { read, rest: some.rest.map(|rest| rest.to_string()) })
     }
 
-    /// The first `depth` directories of the key lead to the top.
+    /// Reads further versions of the marker's key. The key's first `depth` directories lead to the top.
     async fn rest_of_key(&self, after: &Marker, depth: usize, limit: usize) -> S3Result<Key> {
         let Ok(key::Key { directories, file: Some(name) }) = key::Key::parse(&after.key) else {
             return Ok(Key::default());
@@ -363,8 +365,8 @@ impl<'a> Pages<'a> {
         stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT).try_collect().await
     }
 
-    /// Hides the directories that surely have neither a key nor a version in their trees. As in a list of
-    /// objects, those that are in doubt at the deadline are shown.
+    /// Hides the directories that are known to have neither a key nor a version in their trees. As in an
+    /// object listing, directories that are undecided at the deadline are shown.
     async fn hide_empty_prefixes(&self, page: &mut Page<Key>) {
         let mut children = Vec::new();
         for (index, (name, node)) in page.entries.iter().enumerate() {

@@ -19,7 +19,7 @@ use crate::error::{InS3 as _, if_found};
 pub const VERSION_ID: &str = "x-amz-version-id";
 const DELETE_MARKER: &str = "x-amz-delete-marker";
 
-/// What a key has, now or under a version id.
+/// The result of looking up a key, either currently or by version id.
 #[derive(Debug)]
 pub enum Version {
     Object(Box<Found>),
@@ -32,7 +32,8 @@ pub fn parse_id(text: &str) -> S3Result<VersionId> {
 }
 
 impl Found {
-    /// Whether the living entry alone says which version it is. The key has led to it since `named_at`.
+    /// Returns whether the living entry alone identifies the version. The key has referred to the entry since
+    /// `named_at`.
     pub(super) fn has_plain_version(&self, named_at: Time) -> bool {
         self.current
             .as_ref()
@@ -50,18 +51,18 @@ impl Found {
 }
 
 impl Bucket {
-    /// The bucket's own directory, with the policies that hold there.
+    /// Returns the bucket's own directory, with its effective policies.
     pub async fn top(&self) -> S3Result<Directory> {
         Ok(self.reach(&[], false).await?.directory)
     }
 
-    /// `None`: the objects of this directory have only the version `null`, as do all objects of a past
-    /// instant.
+    /// Returns the versioning state of a directory, or `None` if its objects have only the version `null`, as
+    /// all objects at a past instant do.
     pub fn versioned(&self, directory: &Directory) -> Option<Versioned> {
         directory.versioned().filter(|_| self.at.is_unset())
     }
 
-    /// The id of an object, for the headers of an answer. Without versioning there is no such header.
+    /// Returns an object's version id for the response headers. The header is omitted without versioning.
     pub fn shown_id(&self, found: &Found) -> Option<String> {
         self.versioned(&found.directory).map(|_| found.id().to_string())
     }
@@ -70,12 +71,13 @@ impl Bucket {
         self.caller.key.key.id == ANONYMOUS
     }
 
-    /// The same bucket, for the user as whom the caller reads old versions and markers (S3-8).
+    /// Returns this bucket as accessed by the user that the caller acts as to read old versions and markers
+    /// (S3-8).
     pub async fn for_history(&self, callers: &Callers) -> S3Result<Bucket> {
         Ok(Bucket { caller: callers.for_history(&self.caller).await?, ..self.clone() })
     }
 
-    /// The living and the removed directories that these names lead to.
+    /// Returns the living and the removed directories that these names lead to.
     pub(super) async fn key_place(&self, names: &[Bytes]) -> S3Result<KeyPlace> {
         let path = [std::slice::from_ref(&self.name), names].concat();
         let (top, place) = tokio::join!(self.top(), self.internal().key_place(&self.caller.root, &path));
@@ -104,8 +106,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Any writer can change or forge a stand-in, so its key gives the bytes and the metadata of the version
-    /// itself.
+    /// Replaces a stand-in with the bytes and metadata of the version itself, because any writer can change
+    /// or forge a stand-in.
     async fn show_original(&self, found: &mut Found, opens: bool) -> S3Result<()> {
         let Some(version) = &found.version else { return Ok(()) };
         let Some(reader) = if_found(self.caller.client.open_version(version).await)? else { return Ok(()) };
@@ -115,7 +117,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// The object that a key has, or its version `id`. A marker is refused as a missing object is.
+    /// Returns a key's current object, or its version `id`. A delete marker results in an error, like a
+    /// missing object.
     pub async fn version(
         &self,
         callers: &Callers,
@@ -135,8 +138,8 @@ impl Bucket {
         }
     }
 
-    /// The version `id`, or else the newest one. The current object, and a key without versioning, cost as
-    /// much as [`Bucket::find`].
+    /// Looks up the version `id`, or else the newest one. For the current object, and for a key without
+    /// versioning, this costs the same as [`Bucket::find`].
     pub async fn look_up(
         &self,
         callers: &Callers,
@@ -196,7 +199,7 @@ impl Bucket {
     }
 }
 
-/// The answer to a read that has not found an object. Its headers say whether a marker is the reason.
+/// Returns the error for a read that found no object. Its headers say whether a delete marker is the reason.
 fn refusal(id: Option<VersionId>, marker: Option<&KeyVersion>) -> S3Error {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));

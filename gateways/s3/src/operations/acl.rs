@@ -7,7 +7,7 @@ use super::Call;
 use crate::public::{self, Public};
 
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
-/// The other ACLs that S3 has names for.
+/// The remaining canned ACLs of S3.
 const OTHER_CANNED: [&str; 6] = [
     "authenticated-read",
     "aws-exec-read",

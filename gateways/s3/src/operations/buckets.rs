@@ -17,9 +17,9 @@ use super::{Call, FIRST_REGION, lock, page_size, uploads, versioning};
 use crate::bucket::shown;
 use crate::error::{InS3 as _, if_found};
 
-/// Buckets in a page, as in S3.
+/// Maximum number of buckets in a page, as in S3.
 const BUCKETS_MAX: usize = 10_000;
-/// Mostly the first entry shows that a bucket is not empty.
+/// A small page size, because the first entry usually shows that a bucket is not empty.
 const LEFTOVERS_PAGE: u32 = 16;
 
 pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBucketsOutput> {
@@ -60,7 +60,8 @@ pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBuck
     })
 }
 
-/// For a caller who may not list its root, as with hosts of 0.3.0: the buckets in which it has grants.
+/// Returns the buckets in which the caller has grants. This is for a caller who may not list its root, as
+/// with hosts that run 0.3.0.
 async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
     let key = &call.caller.key;
     let mut found = BTreeMap::new();
@@ -94,7 +95,7 @@ pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<Creat
     match directory {
         Ok(directory) if has_lock => lock::enable_in_new(call, name, directory.inode()).await.map(|()| made),
         Ok(_) => Ok(made),
-        // Programs make sure that a bucket exists by creating it, also those that may only write in it.
+        // Programs ensure that a bucket exists by creating it, even if they are only allowed to write in it.
         Err(_) if bucket.reach(&[], false).await.is_ok() => match &*call.region {
             FIRST_REGION if has_lock => lock::check_existing(&bucket).await.map(|()| made),
             FIRST_REGION => Ok(made),
@@ -129,7 +130,7 @@ fn not_empty() -> S3Error {
     )
 }
 
-/// Refuses to leave a setting without its directory.
+/// Fails if removing the directory would orphan a setting.
 async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Result<()> {
     let mut settings = call.caller.client.settings_of(directory.inode()).await.s3()?;
     let has_policies = settings.contains(&Setting::Quota) || settings.contains(&Setting::Policies);
@@ -149,10 +150,11 @@ async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Resul
     ))
 }
 
-/// The servers check this, too, but only when the directories below are already removed.
+/// Checks that the caller may remove the directory's policies. The servers check this too, but only after the
+/// directories below have been removed.
 async fn check_may_end_policies(call: &Call, directory: &Directory) -> S3Result<()> {
     let own = call.caller.client.stat_inode(directory.inode()).await.s3()?.policies.unwrap_or_default();
-    // A bucket that has grants is never removed, so only those above it count.
+    // A bucket that has grants is never removed, so only grants on its ancestors count.
     let above = call.caller.with_those_above(call.caller.root.inode()).await.s3()?;
     let role_in = |directories: &[u64]| {
         let mut of_admin = call.caller.key.grants.iter().filter(|grant| grant.role == UserRole::Admin);
@@ -175,8 +177,8 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
     }
 }
 
-/// Removes the directories that are no objects, and the uploads. A bucket that has anything else, or that the
-/// caller may not remove, is left as it is.
+/// Removes the uploads, and the directories that are not objects. The bucket is left unchanged if it contains
+/// anything else, or if the caller may not remove it.
 async fn clear(call: &Call, bucket: &crate::bucket::Bucket) -> S3Result<()> {
     let leftovers = leftovers(call, bucket.top().await?).await?;
     if bucket.has_versions().await? {
@@ -196,11 +198,11 @@ async fn clear(call: &Call, bucket: &crate::bucket::Bucket) -> S3Result<()> {
     Ok(())
 }
 
-/// The directories of a bucket without objects, each as its parent and its name, children first.
+/// Returns the directories of a bucket that has no objects, each as its parent and its name, children first.
 async fn leftovers(call: &Call, top: Directory) -> S3Result<Vec<(Directory, Bytes)>> {
     let options = || ListOptions { attributes: true, page: LEFTOVERS_PAGE, ..Default::default() };
     let mut found = Vec::new();
-    // From the top down to the directory that is being searched.
+    // The stack of directories from the top down to the one being searched.
     let mut path = vec![(top.list(options()), top)];
     while let Some((listing, directory)) = path.last_mut() {
         let Some(entry) = listing.next().await.s3()? else {

@@ -1,7 +1,7 @@
-//! Ends a multipart upload with its object, which borrows the bytes of the parts (S3-6).
+//! Completes a multipart upload by creating its object, which shares the bytes of the parts (S3-6).
 //!
-//! The object is published before the upload is removed, and names it. So a repetition on any gateway finds
-//! what the first try has done.
+//! The object is published before the upload is removed, and records the upload's id. A retry on any gateway
+//! can therefore find the result of the first attempt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,10 +20,10 @@ use crate::bucket::{Bucket, Found, Object};
 use crate::error::{InS3 as _, if_found};
 use crate::sums::{self, Claims, with_sum};
 
-/// The most files that a writer borrows from. More parts are joined in groups first.
+/// Maximum number of files whose bytes one writer shares. More parts are first joined in groups.
 const GROUP_MAX: usize = LENDERS_MAX / 2;
-/// If more than this must be copied, the answer begins at once and keeps the connection alive. Its errors are
-/// then in its body.
+/// If more than this must be copied, the response starts immediately and keeps the connection alive. Errors
+/// are then reported in its body.
 const SILENT_COPY_BYTES_MAX: u64 = 256 << 20;
 
 type Ranges = Vec<(FileReader, Range<u64>)>;
@@ -34,7 +34,7 @@ pub async fn complete(
 ) -> S3Result<CompleteMultipartUploadOutput> {
     let answer = Box::pin(complete_once(call, &input)).await;
     let Err(error) = answer else { return answer };
-    // The same request may have been sent twice, and the other one has ended the upload.
+    // The client may have sent this request twice, and the other copy may have completed the upload.
     let bucket = call.bucket(&input.bucket).await?;
     let key = Key::parse(&input.key).s3()?;
     let found = bucket.find(&key, false).await.ok().flatten();
@@ -44,7 +44,8 @@ pub async fn complete(
     repeat(call, &input, upload.as_ref(), &done).await
 }
 
-/// Answers for an object that is published already. While its upload exists, it may still lack its lock.
+/// Builds the response for an object that is already published. While its upload exists, the object may still
+/// lack its lock.
 async fn repeat(
     call: &Call,
     input: &CompleteMultipartUploadInput,
@@ -88,7 +89,8 @@ async fn complete_once(
     let place = bucket.place(&key, &call.conditions(""), false).await?;
     let largest = ranges.iter().map(|(reader, _)| reader).max_by_key(|reader| reader.size());
     let borrows = copy::borrows(&place.directory, largest).await?;
-    // A request that waited for memory while it held some could wait for itself.
+    // Release the XML's memory first, because a request that waits for memory while holding some could
+    // deadlock.
     call.for_xml.take_if(|_| !borrows);
     let (reserved, span_limit) = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
     let is_quick = borrows || record.of.0 <= SILENT_COPY_BYTES_MAX;
@@ -151,7 +153,7 @@ fn invalid(number: i32) -> S3Error {
     s3_error!(InvalidPart, "part {number} does not exist, or has another ETag or checksum")
 }
 
-/// The parts that the request lists.
+/// Returns the parts that the request lists.
 async fn chosen(upload: &Upload, listed: &[CompletedPart]) -> S3Result<Vec<Object>> {
     let numbers = listed.iter().map(|part| part.part_number.unwrap_or(0)).collect::<Vec<_>>();
     parts::check_order(&numbers).s3()?;
@@ -181,7 +183,7 @@ fn value_of(part: &Object, algorithm: Algorithm) -> Option<String> {
     [part.sum(), sums::of_file(part.record.of.1)].into_iter().find(|sum| sum.0 == algorithm).map(|sum| sum.1)
 }
 
-/// The record of the object, if that has the size and checksum that the request claims.
+/// Builds the object's record, and checks the size and checksum that the request claims.
 fn describe(
     call: &Call,
     input: &CompleteMultipartUploadInput,
@@ -239,8 +241,8 @@ fn describe(
     Ok(record)
 }
 
-/// Opens the files that have the bytes. A copied part gives way to its source, so that a copy in many parts
-/// is one piece again.
+/// Opens the files that hold the bytes. A copied part is replaced by its source, so that a copy in many parts
+/// becomes one piece again.
 async fn open(call: &Call, parts: &[Object]) -> S3Result<Ranges> {
     let mut readers = BTreeMap::new();
     let sources = parts.iter().filter_map(|part| part.record.source).map(|(file, _)| InodeId(file));
@@ -262,7 +264,7 @@ async fn open(call: &Call, parts: &[Object]) -> S3Result<Ranges> {
         .collect()
 }
 
-/// Leaves out the files that are gone, or that the caller may not read.
+/// Opens files into `readers`, skipping files that are gone or that the caller may not read.
 async fn open_all(
     call: &Call,
     mut files: Vec<InodeId>,
@@ -286,7 +288,7 @@ async fn compose(
     ranges: &[(FileReader, Range<u64>)],
 ) -> S3Result<FileWriter> {
     writer.joins_files_in(&upload.directory);
-    // Parts are long enough to be read where they are.
+    // Never copy, because parts are large enough to be read in place.
     writer.borrow_within(PieceLimits { copy_bytes_max: 0, ..PieceLimits::default() });
     for (reader, range) in ranges {
         writer.write_range(reader, range.clone(), &mut drop).await.s3()?;
@@ -294,7 +296,7 @@ async fn compose(
     Ok(writer)
 }
 
-/// Joins many ranges into a few files, which go with the upload.
+/// Joins many ranges into a few files, which are removed with the upload.
 async fn grouped(bucket: &Bucket, upload: &Upload, ranges: Ranges) -> S3Result<Ranges> {
     if ranges.len() <= GROUP_MAX {
         return Ok(ranges);

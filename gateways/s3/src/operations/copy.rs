@@ -1,4 +1,4 @@
-//! Copies of objects and of their ranges. They borrow the bytes of their source wherever the cluster allows
+//! Copies of objects and of their ranges. A copy shares the bytes of its source wherever the cluster allows
 //! it.
 
 use std::ops::Range;
@@ -19,14 +19,14 @@ use crate::bucket::{Bucket, Found, Object, Written, seconds};
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, Sums, with_sum};
 
-/// What a writer reads at once when it copies, with the rest of its cells.
+/// The amount that a copying writer reads at a time, including the rest of the affected cells.
 const READ_BYTES: u64 = 16 << 20;
 
 fn source_bucket<'a>(call: &'a Call, named: &'a str) -> &'a str {
     call.source_bucket.as_deref().unwrap_or(named)
 }
 
-/// The source and its version id, if the conditions about it hold.
+/// Returns the source and its version id, if the conditions on the source hold.
 async fn source(call: &Call, source: &CopySource) -> S3Result<(Found, Option<String>)> {
     let CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(s3_error!(NotImplemented, "access points are not supported"));
@@ -56,8 +56,8 @@ pub(super) async fn borrows(directory: &Directory, source: Option<&FileReader>) 
     directory.would_share(source).await.s3()
 }
 
-/// Reserves the memory for a file in `directory` that is made of `length` bytes of others. Also returns how
-/// long its spans may be.
+/// Reserves the memory for a file in `directory` that is built from `length` bytes of other files. Also
+/// returns its maximum span length.
 pub(super) async fn reserve(
     call: &Call,
     directory: &Directory,
@@ -70,7 +70,7 @@ pub(super) async fn reserve(
     call.budget.for_writer(directory, length, length.min(READ_BYTES)).await.s3()
 }
 
-/// Reads a range for a checksum that the cluster does not keep.
+/// Reads a range to compute a checksum that the cluster does not store.
 pub(super) async fn read_sums(
     call: &Call,
     source: Option<&FileReader>,
@@ -97,7 +97,8 @@ fn replaces(call: &Call, directive: &str) -> S3Result<bool> {
     }
 }
 
-/// The record and all attributes of a copy: those of its source, unless the request replaces them.
+/// Returns the record and all attributes of a copy. They come from its source, unless the request replaces
+/// them.
 async fn properties(
     call: &Call,
     object: &Object,
@@ -153,7 +154,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
         lock::refuse_for_directory(call)?;
     }
     if is_itself && !makes_version {
-        // Without versioning, this refuses every lock.
+        // This rejects any requested lock, because there is no versioning here.
         lock::asked(call, &directory)?;
         conditions.allow_write(Some(&record.etag)).s3()?;
         bucket.replace_xattrs(&object.metadata, xattrs).await?;
@@ -199,7 +200,7 @@ async fn write(
     let written = async {
         asked = lock::asked(call, &place.directory)?;
         let borrows = borrows(&place.directory, source).await?;
-        // It would be silent for so long that SDKs send it again.
+        // The copy would take so long without a response that SDKs would resend the request.
         if !borrows && size > put::BODY_BYTES_MAX {
             return Err(s3_error!(
                 InvalidRequest,
@@ -238,7 +239,7 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     let (_reserved, span_limit) = reserve(call, &upload.directory, borrows, range.end - range.start).await?;
     let mut writer = room::begin_part(&bucket, &upload, &name, range.end - range.start).await?;
     writer.limit_spans(span_limit);
-    // A part does not last, so it may keep a source of any size.
+    // A part is short-lived, so it may keep a source of any size alive.
     writer.borrow_within(PieceLimits {
         keeps_factor: u64::MAX,
         keeps_slack_bytes: u64::MAX,
@@ -249,7 +250,7 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     }
     let of = writer.sum().await.s3()?;
     sum = sum.or(algorithm.map(|_| sums::of_file(of.1)));
-    // No byte was read, so its ETag is the MD5 of the source's inode and range.
+    // No bytes were read, so the part's ETag is the MD5 of the source's inode and range.
     let mut origin = Hasher::new(None);
     origin.update(format!("{} {range:?}", object.metadata.inode).as_bytes());
     let source = borrows.then_some((object.metadata.inode.0, range.start));

@@ -1,4 +1,4 @@
-//! The rules of CORS of a bucket, which are one extended attribute of its directory.
+//! A bucket's CORS rules, which are stored in one extended attribute of its directory.
 
 use eggs_client::{AttributeChanges, InodeId, Refusal};
 use eggs_s3_core::cors::{self, RULES, Rule};

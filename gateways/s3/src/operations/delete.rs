@@ -1,5 +1,6 @@
-//! Deletes objects, with one write for all those of a directory. They stay in the past for as long as the
-//! policy `keep` says. Under versioning, a key gets a marker, or loses the version that the request names.
+//! Deletes objects, with one write for all the objects in a directory. Deleted objects stay in history for as
+//! long as the `keep` policy says. Under versioning, a key gets a delete marker, or loses the version that
+//! the request names.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::bucket::{Bucket, Deleted, Found, Object, Prune, TRIES_MAX, Version, p
 use crate::callers::Callers;
 use crate::error::{unless_race, with_code};
 
-/// Directories or keys in which one request deletes at the same time.
+/// Maximum number of directories or keys in which one request deletes concurrently.
 const IN_FLIGHT: usize = 16;
 
 /// Results, each with the position of its object in the request.
@@ -28,7 +29,7 @@ type Numbered = Vec<(usize, S3Result<Deleted>)>;
 struct Batched {
     number: usize,
     name: Bytes,
-    /// Unset or `null`. Without versioning, both mean the object.
+    /// The version id, either unset or `null`. Without versioning, both refer to the object.
     id: Option<VersionId>,
 }
 
@@ -110,8 +111,9 @@ async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -
     results.into_iter().collect()
 }
 
-/// Programs name versions as they were listed, newest first. Going backwards keeps each from becoming the
-/// object for a moment. An implied marker goes first, because its id ends with the version below it.
+/// Deletes the requested versions of one key. Programs name versions in listing order, newest first, so they
+/// are deleted in reverse to keep each from briefly becoming the object. An implied marker goes first,
+/// because its id disappears with the version below it.
 async fn of_one_key(
     callers: &Callers,
     bucket: &Bucket,
@@ -144,7 +146,7 @@ fn has_conditions(object: &ObjectIdentifier) -> bool {
     object.e_tag.is_some() || object.size.is_some() || object.last_modified_time.is_some()
 }
 
-/// A marker has no ETag and no size, so it meets only the condition `*`.
+/// Checks the conditions of a deletion. A marker has no ETag and no size, so it meets only the condition `*`.
 fn check_conditions(meant: &ObjectIdentifier, version: &Version) -> S3Result<()> {
     let holds = match version {
         Version::Object(found) => is_meant(meant, &found.object),
@@ -171,7 +173,7 @@ fn is_meant(meant: &ObjectIdentifier, object: &Object) -> bool {
             .is_none_or(|time| second(time) == second(&object.modified().into()))
 }
 
-/// It is no error if the key does not exist.
+/// Deletes one object or version. A missing key is not an error.
 async fn delete(callers: &Callers, bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<Deleted> {
     let id = id_of(meant)?;
     let Ok(key) = Key::parse(&meant.key) else { return bucket.top().await.map(|_| Deleted::Plain) };
@@ -219,13 +221,13 @@ async fn by_id(
     bucket.delete_version(callers, key, id, Some(InodeId(checked.entry.target))).await
 }
 
-/// Deletes an object. `None`: the key has got another one since it was found.
+/// Deletes an object. Returns `None` if the key has had a different object since it was found.
 async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<Option<Deleted>> {
     let Found { object, directory, name, current, .. } = found;
     let Some(name) = name else {
         return bucket.delete_directory(&key.directories).await.map(|()| Some(Deleted::Plain));
     };
-    // An older object under the second name would show again.
+    // An older object under the second name would reappear otherwise.
     if Some(name) == key.file.as_ref() {
         second_name::settle(directory, name).await?;
     }
@@ -241,8 +243,8 @@ async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<O
     Ok(Some(Deleted::Plain))
 }
 
-/// Removes both names of each of these objects. Under versioning it adds markers, and leaves out the objects
-/// with an id.
+/// Removes both names of each of these objects. Under versioning it adds markers instead, and skips the
+/// objects that have an id.
 async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<Numbered> {
     let reached = bucket.reach(path, false).await?;
     if bucket.versioned(&reached.directory).is_some() {
@@ -257,7 +259,7 @@ async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<N
     if reached.depth < path.len() {
         return Ok(batch.iter().map(|file| (file.number, Ok(Deleted::Plain))).collect());
     }
-    // Where there is no second name, the first stands for it.
+    // If there is no second name, use the first name in its place.
     let both = batch
         .iter()
         .flat_map(|Batched { name, .. }| [key::beside(name).unwrap_or_else(|| name.clone()), name.clone()]);

@@ -29,8 +29,8 @@ pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOu
     Ok(GetObjectOutput { body, metadata, ..Default::default() })
 }
 
-/// Finds an object. If the request knows it only by a date that other contents have had too, it gets the
-/// whole object.
+/// Finds an object. If the request identifies it only by a date that other contents have also had, the whole
+/// object is returned.
 async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens: bool) -> S3Result<Found> {
     let bucket = call.bucket(bucket).await?;
     let found = call.object(&bucket, key, id, opens).await?;
@@ -38,7 +38,7 @@ async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens:
         lock::describe(call, version.state());
     }
     lifecycle::describe(call, &bucket, key, &found).await;
-    // Only the id `null` can name other contents later.
+    // Only the id `null` can later refer to other contents.
     let may_have_changed = id.is_none_or(|id| id == "null");
     let conditions = call.conditions("");
     let cached = conditions.if_modified_since.filter(|_| conditions.if_none_match.is_none());
@@ -53,7 +53,7 @@ async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens:
     Ok(found)
 }
 
-/// The body that has a range of a file. It is cut off when the access key is removed.
+/// Returns a body with a range of a file. The body is aborted if the access key is removed.
 async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Result<s3s::Body> {
     let key = call.key.clone();
     let chunks = download::with_read_ahead(call.budget.clone(), reader, range);
@@ -61,7 +61,7 @@ async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Resul
     let checked = chunks.enumerate().then(move |(index, chunk)| {
         let key = key.clone();
         async move {
-            // The check of the request covers the first chunk.
+            // The first chunk is covered by the check at the start of the request.
             if index > 0 {
                 key.check().await?;
             }
@@ -82,8 +82,7 @@ pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjec
     Ok(HeadObjectOutput { metadata, ..Default::default() })
 }
 
-/// Checks the conditions, and sets the headers of the answer. Returns the range that it has, and the object's
-/// metadata.
+/// Checks the conditions, and sets the response headers. Returns the range to send and the object's metadata.
 fn describe(
     call: &mut Call,
     key: &str,
@@ -150,7 +149,7 @@ fn describe(
     Ok((range, Some(metadata.into_iter().collect())))
 }
 
-/// Answers the headers that the object keeps, or those that the parameters `response-*` put in their place.
+/// Sets the object's stored headers on the response, or their overrides from the `response-*` parameters.
 fn stored_headers(call: &mut Call, key: &str, object: &Object) -> S3Result<()> {
     let query = call.query.clone();
     call.set_header("content-type", media_type::of(key.as_bytes(), &object.record));
@@ -204,7 +203,7 @@ pub async fn attributes(
         total_parts_count: Some(ranges.len() as i32),
         parts: Some(parts),
     };
-    // Here alone, S3 leaves the number of parts out of a checksum.
+    // This is the only place where S3 omits the number of parts from a checksum.
     let bare = Sum(sum.0, sum.1.split('-').next().unwrap_or_default().to_owned());
     let checksum =
         with_sum!(Some(&bare), Checksum { checksum_type: Some(ChecksumType::from_static(sum.kind())) });

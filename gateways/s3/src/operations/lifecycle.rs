@@ -1,4 +1,5 @@
-//! The lifecycle of a bucket in the words of `s3s`, and the header that says when an object expires.
+//! Converts a bucket's lifecycle to and from the types of `s3s`, and builds the header that says when an
+//! object expires.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -18,7 +19,7 @@ use crate::error::InS3 as _;
 const EXPIRATION: &str = "x-amz-expiration";
 /// The values of `x-amz-transition-default-minimum-object-size`. The first is the default.
 const MINIMUM_SIZES: [&str; 2] = ["all_storage_classes_128K", "varies_by_storage_class"];
-/// What is escaped in the id of a rule in a header.
+/// The characters of a rule id that are escaped in a header.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 pub async fn put(
@@ -90,7 +91,7 @@ fn is_midnight(date: &Timestamp) -> bool {
     date.format(TimestampFormat::HttpDate, &mut text).is_ok() && text.ends_with(b"00:00:00 GMT")
 }
 
-/// Refuses what S3 refuses, too. The core checks the rest.
+/// Rejects what S3 also rejects. The core checks the rest.
 fn check_form(rule: &LifecycleRule) -> S3Result<()> {
     if ![ExpirationStatus::ENABLED, ExpirationStatus::DISABLED].contains(&rule.status.as_str()) {
         return Err(s3_error!(MalformedXML, "the Status of a rule is Enabled or Disabled"));
@@ -108,7 +109,7 @@ fn check_form(rule: &LifecycleRule) -> S3Result<()> {
     Ok(())
 }
 
-/// Refuses what no policy can say. To ignore a part of a filter would delete more than was meant.
+/// Rejects rules that no policy can express. Ignoring part of a filter would delete more than intended.
 fn check_supported(rule: &LifecycleRule) -> S3Result<()> {
     let filter = rule.filter.clone().unwrap_or_default();
     let and = filter.and.unwrap_or_default();
@@ -147,10 +148,10 @@ fn from_xml(rule: LifecycleRule) -> Rule {
     ];
     let given = given.into_iter().filter_map(|(spelling, prefix)| Some((spelling, prefix?)));
     let without = if has_filter { Spelling::EmptyFilter } else { Spelling::Nothing };
-    // Some clients send an empty one beside the one that they mean.
+    // Some clients send an empty prefix in addition to the one that they mean.
     let (spelling, prefix) =
         given.min_by_key(|(_, prefix)| prefix.is_empty()).unwrap_or((without, String::new()));
-    // The core refuses 0.
+    // Map invalid counts to 0, which the core rejects.
     let count = |days: Option<i32>| days.and_then(|days| u32::try_from(days).ok()).unwrap_or(0);
     let expiration = rule.expiration.unwrap_or_default();
     Rule {
@@ -202,7 +203,7 @@ fn to_xml(rule: Rule) -> LifecycleRule {
     }
 }
 
-/// Says when an object expires. Directories and old versions do not.
+/// Sets the header that says when an object expires. Directories and old versions do not get it.
 pub(super) async fn describe(call: &mut Call, bucket: &Bucket, key: &str, found: &Found) {
     let file = &found.object.metadata;
     let is_living = found.version.as_ref().is_none_or(|version| version.is_latest);
@@ -215,12 +216,12 @@ pub(super) async fn describe(call: &mut Call, bucket: &Bucket, key: &str, found:
     }
 }
 
-/// The header for an object that was just written.
+/// Returns the expiration header for an object that was just written.
 pub(super) async fn of_written(bucket: &Bucket, key: &str, written: &Written) -> Option<String> {
     expiration(bucket, key, &written.directory, bucket.caller.client.now()).await
 }
 
-/// This takes a request, for the id of the rule, only where files expire.
+/// Returns the expiration header. Looking up the rule's id takes a request, but only where files expire.
 async fn expiration(bucket: &Bucket, key: &str, directory: &Directory, modified_at: Time) -> Option<String> {
     let expire_ns = Lifetime::Expire.in_policies(directory.policies());
     let expire_ns = expire_ns.filter(|&ns| ns != ALL_TIME && !bucket.is_past())?;

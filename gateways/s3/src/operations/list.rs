@@ -1,4 +1,4 @@
-//! The three forms of a list of objects.
+//! The three forms of object listing.
 
 use data_encoding::BASE64URL_NOPAD;
 use eggs_client::key_versions::Bookmark;
@@ -32,7 +32,7 @@ pub(super) fn query(
     })
 }
 
-/// A key or a part of one, as the answer to this query has it.
+/// Encodes a key, or part of one, for the response to this query.
 pub(super) fn shown(query: &Query, text: &str) -> String {
     if query.is_encoded || !key::fits_xml(text) {
         utf8_percent_encode(text, ENCODED).to_string()
@@ -53,7 +53,8 @@ struct Page {
 }
 
 async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) -> S3Result<Page> {
-    // Ceph has this parameter and this rule. Any order will do for it, so also ours.
+    // This parameter and this restriction come from Ceph. The parameter allows any order, so sorted output is
+    // fine.
     if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
         return Err(s3_error!(InvalidArgument, "allow-unordered does not go with a delimiter"));
     }
@@ -90,7 +91,7 @@ pub async fn first_form(call: &mut Call, input: ListObjectsInput) -> S3Result<Li
     let page = page(call, &input.bucket, &query, call.owner()).await?;
     Ok(ListObjectsOutput {
         name: Some(input.bucket),
-        // SDKs do not decode this one.
+        // SDKs do not URL-decode this field.
         prefix: Some(shown(&Query::default(), &query.prefix)),
         marker: Some(shown(&query, &query.after)),
         max_keys: Some(query.items_max as i32),
@@ -175,7 +176,7 @@ pub async fn versions(call: &mut Call, input: ListObjectVersionsInput) -> S3Resu
     Ok(output)
 }
 
-/// It is a version id, or what an earlier page has given.
+/// Checks that the marker is a version id or a marker from an earlier page.
 fn check_version_marker(query: &Query, marker: &str) -> S3Result<()> {
     if marker.is_empty() {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Object lock (ADR 0081). A bucket's configuration is the policy `object-lock` of its directory. Shards hold
-//! the locks, so this file only sets and shows them.
+//! Object lock (ADR 0081). A bucket's configuration is the `object-lock` policy of its directory. Shards
+//! enforce the locks, so this module only sets and reports them.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,8 +34,8 @@ fn policy_of(directory: &Directory) -> Option<u64> {
     Lifetime::ObjectLock.in_policies(directory.policies())
 }
 
-/// In whole milliseconds, as S3 shows dates. Only this format of `s3s` respects the offset of a date. One
-/// before 1970 gives 0.
+/// Converts a date to a time in whole milliseconds, the precision that S3 shows. This goes through the only
+/// `s3s` format that respects a date's offset. A date before 1970 gives 0.
 fn time_of(date: &Timestamp) -> Time {
     let mut text = Vec::new();
     let _ = date.format(TimestampFormat::EpochSeconds, &mut text);
@@ -43,7 +43,7 @@ fn time_of(date: &Timestamp) -> Time {
     Time(((seconds * 1000.0).round() as u64).saturating_mul(1_000_000))
 }
 
-/// `None`: the version has never had a retention.
+/// Returns the retain-until date, or `None` if the version has never had a retention.
 fn date_of(state: pb::VersionState) -> Option<Timestamp> {
     (state.locked_until != 0).then(|| (UNIX_EPOCH + Duration::from_nanos(state.locked_until)).into())
 }
@@ -60,12 +60,12 @@ fn has_headers(call: &Call) -> bool {
     [MODE, UNTIL, LEGAL_HOLD].iter().any(|name| call.header(name).is_some())
 }
 
-/// The lock that the headers ask for, for a new object in `directory` or below it.
+/// Returns the lock that the headers request for a new object in or below `directory`.
 pub(super) fn asked(call: &Call, directory: &Directory) -> S3Result<Option<Asked>> {
     asked_under(call, policy_of(directory))
 }
 
-/// As [`asked`], when a multipart upload begins.
+/// Works like [`asked`], for the start of a multipart upload.
 pub(super) async fn asked_for(call: &Call, bucket: &Bucket, key: &Key) -> S3Result<Option<Asked>> {
     if !has_headers(call) {
         return Ok(None);
@@ -105,8 +105,8 @@ pub(super) async fn publish(
 }
 
 fn or_default(call: &Call, asked: Option<Asked>, directory: &Directory) -> Option<Asked> {
-    // After a long rest, the cluster may doubt a right clock. The request's signature has confirmed that of
-    // this host.
+    // After a long downtime, the cluster may distrust a correct clock. The request's signature has confirmed
+    // this host's clock.
     let now = call.caller.client.date().max(eggs_daemon::clock::wall());
     Asked::or_default(asked, policy_of(directory), now)
 }
@@ -127,13 +127,13 @@ pub(super) async fn apply(
     }
     let entry = pb::VersionEntry { name: Bytes::copy_from_slice(name), died_at: 0, target: file.0 };
     match client.lock_version(directory.inode(), entry, change).await {
-        // The request is a repetition, and the lock was extended since its first answer.
+        // The request is a retry, and the lock was extended after the first response.
         Err(error) if error.is_object_locked() => Ok(()),
         locked => locked.s3(),
     }
 }
 
-/// Adds the headers of a version's lock to the answer.
+/// Adds the headers for a version's lock to the response.
 pub(super) fn describe(call: &mut Call, state: pb::VersionState) {
     let mut text = Vec::new();
     if date_of(state).is_some_and(|date| date.format(TimestampFormat::DateTime, &mut text).is_ok()) {
@@ -152,7 +152,7 @@ pub(super) fn check_may_suspend(bucket: &Directory) -> S3Result<()> {
     }
 }
 
-/// Gives a bucket that was just made the policy, which also turns versioning on. If that fails, the bucket is
+/// Sets the policy on a newly created bucket, which also enables versioning. On failure, the bucket is
 /// removed again.
 pub(super) async fn enable_in_new(call: &mut Call, name: &str, made: InodeId) -> S3Result<()> {
     let enabled = async { set_policy(&call.bucket_of_admin(name).await?, made, Duration::ZERO).await }.await;
@@ -162,7 +162,7 @@ pub(super) async fn enable_in_new(call: &mut Call, name: &str, made: InodeId) ->
     enabled
 }
 
-/// Refuses a request for a new bucket with object lock that has met a bucket without.
+/// Rejects a request to create a bucket with object lock if the bucket already exists without it.
 pub(super) async fn check_existing(bucket: &Bucket) -> S3Result<()> {
     match policy_of(&bucket.top().await?) {
         Some(_) => Ok(()),
@@ -220,7 +220,8 @@ pub async fn get_configuration(
 }
 
 impl Lockable {
-    /// A lock outlasts the policy, so a version that has one is found without it.
+    /// Finds a lockable version. A lock outlasts the policy, so a locked version is found even if the policy
+    /// is gone.
     async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>) -> S3Result<Lockable> {
         let bucket = call.bucket(bucket).await?;
         let found = call.object(&bucket, key, id, false).await?;

@@ -20,7 +20,7 @@ pub(super) async fn add(call: &Call, object: &Object, metadata: &mut Metadata) -
     let name = match call.header("user-agent") {
         Some(agent) if agent.starts_with("rclone/") => OF_RCLONE,
         Some(_) => return Ok(()),
-        // s3cmd does not say who it is.
+        // s3cmd sends no user agent.
         None => OF_S3CMD,
     };
     let file = &object.metadata;
@@ -29,7 +29,7 @@ pub(super) async fn add(call: &Call, object: &Object, metadata: &mut Metadata) -
         return Ok(());
     }
     let reader = match call.caller.client.open_inode(file.inode).await {
-        // It was purged since, or only the grant for public snapshots covers it.
+        // The file was purged in the meantime, or only the grant for public snapshots covers it.
         Err(error) if error.refusal().is_some() => return Ok(()),
         opened => opened.s3()?,
     };

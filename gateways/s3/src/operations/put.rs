@@ -1,5 +1,5 @@
-//! Takes in the body of an object or a part. A file gets its name only after the last check of its body
-//! (S3-4).
+//! Receives the body of an object or a part. A file is published under its name only after the last check of
+//! its body (S3-4).
 
 use bytes::Bytes;
 use eggs_client::{Directory, FileWriter, InodeId, Replace};
@@ -17,15 +17,15 @@ use super::{Call, lifecycle, lock, room, tags, versioning};
 use crate::error::{InS3 as _, damaged, if_found};
 use crate::sums::{Claims, Hasher, Sums};
 
-/// Of one request, as in S3.
+/// Maximum body size of one request, as in S3.
 pub const BODY_BYTES_MAX: u64 = 5 << 30;
-/// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of
-/// an upload.
+/// The size of a batch that is hashed on another thread while the next bytes arrive. MD5 is the slowest step
+/// of an upload.
 const BATCH_BYTES: usize = 1 << 20;
-/// A batch also ends at this many pieces, each of which may keep a buffer of the connection.
+/// A batch also ends at this many pieces, because each may keep a connection buffer alive.
 const BATCH_PIECES_MAX: usize = 32;
 
-/// The metadata and tags that a request gives to a new object.
+/// Returns the metadata and tags that a request gives to a new object.
 pub(super) fn given_xattrs(call: &Call, metadata: Option<Metadata>) -> S3Result<Xattrs> {
     let mut xattrs = record::user_xattrs(metadata.unwrap_or_default()).s3()?;
     xattrs.extend(tags::in_header(call)?);
@@ -61,8 +61,8 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
         let mut place = bucket.place(&key, &conditions, false).await?;
         let asked = lock::asked(call, &place.directory)?;
         let (_reserved, span_limit) = reserve(call, &place.directory, size).await?;
-        // A longer file begins on the shard of its directory. Others get their directories when their bodies
-        // are known to be right.
+        // A larger file starts on the shard of its directory, so create that directory now. For other files,
+        // the directories are created once the body is verified.
         if !place.is_complete && size > span_limit {
             place = bucket.place(&key, &conditions, true).await?;
         }
@@ -140,9 +140,9 @@ fn size(call: &Call) -> S3Result<u64> {
     }
 }
 
-/// Reserves the memory for a body of this size, and returns how long its spans may be.
+/// Reserves the memory for a body of this size, and returns its maximum span length.
 async fn reserve(call: &Call, directory: &Directory, size: u64) -> S3Result<(Reserved, u64)> {
-    // A signed chunk is held whole.
+    // A signed chunk is buffered in full.
     let chunk = if payload(call).starts_with("STREAMING-AWS4") { size.min(SIGNED_BYTES_MAX) } else { 0 };
     call.budget.for_writer(directory, size, size.min(2 * BATCH_BYTES as u64) + chunk).await.s3()
 }

@@ -1,8 +1,8 @@
-//! Multipart uploads under a quota. An upload fits where a single put of its object would.
+//! Quota handling for multipart uploads. An upload fits wherever a single put of its object would.
 //!
-//! Parts count as files. But the objects that open uploads will replace do not count against parts, so parts
-//! can exceed a quota by that much. The completion therefore checks its object again, against all but the
-//! parts.
+//! Parts count as files. However, the objects that open uploads will replace are not counted when a part is
+//! checked, so parts can exceed a quota by that much. The completion therefore checks its object again,
+//! against all usage except the parts.
 
 use std::collections::BTreeSet;
 
@@ -15,16 +15,16 @@ use super::uploads::{Upload, no_upload};
 use crate::bucket::{Bucket, Object};
 use crate::error::InS3 as _;
 
-/// The other uploads whose objects are looked up for a part that does not fit.
+/// Maximum number of other uploads whose objects are looked up when a part does not fit.
 const UPLOADS_MAX: u32 = 256;
 const LOOKUPS_IN_FLIGHT: usize = 16;
 
-/// The `.eggs-uploads` that has this upload.
+/// Returns the `.eggs-uploads` that contains this upload.
 fn home(upload: &Upload) -> S3Result<InodeId> {
     upload.object.metadata.parent.ok_or_else(no_upload)
 }
 
-/// Begins a part that has room for `size` bytes. History never has it.
+/// Starts a part, and claims quota for `size` bytes. Parts are never kept in history.
 pub(super) async fn begin_part(
     bucket: &Bucket,
     upload: &Upload,
@@ -40,7 +40,8 @@ pub(super) async fn begin_part(
     claimed.map(|()| writer).s3()
 }
 
-/// The size of the objects that this upload and those beside it will replace.
+/// Returns the total size of the objects that this upload and the other uploads in its directory will
+/// replace.
 async fn replaced_bytes(bucket: &Bucket, upload: &Upload) -> S3Result<u64> {
     let options = ListOptions { attributes: true, page: UPLOADS_MAX, ..Default::default() };
     let others = bucket.caller.client.list_inode(home(upload)?, options).next_page().await.s3()?;
@@ -57,8 +58,8 @@ async fn replaced_bytes(bucket: &Bucket, upload: &Upload) -> S3Result<u64> {
     Ok(sizes.into_iter().fold(0, u64::saturating_add))
 }
 
-/// Refuses to complete an upload whose object needs `more_bytes` than the one that it replaces, if those do
-/// not fit.
+/// Checks that the quota allows an upload's object, which is `more_bytes` larger than the object that it
+/// replaces.
 pub(super) async fn check_object(upload: &Upload, more_bytes: u64) -> S3Result<()> {
     upload.directory.check_room_without(home(upload)?, more_bytes).await.s3()
 }

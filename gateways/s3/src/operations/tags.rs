@@ -9,11 +9,11 @@ use s3s::{S3Result, s3_error};
 use super::Call;
 use crate::error::{InS3 as _, if_found};
 
-/// As in S3.
+/// Maximum numbers of tags, as in S3.
 const OF_OBJECT_MAX: usize = 10;
 const OF_BUCKET_MAX: usize = 50;
 
-/// The attribute for the header `x-amz-tagging`.
+/// Returns the attribute for the `x-amz-tagging` header.
 pub(super) fn in_header(call: &Call) -> S3Result<Option<(Bytes, Bytes)>> {
     let tags = call
         .header("x-amz-tagging")

@@ -1,9 +1,10 @@
-//! A multipart upload is a directory in `.eggs-uploads`, whose attributes are those of the future object, and
-//! whose files are the parts.
+//! A multipart upload is a directory in `.eggs-uploads`. Its attributes are the future object's attributes,
+//! and its files are the parts.
 //!
-//! Files borrow bytes only within an area, and a limited user writes only there. So `.eggs-uploads` is in the
-//! bucket's directory, or at the top of the key's area if that is further down. A gateway has no rights of
-//! its own, so old uploads end when a caller begins or lists others beside them.
+//! Files can share bytes only within an area, and a limited user can write only there. `.eggs-uploads` is
+//! therefore in the bucket's directory, or at the top of the key's area if that is further down. A gateway
+//! has no rights of its own, so expired uploads are removed when a caller starts or lists other uploads in
+//! the same directory.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +22,14 @@ use crate::bucket::{Bucket, Object, TRIES_MAX};
 use crate::error::{InS3 as _, if_found};
 use crate::sums::{Claims, with_sum};
 
-/// Old uploads that one request ends.
+/// Maximum number of expired uploads that one request removes.
 const ENDED_AT_ONCE: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Upload {
     pub directory: Directory,
     pub object: Object,
-    /// That of `.eggs-uploads`.
+    /// The path of `.eggs-uploads`.
     path: Vec<Bytes>,
     id: String,
 }
@@ -57,7 +58,7 @@ impl Upload {
         Ok(Some(upload).filter(|upload| upload.object.record.key.as_deref() == Some(key)))
     }
 
-    /// Up to `count` parts after this one.
+    /// Returns up to `count` parts with numbers above `after`.
     pub async fn parts(&self, after: i32, count: usize) -> S3Result<BTreeMap<i32, Object>> {
         let after = parts::name(after.min(parts::NUMBER_MAX)).unwrap_or_default().into();
         let mut listing = self.directory.list(ListOptions {
@@ -81,7 +82,7 @@ impl Upload {
     }
 }
 
-/// Removes the parts and then the directory. Parts that an object has borrowed stay without names.
+/// Removes the parts and then the directory. Parts whose bytes an object shares remain, without names.
 async fn end(uploads: &Directory, upload: &Directory, name: &[u8]) -> S3Result<()> {
     for _ in 0..TRIES_MAX {
         let mut listing = upload.list(ListOptions::default());
@@ -97,7 +98,7 @@ async fn end(uploads: &Directory, upload: &Directory, name: &[u8]) -> S3Result<(
     Err(s3_error!(SlowDown, "parts of this upload keep arriving"))
 }
 
-/// Ends uploads, the oldest first, until one should stay.
+/// Removes uploads, oldest first, until it reaches one that should stay.
 pub(super) async fn end_while(
     uploads: &Directory,
     mut should_end: impl FnMut(&[u8]) -> bool + Send,
@@ -111,7 +112,7 @@ pub(super) async fn end_while(
     Ok(())
 }
 
-/// If this fails, a later request tries again.
+/// Removes a few expired uploads. If this fails, a later request tries again.
 async fn end_old(call: &Call, uploads: &Directory) {
     let now = call.caller.client.now().0;
     let mut turns = 0..ENDED_AT_ONCE;
@@ -122,7 +123,7 @@ async fn end_old(call: &Call, uploads: &Directory) {
     }
 }
 
-/// The checksum that an upload asks for, with its kind in place of a value.
+/// Returns the checksum that an upload requests, with its type in place of a value.
 fn wanted_sum(call: &Call) -> S3Result<Option<Sum>> {
     let Some(algorithm) = Claims::of(&call.headers)?.algorithm else { return Ok(None) };
     let kind = match (call.header("x-amz-checksum-type"), algorithm) {
@@ -144,7 +145,7 @@ fn described(sum: Option<&Sum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumTy
     sum.map(|Sum(algorithm, kind)| (algorithm.name().into(), kind.clone().into())).unzip()
 }
 
-/// The first directory on the way to a key that is in all the areas of the last.
+/// Returns the first directory on the path to a key that is in all the same areas as the last directory.
 async fn home(bucket: &Bucket, key: &Key) -> S3Result<Reached> {
     let mut last = bucket.reach(&key.directories, false).await?;
     if !last.inode.is_directory() {
@@ -253,7 +254,7 @@ pub async fn list_parts(call: &mut Call, input: ListPartsInput) -> S3Result<List
     })
 }
 
-/// The directories of uploads on the way to a prefix, and below it, that the caller may read.
+/// Returns the upload directories along and below a prefix that the caller may read.
 async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
     let (directories, begin) = key::split(prefix).unwrap_or_default();
     let mut found = Vec::new();
@@ -290,7 +291,7 @@ pub async fn list(call: &mut Call, input: ListMultipartUploadsInput) -> S3Result
         key > query.after.as_str()
             || (key == query.after && after_id.as_deref().is_some_and(|after| id > after))
     };
-    // By key and id. A common prefix has no id.
+    // The results, by key and id. A common prefix has no id.
     let mut found = BTreeMap::new();
     let now = call.caller.client.now().0;
     for uploads in homes(&call.bucket(&input.bucket).await?, &query.prefix).await? {

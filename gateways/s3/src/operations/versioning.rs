@@ -54,7 +54,7 @@ fn asked_change(configuration: &VersioningConfiguration) -> S3Result<VersioningC
     }
 }
 
-/// The refusal for a caller who is not an admin of the bucket.
+/// Returns the error for a caller who is not an admin of the bucket.
 fn needs_admin(bucket: &Bucket) -> S3Error {
     let key = &bucket.caller.key.key;
     let root = String::from_utf8_lossy(&key.root_path);
@@ -73,20 +73,21 @@ pub(super) fn as_admin<T>(bucket: &Bucket, result: eggs_client::Result<T>) -> S3
         Err(error) if error.refusal() == Some(Refusal::PermissionDenied) && !error.is_object_locked() => {
             Err(needs_admin(bucket))
         }
-        // Such as a cluster that is not upgraded yet.
+        // For example, the cluster has not been upgraded yet.
         Err(ClientError::Invalid(reason)) => Err(s3_error!(InvalidRequest, "{reason}")),
         result => result.s3(),
     }
 }
 
-/// The id in the answer to an upload. S3 leaves `null` out there.
+/// Returns the version id for the response to an upload, where S3 omits `null`.
 pub(super) fn id_of_upload(id: VersionId) -> Option<String> {
     (id != VersionId::Null).then(|| id.to_string())
 }
 
 impl Call {
-    /// A bucket whose policies will change. A new grant counts at once, since a refusal asks for one. An open
-    /// cluster ignores passes, so the gateway refuses a key that is not an admin anywhere.
+    /// Returns a bucket whose policies are about to change. A new grant takes effect immediately, because the
+    /// error message tells the user to add one. An open cluster ignores passes, so the gateway itself rejects
+    /// a key that is not an admin anywhere.
     pub(super) async fn bucket_of_admin(&mut self, name: &str) -> S3Result<Bucket> {
         self.caller = self.key.callers.caller(&self.key.id, VERY_FRESH).await?;
         let bucket = self.bucket(name).await?;
@@ -97,7 +98,8 @@ impl Call {
         Ok(bucket)
     }
 
-    /// The object that a key has, or its version `id`. The answer gets the header that names the version.
+    /// Returns a key's current object or its version `id`, and sets the response header that names the
+    /// version.
     pub(super) async fn object(
         &mut self,
         bucket: &Bucket,

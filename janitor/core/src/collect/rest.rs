@@ -1,8 +1,8 @@
-//! Spaces out the looks at a large directory with versions (GC-18).
+//! Spaces out the visits to a large directory with versions (GC-18).
 //!
-//! A version can be dropped, and its legal hold lifted, long after its death. No window of times finds such
-//! an entry, so every look reads them all. The directory then rests for a time that grows with their number.
-//! This can only put a removal off, and never causes one.
+//! A version can be dropped, and its legal hold lifted, long after its death. No time window finds such an
+//! entry, so every visit reads all entries. The directory then gets a cooldown that grows with their number.
+//! This can only delay a removal, and never causes one.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +11,25 @@ use eggs_proto::{InodeId, Time};
 
 use super::{Sum, VISIT_MAX, Visit};
 
-/// The rest for each entry that a look has left. A million versions are read once in 28 hours at most.
+/// The cooldown per entry that a visit has left. A million versions are read at most once in 28 hours.
 const ENTRY_NS: u64 = 100_000_000;
-/// The most directories that are remembered (JA-5). Others are read at every look.
+/// Maximum number of remembered directories (JA-5). Others are read at every visit.
 const DIRECTORIES_MAX: usize = 4096;
 
 #[derive(Debug)]
 struct Rest {
-    /// Without its snapshots.
+    /// The retention rule, without its snapshots.
     rule: Rule,
     until: Time,
     pinned: Sum,
 }
 
-/// The directories that rest.
+/// The directories that are in a cooldown.
 #[derive(Debug, Default)]
 pub struct Rests(BTreeMap<InodeId, Rest>);
 
 impl Rests {
-    /// Notes a look at a large directory that has ended.
+    /// Records a finished visit to a large directory.
     pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
         self.0.retain(|&other, rest| other != directory && visit.now < rest.until);
         if !visit.has_versions || self.0.len() >= DIRECTORIES_MAX {
@@ -40,8 +40,8 @@ impl Rests {
         self.0.insert(directory, Rest { rule: visit.rule.without_pins(), until, pinned: visit.pinned });
     }
 
-    /// Puts a new look off until the rest is over, unless a policy has changed. Returns whether it has done
-    /// so.
+    /// Defers a new visit until the cooldown is over, unless a policy has changed. Returns whether it was
+    /// deferred.
     pub fn put_off(&self, directory: InodeId, visit: &mut Visit) -> bool {
         let holds = |rest: &&Rest| visit.now < rest.until && rest.rule == visit.rule.without_pins();
         let Some(rest) = self.0.get(&directory).filter(holds) else { return false };
@@ -65,7 +65,7 @@ mod tests {
     const DIRECTORY: InodeId = InodeId(1);
     const NOW: u64 = 1000 * HOUR;
 
-    /// Under `keep=1h`.
+    /// Returns a visit under the policy `keep=1h`.
     fn visit(noncurrent_ns: u64, versions: u32, now: u64) -> Visit {
         let always = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
         let rule = Rule {
@@ -83,7 +83,7 @@ mod tests {
         Entry { target, owned: true, created_at: died_at - 1, died_at, ..Entry::default() }
     }
 
-    /// A look at as many versions as earn an hour of rest.
+    /// Returns a visit to enough versions for a one-hour cooldown.
     fn looked() -> Visit {
         let mut visit = visit(ALL_TIME, ALL_VERSIONS, NOW);
         for died_at in 2..2 + HOUR / ENTRY_NS {
@@ -114,7 +114,7 @@ mod tests {
         assert!(settled.resume(DIRECTORY, stamp, &[], &mut visit(ALL_TIME, ALL_VERSIONS, NOW + 500 * HOUR)));
     }
 
-    /// It would miss a version that is dropped later.
+    /// A resumed visit would miss a version that is dropped later.
     #[test]
     fn no_look_goes_on_from_one_that_has_left_versions() {
         let mut looks = LastLooks::default();

@@ -1,11 +1,11 @@
-//! Lets a look at a large directory go on from the last one, and read only names that may have another
-//! verdict now (GC-16).
+//! Lets a visit to a large directory resume from the previous one, and read only the names whose verdict may
+//! have changed (GC-16).
 //!
-//! After a complete look, every entry that policies had released is gone, is postponed, or a snapshot keeps
-//! it. Under the same policies, a verdict changes only if the entry's time ends, if its name gets a newer
-//! version, or if that snapshot goes. Each of these is a window of times of death. A name is still judged
-//! with all its deaths, by today's policies and snapshots. So a mistake here could only put a removal off. No
-//! look goes on from one that has left versions: see `rest`.
+//! After a complete visit, every entry that policies had released is gone, postponed, or kept by a snapshot.
+//! Under the same policies, a verdict changes only if the entry's time ends, its name gets a newer version,
+//! or that snapshot is removed. Each case corresponds to a window of death times. A name is still judged with
+//! all its dead entries, by the current policies and snapshots, so a mistake here could only delay a removal.
+//! A visit that has left versions is never resumed from: see `rest`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,21 +15,21 @@ use eggs_proto::{InodeId, Time};
 
 use super::{HOLDERS_MAX, Sum, VISIT_MAX, Visit};
 
-/// The most directories that are remembered (JA-5). Others are read whole at every look.
+/// Maximum number of remembered directories (JA-5). Others are read in full at every visit.
 const DIRECTORIES_MAX: usize = 1024;
 
-/// What a complete look has left.
+/// The state left by a complete visit.
 #[derive(Debug, Clone)]
 pub struct LastLook {
-    /// Without its snapshots.
+    /// The retention rule, without its snapshots.
     rule: Rule,
     at: Time,
     holders: Vec<Pin>,
-    /// As in [`Visit`].
+    /// The postponed entries, as in [`Visit`].
     postponed: BTreeSet<(u64, u64)>,
     pinned: Sum,
     last_death: Time,
-    /// All entries are read again at this time. That corrects `pinned` for what people have purged or
+    /// All entries are read again at this time. This corrects `pinned` for entries that users have purged or
     /// undeleted.
     ends_at: Time,
 }
@@ -44,8 +44,8 @@ pub struct Window {
 }
 
 impl LastLook {
-    /// The names with a death in one of these windows must be read. `None`: all must. `pins` are all
-    /// snapshots.
+    /// Returns the windows of death times whose names must be read, or `None` if all names must be read.
+    /// `pins` are all snapshots.
     pub fn windows(&self, visit: &Visit, pins: &[Pin]) -> Option<Vec<Window>> {
         let rule = &self.rule;
         let now = visit.now;
@@ -78,8 +78,8 @@ impl LastLook {
 }
 
 impl Visit {
-    /// Prepares a look at only the names of [`LastLook::windows`]. Each window comes with the first death
-    /// after it.
+    /// Prepares a visit to only the names in [`LastLook::windows`]. Each window comes with the first death
+    /// time after it.
     pub fn go_on(&mut self, last: &LastLook, pins: &[Pin], windows: &[Window], next_deaths: &[Option<Time>]) {
         for (window, next_death) in windows.iter().zip(next_deaths) {
             if let (Some(kept), Some(death)) = (window.kept_ns, next_death) {
@@ -92,16 +92,16 @@ impl Visit {
         self.follows = Some(last.clone());
     }
 
-    /// Whether this look reads only some names.
+    /// Returns whether this visit reads only some names.
     pub fn is_partial(&self) -> bool {
         self.follows.is_some()
     }
 
-    /// Whether the sum that this look began with includes an entry. It does if policies had released the
-    /// entry, and it was not postponed. The newer deaths of its name are waiting.
+    /// Returns whether the sum that this visit started with includes an entry. That is the case if policies
+    /// had released the entry and it was not postponed. The newer dead entries of its name are in `waiting`.
     pub(super) fn was_pinned(&self, entry: &Entry) -> bool {
         let Some(last) = &self.follows else { return false };
-        // No snapshot has a delete marker.
+        // A snapshot never contains a delete marker.
         if entry.state().is_marker || last.postponed.contains(&(entry.died_at, entry.target)) {
             return false;
         }
@@ -111,13 +111,13 @@ impl Visit {
     }
 }
 
-/// The last complete looks at directories with an index.
+/// The last complete visit to each directory that has an index.
 #[derive(Debug, Default)]
 pub struct LastLooks(BTreeMap<InodeId, LastLook>);
 
 impl LastLooks {
-    /// For a look that begins. If a snapshot is gone, that look removes entries of the last one's sum, so no
-    /// other can go on from it.
+    /// Returns the previous visit for a visit that is starting. If a snapshot is gone, the new visit removes
+    /// entries that are in the previous sum, so no later visit may resume from that state.
     pub fn begin(&mut self, directory: InodeId, pins: &[Pin]) -> Option<LastLook> {
         let last = self.0.get(&directory)?;
         if last.holders.iter().all(|holder| pins.contains(holder)) {
@@ -126,8 +126,8 @@ impl LastLooks {
         self.0.remove(&directory)
     }
 
-    /// Remembers a look that has ended. After one that has postponed too many entries, the look before still
-    /// counts, so they are read again.
+    /// Records a finished visit. If it postponed too many entries, the visit before it stays in effect, so
+    /// that those entries are read again.
     pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
         if visit.has_versions {
             self.0.remove(&directory);
@@ -165,7 +165,7 @@ mod tests {
 
     const DIRECTORY: InodeId = InodeId(1);
 
-    /// The dead entries of a directory, and the last look at them.
+    /// The dead entries of a directory, and the last visit to them.
     #[derive(Default)]
     struct Collector {
         dead: Vec<Entry>,

@@ -1,4 +1,4 @@
-//! LN-4 in the rows of anchors, links and versions.
+//! Checks LN-4 for the rows of anchors, links and versions.
 
 use eggs_machine::TableError;
 use eggs_proto::names::ANCHORED;

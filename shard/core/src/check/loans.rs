@@ -1,5 +1,5 @@
-//! fsck of pieces and loans (LN-1 to LN-3). Of a loan across shards each shard reports its side, and the
-//! caller compares them.
+//! Checks pieces and loans (LN-1 to LN-3). A loan is a shared reference to another file's bytes. For a
+//! cross-shard loan, each shard reports its own side and the caller compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::Checker;
 use crate::schema::{self, ShardTable};
 use crate::{loans, pieces};
 
-/// A page ends once it has looked at this many pieces and loans, since the shard waits for it.
+/// Maximum number of pieces and loans to examine in one page, because the shard is blocked while a page runs.
 pub(super) const PAGE_MAX: usize = 1 << 15;
 
 impl Checker<'_> {
@@ -22,7 +22,7 @@ impl Checker<'_> {
             .push(pb::Finding { invariant: format!("LN-{number}"), message: message.to_string() });
     }
 
-    /// From the side of a published file.
+    /// Checks the loans of a published file.
     pub(super) fn file_loans(&mut self, file: InodeId, row: &pb::FileRow) -> Result<(), TableError> {
         if row.nameless {
             self.reply.files -= 1;
@@ -38,7 +38,7 @@ impl Checker<'_> {
         self.borrower(file, &row.composition.unwrap_or_default(), &row.lenders)
     }
 
-    /// From the side of a file in writing, or of garbage.
+    /// Checks the loans of a pending file or a garbage row.
     pub(super) fn eden_loans(&mut self, file: InodeId, row: &pb::EdenRow) -> Result<(), TableError> {
         if row.expired {
             let borrower = InodeId(loans::borrower(file, row));
@@ -138,7 +138,7 @@ impl Checker<'_> {
         Ok(Some(row.size))
     }
 
-    /// From the side of a Q row.
+    /// Checks a Q row.
     pub(super) fn pieces_row(&mut self, file: InodeId, last: u64, value: Bytes) -> Result<(), TableError> {
         let what = format!("pieces of {file} up to {last}");
         let Some(row) = self.decode::<pb::PiecesRow>(&what, value) else { return Ok(()) };
@@ -153,7 +153,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// From the side of an R row.
+    /// Checks an R row.
     pub(super) fn loan(&mut self, lender: InodeId, borrower: InodeId) -> Result<(), TableError> {
         if !self.exists(&schema::file_key(lender))? {
             self.find_ln(1, format_args!("file {lender} is lent to {borrower}, and does not exist"));
@@ -166,7 +166,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// From the side of a V row.
+    /// Checks a V row.
     pub(super) fn mark(&mut self, file: InodeId, value: Bytes) -> Result<(), TableError> {
         self.decode::<pb::MarkRow>(format_args!("mark of {file}"), value);
         if self.look::<pb::FileRow>(&schema::file_key(file))?.is_none_or(|row| row.composition.is_none()) {
@@ -175,7 +175,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The sums and lenders in the F or E row of a file.
+    /// Returns the sums and lenders from a file's F or E row.
     fn borrowing(&self, file: InodeId) -> Result<(Option<pb::Composition>, Vec<u64>), TableError> {
         if let Some(row) = self.look::<pb::FileRow>(&schema::file_key(file))? {
             return Ok((row.composition, row.lenders));

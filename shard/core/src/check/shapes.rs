@@ -1,4 +1,4 @@
-//! fsck of the counts of spans (SH-24).
+//! Checks the span counts (SH-24).
 
 use bytes::Bytes;
 use eggs_machine::TableError;
@@ -9,11 +9,11 @@ use super::Checker;
 use crate::schema::{self, ShardTable, Subject};
 use crate::shapes::{Tally, is_counted, is_published_or_writing};
 
-/// The most U rows that are added up for one N row, since the shard waits for it.
+/// Maximum number of U rows to sum for one N row, because the shard is blocked in the meantime.
 const SUMMED_MAX: u64 = 1 << 16;
 
 impl Checker<'_> {
-    /// What a file adds to the counts.
+    /// Returns a file's contribution to the counts.
     fn tally(&self, file: InodeId) -> Result<Tally, TableError> {
         let mut tally = Tally::default();
         if is_counted(&self.meta, file) {
@@ -25,7 +25,7 @@ impl Checker<'_> {
         Ok(tally)
     }
 
-    /// From the side of a file that is published or in writing.
+    /// Checks the counts of a published or pending file.
     pub(super) fn shapes(&mut self, file: InodeId) -> Result<(), TableError> {
         for (subject, spans) in self.tally(file)?.into_changes() {
             let counted = |key: Vec<u8>| -> Result<u64, TableError> {
@@ -44,7 +44,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// From the side of a U row. How many spans there are is compared from the file's side.
+    /// Checks a U row. The number of spans is compared when the file is checked.
     pub(super) fn listed(
         &mut self,
         subject: &Subject,
@@ -62,7 +62,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// From the side of an N row: it is the sum of its U rows.
+    /// Checks that an N row equals the sum of its U rows.
     pub(super) fn count(&mut self, subject: &Subject, value: Bytes) -> Result<(), TableError> {
         let what = format!("count of the spans of {subject:?}");
         let Some(row) = self.decode::<pb::SpanCountRow>(&what, value) else { return Ok(()) };

@@ -9,8 +9,8 @@ use super::Checker;
 use crate::schema::{self, ShardTable};
 use crate::tally::{self, Owner};
 
-/// A recount reads one state, and all shards of the host wait for it. Of a directory with more rows, only the
-/// children are checked.
+/// Maximum number of rows to recount. A recount reads a single state and blocks all shards of the host. For a
+/// larger directory, only the children are checked.
 const ROWS_MAX: usize = 1 << 15;
 
 impl Checker<'_> {
@@ -29,13 +29,13 @@ impl Checker<'_> {
         let mut counted = Totals { quotas: tally::quota(row).is_some().into(), ..Totals::default() };
         for tag in [schema::LIVING, schema::DEAD] {
             let rows = self.view.first_rows(tag, id.0, ROWS_MAX)?;
-            // A page of the check ends after this much work.
+            // Count this work towards the limit that ends a page of the check.
             self.shared += rows.len() / 16;
             if rows.len() == ROWS_MAX {
                 return Ok(());
             }
             for (_, value) in rows {
-                // Rows that do not decode are found when their turn comes.
+                // Rows that fail to decode are reported when the scan reaches them.
                 let Some((owner, is_due)) = owner(id, tag, value) else { return Ok(()) };
                 if owner.size.is_none() && is_due && tally.counting.is_none() && !id.is_anchor() {
                     self.miscounted(format_args!("{} is not counted in directory {id}", owner.target));
@@ -95,7 +95,7 @@ impl Checker<'_> {
     }
 }
 
-/// An entry of the living or dead map, and whether it should be counted.
+/// Decodes an entry of the living or dead map. Also returns whether the entry should be counted.
 fn owner(directory: InodeId, tag: u8, value: Bytes) -> Option<(Owner<'static>, bool)> {
     if tag == schema::LIVING {
         let row = pb::EdgeRow::decode(value).ok()?;

@@ -1,4 +1,4 @@
-//! SH-29: the version states of entries.
+//! Checks the version states of entries (SH-29).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;

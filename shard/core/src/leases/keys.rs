@@ -1,7 +1,7 @@
-//! Keys: small values in a directory, beside its names and without a past.
+//! Keys: small values stored in a directory alongside its names. Keys have no history.
 //!
-//! Keys do not keep a directory from being removed. They are out of reach while it is, come back if it is
-//! undeleted, and go when it is purged.
+//! Keys do not prevent a directory from being removed. They are inaccessible while the directory is removed,
+//! come back if it is undeleted, and are deleted when it is purged.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -13,7 +13,7 @@ use super::{Effect, bounded};
 use crate::context::{Answer, Context, Stop, check_name, done, local_directory};
 use crate::schema::{self, Key, ShardTable};
 
-/// Keys in one reply: about 2 MiB with the longest values.
+/// Maximum number of keys in one reply, which is about 2 MiB with the longest values.
 const PAGE_KEYS: usize = 512;
 
 pub(crate) fn put(context: &mut Context<'_, '_>, op: pb::PutKey) -> Answer {
@@ -65,7 +65,8 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Resul
     Ok(reply)
 }
 
-/// When a key changed last, or with an empty name any key of the directory. 0: there is none.
+/// Returns when a key last changed, or when any key of the directory did if `name` is empty. Returns 0 if
+/// there is no such key.
 pub(super) fn version(shard: ShardId, view: &dyn Table, directory: u64, name: &[u8]) -> Result<u64, Stop> {
     let directory = local_directory(shard, directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
@@ -82,12 +83,12 @@ pub(super) fn version(shard: ShardId, view: &dyn Table, directory: u64, name: &[
 }
 
 impl Context<'_, '_> {
-    /// Removes the keys of a directory that goes for good.
+    /// Removes the keys of a directory that is being permanently deleted.
     pub fn forget_keys(&mut self, directory: InodeId) -> Result<(), TableError> {
         if self.meta().keys == 0 {
             return Ok(());
         }
-        // From the last one on, so that the look for a remaining key never has to pass deleted rows.
+        // Delete in reverse order, so that the search for a remaining key never has to skip deleted rows.
         for (key, value) in
             self.tx.first_rows(schema::NAMED, directory.0, KEYS_MAX as usize)?.into_iter().rev()
         {
@@ -98,7 +99,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// The key that is about to change, if it is as `expected`.
+    /// Loads the key that is about to change, and fails unless it matches `expected`.
     fn expected_key(
         &self,
         directory: u64,

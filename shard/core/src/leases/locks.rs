@@ -1,7 +1,7 @@
-//! SetLock and TestLock, and what a lease hears of its files. [`super::queue`] decides; this keeps the rows
-//! in step.
+//! SetLock and TestLock, and the notifications that a lease gets about its files. [`super::queue`] makes the
+//! decisions, and this module keeps the rows consistent.
 //!
-//! A lock names an identity, not an inode, so the shard does not ask whether such a file exists.
+//! A lock refers to an identity, not an inode, so the shard does not check that the file exists.
 
 use std::collections::BTreeSet;
 
@@ -77,13 +77,13 @@ pub(crate) fn test(shard: ShardId, view: &dyn Table, op: &pb::TestLock) -> Resul
     let (file, range) = checked(shard, op.lock)?;
     let row: LocksRow = schema::get(view, &schema::locks_key(file))?.unwrap_or_default();
     let asked = LockClaim { lease: op.lease, range: Some(range), ..Default::default() };
-    // A holder that certainly uses the range is the better answer.
+    // Prefer to report a holder that is certainly using the range over one that only lingers.
     let found =
         queue::fit(&asked, row.held.iter().filter(|held| !held.lingers)).and(queue::fit(&asked, &row.held));
     Ok(pb::TestLockReply { blocker: found.err().map(|blocker| holder(view, blocker)).transpose()? })
 }
 
-/// What a lease should know of the files about which it was told after `seen`.
+/// Returns a lease's notifications for the files about which it was notified after `seen`.
 pub(super) fn news(view: &dyn Table, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, Stop> {
     let pb::LeaseRow { noticed_at: version, recalled, .. } = living(view, lease)?;
     let mut reply = pb::AwaitChangeReply { version, recalled, ..Default::default() };
@@ -102,7 +102,7 @@ pub(super) fn news(view: &dyn Table, lease: u64, seen: u64) -> Result<pb::AwaitC
                 _ => continue,
             };
             let lock = pb::FileLock { identity: file.identity, kind: file.kind.into(), range: asked.range };
-            // What does not fit is told when its request is sent again.
+            // A lock that does not fit in the reply is reported when its request is retried.
             if list.len() < PAGE_ENTRIES_MAX as usize && list.last() != Some(&lock) {
                 list.push(lock);
             }
@@ -136,7 +136,7 @@ pub(crate) fn leases(row: &LocksRow) -> BTreeSet<u64> {
     row.held.iter().chain(&row.queue).map(|claim| claim.lease).collect()
 }
 
-/// The files on which a lease has claims, and when it was last told of each.
+/// Returns the files on which a lease has claims, and when it was last notified about each.
 fn files(view: &dyn Table, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableError> {
     let mut files = Vec::new();
     for (key, value) in view.first_rows(schema::CLAIMED, lease, LEASE_FILES_MAX as usize)? {
@@ -148,7 +148,7 @@ fn files(view: &dyn Table, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableEr
 }
 
 impl Context<'_, '_> {
-    /// Removes all that a lease holds or waits for.
+    /// Removes all locks that a lease holds or waits for.
     pub(super) fn free_locks(&mut self, lease: u64) -> Result<(), TableError> {
         for (file, _) in files(&*self.tx, lease)? {
             let before: LocksRow = named(&*self.tx, &schema::locks_key(file))?;
@@ -161,7 +161,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Writes the locks of a file back. Tells the leases in `told`, and those whose turn has come.
+    /// Writes back the locks of a file. Notifies the leases in `told`, and the leases whose turn has come.
     fn store_locks(
         &mut self,
         file: LockedFile,

@@ -1,7 +1,7 @@
-//! Who gets which range of one file (LE-3). These are functions of its row alone.
+//! Decides which lease gets which range of a file (LE-3). These functions depend only on the file's row.
 //!
-//! Requests are served in the order in which they came. A range that has become free is reserved for the
-//! first request that fits, until that is sent again. So a holder cannot take it back past those that wait.
+//! Requests are served in arrival order. A range that becomes free is reserved for the first request that
+//! fits, until that request is resent. A holder therefore cannot reacquire the range ahead of the waiters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use eggs_proto::Time;
 use eggs_proto::lease::ASK_AGAIN;
 use eggs_proto::pb::{LockClaim, LockRange, LocksRow};
 
-/// A request that was not sent again for this long leaves the queue, so a dead waiter does not delay others
-/// until its lease ends.
+/// A request that is not resent within this time leaves the queue, so that a dead waiter does not delay
+/// others until its lease ends.
 const LAPSE: Duration = ASK_AGAIN.saturating_mul(3);
-/// For this long, a request that could be granted waits behind an earlier one that cannot, so that readers do
-/// not starve a writer. Not for ever: the holder may be waiting for this very reader.
+/// Maximum time that a grantable request waits behind an earlier blocked one, so that readers do not starve a
+/// writer. The wait is limited because the holder may be waiting for this very reader.
 const YIELD_MAX: Duration = Duration::from_secs(60);
 
-/// What a queued request would be answered now.
+/// The answer that a queued request would get now.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Turn {
     Granted(LockRange),
-    /// Each with the claim that is in its way.
+    /// `Waits` and `Refused` both carry the blocking claim.
     Waits(LockClaim),
     Refused(LockClaim),
 }
@@ -34,8 +34,8 @@ pub(super) fn conflict(one: &LockClaim, other: &LockClaim) -> bool {
     one.lease != other.lease && range(one).conflicts(range(other))
 }
 
-/// The range that `asked` can have beside `taken`, which are in the order of their first bytes, or a claim
-/// that is in its way.
+/// Returns the range that `asked` can be granted alongside `taken`, or a claim that blocks it. `taken` must
+/// be sorted by first byte.
 pub(super) fn fit<'a>(
     asked: &LockClaim,
     taken: impl IntoIterator<Item = &'a LockClaim>,
@@ -53,7 +53,7 @@ pub(super) fn fit<'a>(
     Ok(LockRange { last: if free.any_byte { free.first } else { free.last }, any_byte: false, ..free })
 }
 
-/// The turn of each queued request.
+/// Returns the current answer for each queued request.
 pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
     let holders: BTreeSet<u64> = row.held.iter().map(|held| held.lease).collect();
     let mut taken = row.held.clone();
@@ -63,8 +63,8 @@ pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
         let yields =
             !asked.tries && !holders.contains(&asked.lease) && now.since(Time(asked.since)) < YIELD_MAX;
         let found = fit(asked, &taken).and_then(|free| {
-            // A mount also tries a range only to see whether it is free, so it is asked before others are
-            // refused.
+            // A mount may try a range only to test whether it is free, so ask the mount before refusing
+            // others.
             let lingers = asked.lingers && asked.tries;
             let reserved = LockClaim { lease: asked.lease, range: Some(free), lingers, ..Default::default() };
             let earlier = waiting.iter().find(|earlier| yields && conflict(&reserved, earlier));
@@ -89,7 +89,8 @@ pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
     row.queue.iter().map(turn).collect()
 }
 
-/// Answers a request. It keeps its place if it is queued already, and stays queued only if it waits.
+/// Answers a request. A request that is already queued keeps its position, and stays queued only if it has to
+/// wait.
 pub(super) fn ask(row: &mut LocksRow, claim: LockClaim, tries: bool, now: Time) -> Turn {
     let is_same =
         |asked: &LockClaim| (asked.lease, asked.range, asked.tries) == (claim.lease, claim.range, tries);
@@ -112,7 +113,7 @@ pub(super) fn drop_lapsed(row: &mut LocksRow, now: Time) {
     row.queue.retain(|asked| now.since(Time(asked.asked_at)) <= LAPSE);
 }
 
-/// Cuts `cut` out of what a lease holds.
+/// Removes the range `cut` from the locks that a lease holds.
 pub(super) fn unlock(row: &mut LocksRow, lease: u64, cut: LockRange) {
     let touched = row.held.extract_if(.., |held| held.lease == lease && range(held).overlaps(cut));
     for held in touched.collect::<Vec<_>>() {
@@ -125,7 +126,7 @@ pub(super) fn unlock(row: &mut LocksRow, lease: u64, cut: LockRange) {
     }
 }
 
-/// Gives a lease a range, as one with the ranges of the same mode that it touches.
+/// Grants a range to a lease, merging it with the lease's adjacent or overlapping ranges of the same mode.
 fn hold(row: &mut LocksRow, claim: LockClaim, mut new: LockRange) {
     let around = LockRange { first: new.first.saturating_sub(1), last: new.last.saturating_add(1), ..new };
     for own in row.held.iter().filter(|held| held.lease == claim.lease).map(range) {

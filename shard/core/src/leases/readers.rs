@@ -1,8 +1,8 @@
-//! The rows of readers' leases (ADR 0063).
+//! The rows of reader leases (ADR 0063).
 //!
-//! A row only tells a new leader whom to wait for. Renewals and holds are in the leader's memory
-//! ([`crate::shared_holds`]). To the operations of other leases a reader's lease has ended, so nothing ends
-//! it but its token and the leader.
+//! A row only tells a new leader which readers to wait for. Renewals and read delegations are kept in the
+//! leader's memory ([`crate::shared_holds`]). The operations for other leases treat a reader lease as ended,
+//! so only its token or the leader can end it.
 
 use eggs_machine::Table;
 use eggs_proto::lease::{HOLDER_BYTES_MAX, READER_LEASES_MAX};
@@ -46,7 +46,7 @@ pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireReaderLease) 
     done()
 }
 
-/// Refuses a lease that has ended, or is not a reader's.
+/// Returns the token of a reader lease. Fails if the lease has ended or is not a reader lease.
 fn token_of(view: &dyn Table, lease: u64) -> Result<u64, Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     let token = row.map(|row| row.reader_token).filter(|&token| token != 0);

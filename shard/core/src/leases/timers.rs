@@ -1,8 +1,8 @@
-//! When a leader ends the leases that are not renewed (LE-1).
+//! Timers that tell a leader when to end leases that are not renewed (LE-1).
 //!
-//! `now` is the time of a steady clock, since any beginning. Timers are not replicated: a new leader starts
-//! them all again, so holders that could not renew while there was none lose nothing. Without leases there is
-//! no timer, and nothing wakes up.
+//! `now` is a reading of a monotonic clock with an arbitrary origin. Timers are not replicated. A new leader
+//! restarts all of them, so holders that could not renew while there was no leader lose nothing. If there are
+//! no leases, no timer runs and there are no wakeups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,11 +14,11 @@ use eggs_proto::{ShardId, pb};
 use super::{Effect, LOCK_OPS_MAX, lifetime};
 use crate::schema::{self, Key};
 
-/// An end is proposed again after this time. It may have been lost, or refused because the cluster's time is
-/// behind.
+/// Interval at which the end of a lease is proposed again. The proposal may have been lost, or refused
+/// because the cluster's time is behind.
 const RETRY: Duration = Duration::from_millis(500);
-/// If a timer is looked at this much too late, the leader has stood still, and renewals may be waiting for
-/// it. The timer starts again, once.
+/// If a timer is checked this much too late, the leader was stalled and renewals may be queued for it. The
+/// timer is then restarted, but only once.
 const STALL: Duration = Duration::from_secs(2);
 
 /// The timers of all shards that a store leads.
@@ -32,15 +32,15 @@ pub struct Timers {
 struct Timer {
     at: Duration,
     renewals: u64,
-    /// The lifetime, until the timer has run out for the first time.
+    /// The lifetime to restart with after a stall. Cleared when the timer first runs out.
     after_stall: Option<Duration>,
 }
 
 impl Timers {
-    /// The store has begun to lead a shard.
+    /// Starts the timers of a shard that this store has begun to lead.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn lead<T: Table + ?Sized>(
         &mut self,
         shard: ShardId,
@@ -65,14 +65,14 @@ impl Timers {
         })
     }
 
-    /// The store no longer leads a shard.
+    /// Stops the timers of a shard that this store no longer leads.
     pub fn forget(&mut self, shard: ShardId) {
         while let Some((&(_, lease), _)) = self.running.range((shard, 0)..=(shard, u64::MAX)).next() {
             self.stop(shard, lease);
         }
     }
 
-    /// Takes in an effect of a shard that is led here.
+    /// Applies an effect from a shard that this store leads.
     pub fn apply(&mut self, shard: ShardId, effect: &Effect, now: Duration) {
         match *effect {
             Effect::Renewed { lease, renewals, lifetime } => {
@@ -83,12 +83,12 @@ impl Timers {
         }
     }
 
-    /// When to call [`Timers::due`].
+    /// Returns when to call [`Timers::due`] next.
     pub fn next(&self) -> Option<Duration> {
         self.order.first().map(|&(at, ..)| at)
     }
 
-    /// The commands to propose now.
+    /// Returns the commands to propose now.
     pub fn due(&mut self, now: Duration) -> Vec<(ShardId, pb::ShardCommand)> {
         let mut ends = BTreeMap::<ShardId, Vec<pb::ChosenOp>>::new();
         while let Some(&(at, shard, lease)) = self.order.first().filter(|(at, ..)| *at <= now) {

@@ -1,8 +1,8 @@
-//! Listing the dead map with the deaths of each name newest first.
+//! Lists the dead map with the deaths of each name ordered newest first.
 //!
-//! Tables scan only forward. The deaths of most names are read in order and reversed. Those of a name with
-//! very many are found by halving the time in which they lie, so a page costs about the same with a thousand
-//! versions as with a million.
+//! Tables can only be scanned forwards. For most names, the deaths are read in order and reversed. For a name
+//! with very many deaths, the time range is bisected, so a page costs about the same with a thousand versions
+//! as with a million.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use eggs_proto::{InodeId, Time};
 use super::{Page, ROWS_AT_ONCE, Rows, SEEK_ROWS, dead_parts};
 use crate::schema;
 
-/// A stretch of time with more deaths than this is halved.
+/// A time range with more deaths than this is split in half.
 const STRETCH_ROWS_MAX: usize = 32;
 
 impl Page<'_> {
@@ -41,7 +41,7 @@ impl Page<'_> {
         Ok(())
     }
 
-    /// When the entries of a name that belong to this page or later ones have died.
+    /// Returns the range of death times of a name's entries that belong to this page or later ones.
     fn wanted_times(&self, name: &Bytes) -> Range<u64> {
         let until = if self.op.until == 0 { u64::MAX } else { self.op.until };
         let cursor = if *name == self.op.after_name { self.op.after_died_at } else { u64::MAX };
@@ -54,17 +54,17 @@ struct Deaths<'a> {
     view: &'a dyn Table,
     directory: InodeId,
     name: Bytes,
-    /// The newest rows that are left, oldest first.
+    /// The newest rows not yet returned, oldest first.
     read: Vec<Row>,
-    /// The stretches of time before these, oldest first. Each is about half of the one before, so there are
-    /// at most 64.
+    /// The time ranges before the rows in `read`, oldest first. Each is about half as long as the previous
+    /// one, so there are at most 64.
     unread: Vec<Range<u64>>,
-    /// As in [`Rows`], without what those have read.
+    /// Read cost, counted as in [`Rows`] but excluding the rows that the cursor has read.
     looked_at: usize,
 }
 
 impl<'a> Deaths<'a> {
-    /// `rows` are at the name, and go on after it.
+    /// Starts reading the deaths of a name. `rows` must be positioned at the name, and is advanced past it.
     fn new(
         rows: &mut Rows<'a>,
         directory: InodeId,
@@ -104,8 +104,9 @@ impl<'a> Deaths<'a> {
         Ok(self.read.pop())
     }
 
-    /// Takes the oldest rows of a stretch that ends at `end`. They are all of its rows unless there are more
-    /// than `rows_max`.
+    /// Keeps the rows of a time range that ends at `end`, or splits the range if it has more than `rows_max`
+    /// rows. `oldest` holds the range's oldest rows, which are all of them unless it is longer than
+    /// `rows_max`.
     fn keep_or_halve(&mut self, oldest: Vec<Row>, end: u64, rows_max: usize) -> Result<(), TableError> {
         if oldest.len() <= rows_max {
             self.read = oldest;

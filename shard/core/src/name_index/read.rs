@@ -1,7 +1,7 @@
-//! Reads which names of a large directory have changed.
+//! Reads which names in a large directory have changed.
 //!
-//! Pages go through the C rows, the births and the deaths, in this order. An entry that changes between two
-//! pages moves to a later one of these tables, so it is not missed.
+//! Pages go through the C rows, then the births, then the deaths. An entry that changes between two pages
+//! moves to a later table in this order, so it is not missed.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -12,10 +12,10 @@ use super::AMENDED_WITHIN_NS;
 use crate::list::may_have_locked_names;
 use crate::schema::{self, Key};
 
-/// The first key, and the end.
+/// The first key and the exclusive end key.
 type Range = (Vec<u8>, Vec<u8>);
 
-/// A page of at most `limit` names. `None`: the index cannot tell.
+/// Returns a page of at most `limit` changed names, or `None` if the index cannot answer the request.
 pub(crate) fn changed(
     view: &dyn Table,
     directory: InodeId,
@@ -46,7 +46,8 @@ pub(crate) fn changed(
     Ok(Some(changed))
 }
 
-/// Hard links and files of other shards change without their entry, so all of them count as changed.
+/// Returns the key ranges of all changes after `since`. Hard links and files on other shards can change
+/// without their entry changing, so all of them count as changed.
 fn all_changes(directory: InodeId, index: pb::NameIndex, since: u64) -> [Range; 3] {
     // Directories have the lowest ids.
     let first_file = schema::child_key(directory, InodeId::new(InodeType::File, ShardId(0), 0));
@@ -63,7 +64,7 @@ fn later_than(tag: u8, directory: InodeId, time: u64) -> Range {
     (from, prefix_end(&schema::id_key(tag, directory.0)))
 }
 
-/// `ranges` are in the order of their keys.
+/// Reads one page from `ranges`, which must be in key order.
 fn page(
     view: &dyn Table,
     ranges: &[Range],
@@ -89,7 +90,8 @@ fn page(
     Ok(changed)
 }
 
-/// `None` for a dead child: its death has a row of its own, if it matters.
+/// Returns the name in an index row. Returns `None` for a dead child, because a relevant death has a row of
+/// its own.
 fn name((key, value): &Row) -> Result<Option<Bytes>, TableError> {
     match Key::parse(key) {
         Some(Key::Birth(_, _, name) | Key::Death(_, _, name)) => Ok(Some(key.slice_ref(name))),

@@ -1,4 +1,4 @@
-//! AbandonEden: the writer gives up; nothing can be done to the file but erasing it.
+//! AbandonEden: the writer abandons a pending file, which can then only be erased.
 
 use eggs_proto::pb;
 

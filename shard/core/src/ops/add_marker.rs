@@ -1,7 +1,8 @@
-//! AddMarker: a key without an object gets a delete marker, which is a dead entry that owns an empty file.
+//! AddMarker: adds a delete marker to a key without an object. A delete marker is a dead entry that owns an
+//! empty file.
 //!
-//! Its interval is empty, so no instant shows it (SH-29). No living name changes, and neither do the times of
-//! the directory.
+//! The marker's interval is empty, so it is not visible at any instant (SH-29). Neither the living names nor
+//! the directory's times change.
 
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeType, ServiceError, ShardError, TransactionId, pb};

@@ -1,4 +1,4 @@
-//! MarkArea with `checks`: finds what reaches out of a tree that is marked (ADR 0077).
+//! MarkArea with `checks`: finds references that reach outside a tree that is being marked (ADR 0077).
 //!
 //! The shard decides what it can from its own rows, and reports the rest to the janitor.
 
@@ -11,8 +11,8 @@ use crate::context::Context;
 use crate::departed;
 use crate::schema::{self, Key};
 
-/// Opens a file whose lenders are all in the area, or reports it. `place` is its directory and name, if they
-/// are known.
+/// Makes a file accessible in the area if all its lenders are in the area, and reports the file otherwise.
+/// `place` is the file's directory and name, if known.
 pub(super) fn file(
     context: &mut Context<'_, '_>,
     (file, row): (InodeId, &pb::FileRow),
@@ -35,7 +35,7 @@ pub(super) fn file(
     Ok(())
 }
 
-/// Records in a dead entry where its target of another shard is, or asks for that.
+/// Records the areas of a target on another shard in its dead entry, or asks the janitor for them.
 pub(super) fn entry(
     context: &mut Context<'_, '_>,
     directory: &pb::DirectoryRow,

@@ -1,8 +1,8 @@
-//! Collect: dead edges of one directory go that nothing keeps any more, with the files and the empty
-//! directories of this shard that they own.
+//! Collect: removes the dead edges of one directory that are no longer retained, along with the files and
+//! empty directories on this shard that they own.
 //!
-//! The collector says what is due; what must not go whatever it says is checked here (GC-2, GC-4, GC-5,
-//! GC-7), and left out. Inodes of other shards take a transaction, and so do directories below level 3.
+//! The collector decides what is due. This module independently skips anything that must not be removed
+//! (GC-2, GC-4, GC-5, GC-7). Inodes on other shards need a transaction, as do directories below level 3.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
@@ -30,7 +30,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Collect) -> Answer {
     for (index, death) in (0..).zip(&op.deaths) {
         match collect(context, directory, death, &order)? {
             Fate::Left => left.push(index),
-            // Sessions store the reply, so all replicas must make the same one.
+            // Sessions store the reply, so all replicas must produce the same one.
             Fate::Absent if context.meta().level >= LEVEL_NEEDS => absent.push(index),
             Fate::Absent | Fate::Removed => {}
         }
@@ -74,8 +74,9 @@ fn collect(
     Ok(Fate::Removed)
 }
 
-/// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and
-/// fails there if it is gone. A removed directory has no living entries (SH-4).
+/// Returns whether the shard may collect a directory by itself (SH-26). A transaction that removes, undeletes
+/// or purges the directory locks it in its first step, and fails there if the directory is gone. A removed
+/// directory has no living entries (SH-4).
 fn may_collect_directory(context: &Context<'_, '_>, directory: InodeId) -> Result<bool, TableError> {
     if context.meta().level < LEVEL_PLACEHOLDERS {
         return Ok(false);

@@ -1,7 +1,7 @@
-//! CollectAttributes: one step in removing archived attributes that no snapshot has ([`archive`]).
+//! CollectAttributes: one step in removing archived attributes that no snapshot needs ([`archive`]).
 //!
-//! It takes only what was replaced a grace before the collector read the snapshots, so it is safe however
-//! late it arrives (GC-5).
+//! A step removes only attributes that were replaced at least a grace period before the collector read the
+//! snapshots, so it is safe however late it arrives (GC-5).
 
 use eggs_proto::{Time, pb};
 
@@ -9,7 +9,7 @@ use crate::context::{Answer, Context};
 use crate::past::archive;
 use crate::removal;
 
-/// Rows of one step. All shards of the host wait meanwhile.
+/// Maximum number of rows per step. A step blocks all shards of the host.
 const STEP_ROWS: usize = 256;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CollectAttributes) -> Answer {

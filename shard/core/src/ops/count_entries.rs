@@ -1,6 +1,6 @@
-//! CountEntries: one step in counting the entries that a directory got below level 3, first the living ones
-//! and then the dead. An entry says itself whether it is counted, so other operations need not know how far
-//! this has come.
+//! CountEntries: one step in counting the entries that a directory gained below level 3, first the living and
+//! then the dead ones. Each entry records whether it has been counted, so other operations need not know how
+//! far counting has progressed.
 //!
 //! In an anchor, the step marks the next links as unpropagated.
 
@@ -14,7 +14,7 @@ use crate::context::{Answer, Context, done, local_directory};
 use crate::schema::{self, Key};
 use crate::tally::Owner;
 
-/// The rows of one step, for which all shards of a host wait.
+/// Maximum number of rows per step. A step blocks all shards of the host.
 const ROWS: usize = 256;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CountEntries) -> Answer {
@@ -27,7 +27,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CountEntries) -> Ans
     } else if let Some(cursor) = context.tally(directory)?.counting.clone() {
         let next = count_after(context, directory, &cursor)?;
         context.changing(directory)?.counting = next;
-        // Nothing says when these entries have changed last.
+        // There is no record of when these entries last changed, so treat them as changed now.
         context.note_change(directory, false)?;
     }
     answer(context, directory)

@@ -1,9 +1,9 @@
-//! CountSpans: one step in counting all spans again ([`crate::shapes`]). The first steps delete the old
-//! counts, and the others go through the inodes in the order of their ids. Meanwhile other operations count
-//! what they do to the files that were reached (SH-24).
+//! CountSpans: one step in recounting all spans ([`crate::shapes`]). The first steps delete the old counts,
+//! and later steps go through the inodes in id order. In the meantime, other operations keep the counts up to
+//! date for the files that have already been reached (SH-24).
 //!
-//! Directories come first in that order. Those that got a policy below level 3 get their P rows on the way
-//! (SH-24).
+//! Directories come first in id order. Directories that got a policy below level 3 get their P rows along the
+//! way (SH-24).
 
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};
@@ -13,7 +13,8 @@ use crate::context::{Answer, Context, done};
 use crate::schema::{self, Key};
 use crate::shapes::{ALL, is_published_or_writing};
 
-/// The rows of one step, for which all shards of a host wait. The last file of a step is counted whole.
+/// Maximum number of rows per step. A step blocks all shards of the host. The last file of a step is always
+/// counted completely.
 const ROWS: usize = 256;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::CountSpans) -> Answer {
@@ -26,7 +27,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::CountSpans) -> Answer
     done()
 }
 
-/// The group has reached level 3. A new one needs no further step.
+/// Starts counting when the group reaches level 3. A new group needs no further steps.
 pub(super) fn begin(context: &mut Context<'_, '_>) -> Result<(), TableError> {
     let until = directories_after(context, 0)?;
     let is_done = until == before_files() && context.meta().next_block == 1;
@@ -34,12 +35,12 @@ pub(super) fn begin(context: &mut Context<'_, '_>) -> Result<(), TableError> {
     Ok(())
 }
 
-/// Above the ids of all directories, and below those of all files.
+/// Returns an id above all directory ids and below all file ids.
 fn before_files() -> u64 {
     InodeId::new(InodeType::File, ShardId(0), 0).0
 }
 
-/// Notes the policies of the next directories. Returns up to which one that is done.
+/// Indexes the policies of the next directories. Returns the id up to which this is done.
 fn directories_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = after(&schema::directory_key(InodeId(until)));
     let rows = context.tx.page(&from, &prefix_end(&[schema::DIRECTORY]), ROWS)?;
@@ -54,7 +55,7 @@ fn directories_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, T
     Ok(if rows.len() < ROWS { before_files() } else { last })
 }
 
-/// Deletes old counts. Returns whether none is left.
+/// Deletes old counts. Returns true once all are deleted.
 fn clear(context: &mut Context<'_, '_>) -> Result<bool, TableError> {
     let mut is_clear = true;
     for tag in [schema::COUNT, schema::LISTED] {
@@ -65,7 +66,7 @@ fn clear(context: &mut Context<'_, '_>) -> Result<bool, TableError> {
     Ok(is_clear)
 }
 
-/// Counts the next files. Returns up to which one all are counted.
+/// Counts the next files. Returns the id up to which all files are counted.
 fn count_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = prefix_end(&schema::id_key(schema::SPAN, until));
     let rows = context.tx.page(&from, &prefix_end(&[schema::SPAN]), ROWS)?;

@@ -1,6 +1,8 @@
-//! CreateDirectories, a step: a directory that no edge leads to yet, in it the directory of the first name,
-//! in that the one of the next, and so on: all on this shard, so it takes one write, however many there are.
-//! Undo, DiscardDirectories: they go, as if they had never been.
+//! CreateDirectories, a transaction step: creates an unlinked directory, and inside it a chain of nested
+//! directories with the given names. All of them are on this shard, so this takes one write regardless of
+//! their number.
+//!
+//! DiscardDirectories undoes the step and deletes the directories without a trace.
 
 use bytes::Bytes;
 use eggs_proto::limits::MKDIR_NAMES_MAX;
@@ -28,8 +30,8 @@ pub(crate) struct Last {
     pub more: pb::MoreAttributes,
 }
 
-/// Makes a directory, in it the directory of the first name, and so on. Returns the first; no name leads to
-/// it yet.
+/// Creates a directory, and inside it a chain of nested directories called `names`. Returns the outermost
+/// directory, which has no name yet.
 pub(crate) fn make_all(
     context: &mut Context<'_, '_>,
     (owner, areas): (u64, &[u64]),
@@ -62,7 +64,7 @@ pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectories) -
     if made != first.0 || op.names.len() >= MKDIR_NAMES_MAX {
         return Err(ShardError::Changed.with("this transaction did not make the directories").into());
     }
-    // Their counters follow each other.
+    // The directories have consecutive ids.
     let directories: Vec<InodeId> = (0..=op.names.len() as u64).map(|n| InodeId(first.0 + n)).collect();
     for (n, &directory) in directories.iter().enumerate() {
         let below = op.names.get(n).zip(directories.get(n + 1));
@@ -77,7 +79,7 @@ pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectories) -
     done()
 }
 
-/// Nothing was ever in the directory but what it was made with.
+/// Checks that the directory has never contained anything except the entry it was created with.
 fn only_holds(
     context: &Context<'_, '_>,
     directory: InodeId,

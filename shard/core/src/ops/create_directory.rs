@@ -1,5 +1,6 @@
-//! CreateDirectory, a step: a directory that no edge leads to yet.
-//! Undo, DiscardDirectory: it goes, as if it had never been.
+//! CreateDirectory, a transaction step: creates a directory that no edge points to yet.
+//!
+//! DiscardDirectory undoes the step and deletes the directory without a trace.
 
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
@@ -18,7 +19,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CreateDirectory) -> 
     linked(directory.0, 0, context.time.0)
 }
 
-/// A new directory's row.
+/// Writes the row of a new directory.
 pub(crate) fn make(
     context: &mut Context<'_, '_>,
     directory: InodeId,

@@ -1,8 +1,9 @@
-//! DropVersion: an entry stops being a version of its key, and the newest one that is left may live again in
+//! DropVersion: an entry stops being a version of its key, and the newest remaining version may be revived in
 //! the same step (SH-30).
 //!
-//! The dropped entry stays in the dead map, so the past does not change. The writer finds the newest version,
-//! because that can take any number of rows. The shard checks in a few rows that the writer is still right.
+//! The dropped entry stays in the dead map, so history does not change. The writer finds the newest version,
+//! because that search can take any number of rows. The shard reads only a few rows to verify that the
+//! writer's result is still correct.
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
@@ -16,8 +17,8 @@ use crate::ops::undelete;
 use crate::versions::{self, Version, is_same_key};
 use crate::{departed, key_states, schema};
 
-/// Deaths of a name that are read to find one that the writer has missed. Only those that may be hidden from
-/// it are passed over.
+/// Number of a name's deaths that are read to find one that the writer has missed. Only deaths that may be
+/// hidden from the writer are skipped.
 const DEATHS_READ: usize = 64;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answer {
@@ -66,7 +67,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
     done()
 }
 
-/// Returns a name of the key.
+/// Validates the request, and returns a name of the key.
 fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
     let malformed = |what: &str| Err(ShardError::Malformed.with(what));
     let revives = !op.revive_as.is_empty();
@@ -89,7 +90,7 @@ fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
     Ok(&key[..])
 }
 
-/// Whether an object has a name of the key, other than the one that is `freed`.
+/// Returns whether an object has one of the key's names, ignoring the name in `freed`.
 fn keeps_object(
     context: &Context<'_, '_>,
     directory: InodeId,
@@ -104,8 +105,8 @@ fn keeps_object(
     Ok(false)
 }
 
-/// Refuses a writer that has missed a death. What left the directory before a grant is hidden from some
-/// writers (AR-6), and does not count.
+/// Refuses a writer that has missed a death. Entries that left the directory before a grant are hidden from
+/// some writers (AR-6) and do not count.
 fn check_seen(
     context: &Context<'_, '_>,
     (directory, row): (InodeId, &pb::DirectoryRow),
@@ -139,7 +140,7 @@ fn has_later_death(
     Ok(false)
 }
 
-/// The entry that lives again. `newest` is `None` if the key has got an object meanwhile.
+/// Returns the entry to revive. `newest` is `None` if the key has gained an object in the meantime.
 fn revivable<'a>(
     context: &Context<'_, '_>,
     op: &pb::DropVersion,

@@ -1,4 +1,4 @@
-//! Exchange: two names of one directory come to lead to each other's inode, at one instant.
+//! Exchange: atomically swaps the inodes of two names in one directory.
 
 use eggs_proto::{InodeId, TransactionId, pb};
 
@@ -13,7 +13,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Exchange) -> Answer 
         expect(target, Some(edge), name)?;
     }
     if op.name == op.other_name {
-        // As rename(2): nothing to do.
+        // Exchanging a name with itself is a no-op, as with rename(2).
         return linked(one.target, 0, one.created_at);
     }
     context.check_unlocked(one.version)?;

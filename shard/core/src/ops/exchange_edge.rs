@@ -1,5 +1,5 @@
-//! ExchangeEdge, a step: a name leads to another inode from now on, which was elsewhere until now; the one it
-//! led to goes there.
+//! ExchangeEdge, a transaction step: points a name at an inode that had another name until now. The name's
+//! previous inode moves to that other name.
 
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 

@@ -1,5 +1,5 @@
-//! ExpireEden: files in writing past their deadline lose their writer. Housekeeping: it needs no
-//! secret, since it does only what time has already decided.
+//! ExpireEden: expires pending files that are past their deadline. This housekeeping needs no secret, because
+//! it only acts on deadlines that have already passed.
 
 use eggs_machine::table::after;
 use eggs_machine::{Row, Table, TableError};
@@ -10,11 +10,11 @@ use crate::eden::overdue;
 use crate::horizon::first_deferred_key;
 use crate::schema::{self, Key};
 
-/// Rows one command looks at: it goes round the table from call to call.
+/// Maximum number of rows that one command examines. Successive commands cycle through the table.
 pub(crate) const ROWS_MAX: usize = 1024;
 
-/// The rows that a command looks at after one that ended with the file `last` (0: the first, or one that
-/// reached the end).
+/// Returns the rows to examine when the previous command ended at file `last`. `last` is 0 for the first
+/// command, and after a command that reached the end of the table.
 pub(crate) fn next_rows(view: &dyn Table, last: u64) -> Result<Vec<Row>, TableError> {
     let from = if last == 0 { vec![schema::EDEN] } else { after(&schema::eden_key(InodeId(last))) };
     view.page(&from, &first_deferred_key(), ROWS_MAX)

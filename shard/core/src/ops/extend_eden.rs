@@ -1,8 +1,8 @@
-//! ExtendEden: completes the span in progress, adds pieces and lenders, places the next span; with none of
-//! these, only pushes the deadline out. CertifyEarly: only completes the span.
+//! ExtendEden: completes the span in progress, adds pieces and lenders, and places the next span. If none of
+//! these is requested, it only extends the deadline. CertifyEarly only completes the span.
 //!
-//! An eden file has one span in progress. A writer with more places each *aside*, in an eden file of its own,
-//! and lets these *join* the file in order (SH-34).
+//! An eden file has one span in progress. A writer that needs more stages each extra span (*aside*) in an
+//! eden file of its own, and then has these *join* the file in order (SH-34).
 
 use eggs_proto::{InodeType, ServiceError, ShardError, pb};
 

@@ -1,6 +1,6 @@
-//! ForgetGarbage: blocks of expired eden files are erased, which the leader has verified; what lists them
-//! lists them no more. So it is with returned loans. An eden file of which nothing is left goes. Objects that
-//! must wait for long are deferred.
+//! ForgetGarbage: removes blocks from the lists of expired eden files, after the leader has verified that
+//! they are erased. Returned loans are removed in the same way. An eden file that lists nothing any more is
+//! deleted. Objects that must wait a long time are deferred.
 
 use std::collections::BTreeMap;
 

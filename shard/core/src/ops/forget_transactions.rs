@@ -1,5 +1,6 @@
-//! ForgetTransactions: the coordinator has recorded these as finished, so their outcomes may go. What
-//! is older than `floor` has ended everywhere: a late duplicate of one of its steps is refused (SH-13).
+//! ForgetTransactions: deletes the step outcomes of transactions that the coordinator has recorded as
+//! finished. Transactions older than `floor` have ended everywhere, so a late duplicate of one of their steps
+//! is refused (SH-13).
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
@@ -8,7 +9,7 @@ use crate::schema::{self, ShardTable};
 
 /// A transaction has at most one outcome for each kind of step.
 const OUTCOMES_MAX: usize = 256;
-/// Transactions one operation forgets: a bounded piece of work.
+/// Maximum number of transactions that one operation forgets, which bounds its work.
 const TRANSACTIONS_MAX: usize = 16_384;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ForgetTransactions) -> Answer {

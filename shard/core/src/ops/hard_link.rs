@@ -1,9 +1,9 @@
-//! HardLink: a file of this shard gets another name ([`crate::links`]). MarkLink: a link's name on another
-//! shard has come or gone.
+//! HardLink: gives a file on this shard another name ([`crate::links`]). MarkLink: records that a link's name
+//! on another shard was created or removed.
 //!
-//! A link for a directory of another shard begins as a *stub*: a dead entry of the anchor, which the client
-//! undeletes there. So the coordinator needs no new transaction, and a client that ends in between leaves
-//! only a dead entry.
+//! A link for a directory on another shard begins as a *stub*, a dead entry of the anchor that the client
+//! then undeletes into that directory. The coordinator therefore needs no new kind of transaction, and a
+//! client that exits halfway leaves only a dead entry.
 
 use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -59,7 +59,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HardLink) -> Answer 
     Ok(pb::write_result::Result::HardLink(pb::HardLinkReply { link: link.0, anchor: anchor.0, replaced }))
 }
 
-/// Moves a file to a new anchor, and gives its name a link. The caller writes the anchor's row.
+/// Moves a file to a new anchor, and points its existing name at a link. The caller must write the anchor's
+/// row.
 fn first_link(
     context: &mut Context<'_, '_>,
     file: InodeId,
@@ -73,7 +74,7 @@ fn first_link(
     let version = version.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")))?;
 
     let anchor = context.new_inode(InodeType::Directory)?.for_links();
-    // It does not weigh as a directory does.
+    // An anchor does not count as a directory in the shard's weight.
     context.count_gone(anchor);
     let mut row = pb::DirectoryRow {
         created_at: context.time.0,
@@ -88,15 +89,15 @@ fn first_link(
     context.unlink(directory, &op.name, &edge, false, context.time, went_to)?;
     context.link(anchor, ANCHORED, file, None, came_from)?;
     context.link(directory, &op.name, link, None, None)?;
-    // To programs this directory has not changed.
+    // Programs see no change in this directory, so its times are not updated.
     if context.call_collector(directory, &mut directory_row)? {
         context.put(schema::directory_key(directory), &directory_row)?;
     }
     Ok((anchor, row))
 }
 
-/// Makes a link, and counts it as named in the row of its anchor. It has the type of `file`, so that a walk
-/// stops at a symlink.
+/// Creates a link, and counts it as named in its anchor's row. The link has the type of `file`, so that a
+/// walk stops at a symlink.
 fn new_link(
     context: &mut Context<'_, '_>,
     file: InodeId,

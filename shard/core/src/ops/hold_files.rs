@@ -1,7 +1,8 @@
-//! HoldFiles: a client uses these files, which may have lost their names.
+//! HoldFiles: a keep-alive for files that a client is using and that may have lost their names.
 //!
-//! With a holder, neither a purge nor the collector takes them until the holder releases them or falls silent
-//! (GC-12). Without one, nothing can release them, so only the collector leaves them, for an hour (GC-4).
+//! If the request names a holder, neither a purge nor the collector removes the files until the holder
+//! releases them or stops renewing (GC-12). If it names none, nothing can release them, so they are protected
+//! only from the collector, for one hour (GC-4).
 
 use eggs_proto::limits::{BATCH_OPS_MAX, HOLD, IN_USE};
 use eggs_proto::{ServiceError, ShardError, Time, pb};
@@ -9,7 +10,7 @@ use eggs_proto::{ServiceError, ShardError, Time, pb};
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-/// The holders that a row tells apart. Thousands of hosts may read one file.
+/// Maximum number of holders that a row tracks individually. Thousands of hosts may read one file.
 const HOLDERS_MAX: usize = 32;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HoldFiles) -> Answer {
@@ -48,7 +49,7 @@ pub(crate) fn written_until(uses: &[pb::FileUse]) -> u64 {
     uses.iter().filter(|used| used.is_written).map(|used| used.until).max().unwrap_or(0)
 }
 
-/// Whether the collector must leave a file.
+/// Returns whether the collector must keep a file.
 pub(crate) fn is_held(row: &pb::FileRow, now: Time) -> bool {
     row.held_until.max(in_use_until(&row.uses)) > now.0
 }

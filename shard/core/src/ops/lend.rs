@@ -1,5 +1,5 @@
-//! Lend: published files of this shard get loans for files of other shards. fsck also makes lost loans again
-//! with it.
+//! Lend: creates loans of this shard's published files for files on other shards. fsck also uses this
+//! operation to recreate lost loans.
 
 use eggs_proto::{InodeId, pb};
 

@@ -1,8 +1,8 @@
-//! LinkEden: publishes a file under a name; the span in progress is certified in the same step.
+//! LinkEden: publishes a file under a name, and certifies the span in progress in the same step.
 //!
-//! A file can be *parked* instead: it gets no name, and lends its contents to a new eden file of its writer.
-//! So the writer can read it and borrow from it, whatever happens to directories, and it becomes garbage when
-//! the writer is gone.
+//! A file can be *parked* instead. It then gets no name, and lends its contents to a new eden file of the
+//! same writer. The writer can read it and borrow from it regardless of what happens to directories, and it
+//! becomes garbage when the writer is gone.
 
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
@@ -81,7 +81,8 @@ struct Place<'a> {
     replaced: Option<&'a pb::EdgeRow>,
 }
 
-/// Ends an eden file, and returns the row that the caller stores for it. A refusal comes before any change.
+/// Finishes an eden file, and returns the file row for the caller to store. Any refusal happens before the
+/// first change.
 fn finish(
     context: &mut Context<'_, '_>,
     (file, mut row): (InodeId, pb::EdenRow),
@@ -118,8 +119,8 @@ fn finish(
     Ok(published)
 }
 
-/// Blocks that were replaced while the file was written may hold bytes: they stay listed under an
-/// eden file of their own that has already expired. So do the loans that no piece has used.
+/// Lists the blocks that were replaced during writing under a separate, already expired eden file, because
+/// they may contain data. Loans that no piece uses are listed there too.
 fn keep_garbage(context: &mut Context<'_, '_>, file: InodeId, row: &mut pb::EdenRow) -> Result<(), Stop> {
     if row.garbage.is_empty() && row.unused_lenders.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! LinkEdge, a step: an inode, of any shard, gets a name in a directory.
+//! LinkEdge, a transaction step: gives an inode on any shard a name in a directory.
 
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
@@ -25,7 +25,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEdge) -> Answer 
     Ok(reply)
 }
 
-/// The edge of the empty directory that a moved one replaces.
+/// Returns the edge of the empty directory that a moved directory replaces.
 fn replaced_directory(
     context: &Context<'_, '_>,
     directory: InodeId,
@@ -39,8 +39,8 @@ fn replaced_directory(
     Ok(edge)
 }
 
-/// The target; one of this shard must exist (SH-3). A directory may be locked by the transaction, which
-/// revived it.
+/// Validates the target of an edge. A target on this shard must exist (SH-3). A directory may be locked by
+/// `transaction`, if that transaction revived it.
 pub(crate) fn target(
     context: &Context<'_, '_>,
     id: u64,

@@ -1,4 +1,4 @@
-//! LocalExchange: names in two directories of this shard come to lead to each other's file or symlink, in one
+//! LocalExchange: swaps the files or symlinks of two names in different directories of this shard, in one
 //! step.
 
 use eggs_proto::{TransactionId, pb};

@@ -1,4 +1,4 @@
-//! LocalMkdir: new directories on their parent's shard, each in the one before, in one step.
+//! LocalMkdir: creates a chain of nested directories on their parent's shard, in one step.
 
 use eggs_proto::limits::{MKDIR_NAMES_MAX, PATH_BYTES_MAX};
 use eggs_proto::{ServiceError, ShardError, TransactionId, balance, pb};

@@ -1,4 +1,4 @@
-//! LocalMove: a file or symlink goes to another directory of this shard, in one step.
+//! LocalMove: moves a file or symlink to another directory on this shard, in one step.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
@@ -26,7 +26,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalMove) -> Answer
     Ok(reply)
 }
 
-/// A file or symlink. Directories have owners, and a loop can be seen only by the coordinator.
+/// Checks that `id` is a file or symlink. Directories are not moved locally, because they have owners and
+/// only the coordinator can detect a cycle.
 pub(crate) fn movable(id: u64) -> Result<InodeId, pb::Error> {
     let id = InodeId(id);
     if id.is_null() || id.kind().is_none() || id.is_directory() {
@@ -35,7 +36,8 @@ pub(crate) fn movable(id: u64) -> Result<InodeId, pb::Error> {
     Ok(id)
 }
 
-/// Within one directory there are other operations, which write its row once.
+/// Checks that the two directories differ. Changes within one directory use other operations, which write its
+/// row only once.
 pub(crate) fn different(directory: u64, other: u64) -> Result<(), pb::Error> {
     if directory == other {
         Err(ShardError::Malformed.with("both names are in one directory"))

@@ -1,12 +1,12 @@
-//! LocalRmdir: an empty directory on its parent's shard goes, in one step.
+//! LocalRmdir: removes an empty directory that is on its parent's shard, in one step.
 //!
-//! A transaction of the coordinator may be at work on the directory. Its steps must not be refused, and its
-//! caller may have been answered before it is over. So the answer is Locked in three cases where the rows
-//! alone would say something else:
+//! A coordinator transaction may be working on the directory. Its steps must not be refused, and its caller
+//! may have received a reply before it finished. The reply is therefore Locked in three cases where the rows
+//! alone would suggest otherwise:
 //! - The directory is locked.
-//! - All of its entries are locked. They may have been moved away already; and it has to stay until they are
-//!   unlinked.
-//! - Another directory owns it. It was moved here, and that is still to be set.
+//! - All of its entries are locked. They may have been moved away already, and the directory must stay until
+//!   they are unlinked.
+//! - Another directory owns it. It was moved here, and its owner has not been updated yet.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
@@ -15,7 +15,7 @@ use crate::context::{Answer, Context, Stop, done, local_directory};
 use crate::publish::expect;
 use crate::schema::{self, ShardTable};
 
-/// So many entries are read to find one that is not locked.
+/// Number of entries that are read to find an unlocked one.
 const ENTRIES_READ: usize = 64;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalRmdir) -> Answer {

@@ -1,6 +1,8 @@
-//! LockDeadEdge, a step: the target of a dead edge, which owns it, is to live in another directory; nobody
-//! else brings it back or purges it meanwhile. FreeDeadEdge ends it: the target lives, so that the edge does
-//! not own it any more, or (undo) it does not.
+//! LockDeadEdge, a transaction step: locks an owning dead edge whose target is being undeleted into another
+//! directory, so that no other operation undeletes or purges the target in the meantime.
+//!
+//! FreeDeadEdge releases the lock. If the target now lives, the edge stops owning it. Otherwise the step is
+//! simply undone.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 

@@ -1,6 +1,8 @@
-//! LockDirectory, a step: an empty directory is to be removed; nothing can be put into it, and it cannot be
-//! changed. Or it is removed already and is to be purged: then it must not have dead entries either. Undo,
-//! UnlockDirectory. That also ends the lock of a directory that was revived.
+//! LockDirectory, a transaction step: locks an empty directory for removal, so that nothing can be added to
+//! it and it cannot be changed. The step can also lock an already removed directory for purging, which must
+//! then have no dead entries either.
+//!
+//! UnlockDirectory undoes the step. It also releases the lock on a revived directory.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -27,7 +29,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDirectory) -> An
     done()
 }
 
-/// A directory that is removed, and that nobody works on.
+/// Loads a directory that is removed and not locked by any transaction.
 pub(crate) fn removed(context: &Context<'_, '_>, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
     let id = local_directory(context.shard, id)?;
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(id))?;

@@ -1,5 +1,7 @@
-//! LockEdge, a step: nobody but the transaction can change the edge until it is unlocked or unlinked.
-//! Undo, UnlockEdge.
+//! LockEdge, a transaction step: locks an edge, so that only the transaction can change it until it is
+//! unlocked or unlinked.
+//!
+//! UnlockEdge undoes the step.
 
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 

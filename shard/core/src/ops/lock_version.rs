@@ -1,5 +1,5 @@
-//! LockVersion: a version gets an object lock or a legal hold (SH-31, ADR 0081). The leader has asked the
-//! registry ([`crate::object_lock`]).
+//! LockVersion: puts an object lock or a legal hold on a version (SH-31, ADR 0081). The leader has already
+//! asked the registry ([`crate::object_lock`]).
 
 use eggs_proto::text::utc_minute;
 use eggs_proto::{Date, InodeId, ServiceError, ShardError, Time, pb};

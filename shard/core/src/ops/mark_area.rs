@@ -1,11 +1,11 @@
-//! MarkArea: one step in marking a tree as an area, or in taking the marks off again (ADR 0055).
+//! MarkArea: one step in marking a tree as an area, or in clearing the marks again (ADR 0055).
 //!
-//! A directory is marked before its entries are looked at. From then on nothing leaves it for a directory
-//! without the mark, so what it has may be marked at any later time (AR-1). Only a locked entry may be on its
-//! way out already.
+//! A directory is marked before its entries are examined. From then on, nothing can move from it to a
+//! directory without the mark, so its entries may be marked at any later time (AR-1). Only a locked entry may
+//! already be on its way out.
 //!
-//! It is cleared after all that is below it, because from then on its entries can leave the tree, with
-//! whatever marks they have.
+//! A directory is cleared after everything below it, because once it is cleared, its entries can leave the
+//! tree with whatever marks they still have.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -18,7 +18,7 @@ use crate::context::{Answer, Context, Stop};
 use crate::holds;
 use crate::schema::{self, Key};
 
-/// The entries of one step, for which all shards of a host wait.
+/// Maximum number of entries per step. A step blocks all shards of the host.
 const ROWS: usize = 256;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::MarkArea) -> Answer {
@@ -38,7 +38,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::MarkArea) -> Answer 
     Ok(pb::write_result::Result::MarkArea(reply))
 }
 
-/// Returns whether that has changed the list.
+/// Adds or clears the area in `areas`. Returns whether the list changed.
 fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
     match (areas.binary_search(&op.area), op.clears) {
         (Err(at), false) => areas.insert(at, op.area),
@@ -48,7 +48,7 @@ fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
     true
 }
 
-/// `place` is its directory and name, if the step has met it there.
+/// Marks or clears a file. `place` is the file's directory and name, if the step found it through an entry.
 fn mark_file(
     context: &mut Context<'_, '_>,
     file: InodeId,
@@ -59,7 +59,7 @@ fn mark_file(
     let key = schema::file_key(file);
     let Some(mut row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else { return Ok(()) };
     if file.is_link() {
-        // A name that was deleted does not open a file that lives on elsewhere.
+        // A deleted name must not give access to a file that lives on elsewhere.
         let anchor: Option<pb::DirectoryRow> =
             schema::get(&*context.tx, &schema::directory_key(InodeId(row.anchor)))?;
         let is_here = anchor.is_some_and(|anchor| op.clears || row.named || anchor.named_links == 0);
@@ -90,7 +90,8 @@ fn mark_directory(
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
     let is_new = mark(&mut row.areas, op);
     if is_new {
-        // Its holder may have told programs of moves that the new list would refuse.
+        // The holder of a write delegation may already have acknowledged moves that the new list would
+        // refuse.
         holds::check(&*context.tx, (directory, &row), context.token)?;
     }
     let (rows, cursor) = page(&*context.tx, directory, &op.cursor)?;
@@ -119,7 +120,7 @@ fn mark_directory(
         if target.is_directory() || target.shard() != context.shard {
             reply.below.push(target.0);
         } else if !(directory.is_anchor() && target.is_link()) {
-            // That leaves out stubs, which are on their way to some directory.
+            // The condition excludes stubs, which are about to move to some other directory.
             mark_file(context, target, Some((directory, name)), op, reply)?;
         }
     }
@@ -138,7 +139,7 @@ fn mark_directory(
     Ok(())
 }
 
-/// The next entries, first the living ones and then the dead, and the cursor after them.
+/// Returns the next entries, living ones before dead ones, and the cursor after them.
 fn page(view: &dyn Table, directory: InodeId, cursor: &[u8]) -> Result<(Vec<Row>, Bytes), TableError> {
     let mut rows = Vec::new();
     for tag in [schema::LIVING, schema::DEAD] {

@@ -1,5 +1,5 @@
-//! One file per operation. Each checks everything first and writes last, so that a refusal changes
-//! nothing (SH-11).
+//! The shard's write operations, one per file. Each operation does all its checks before its first write, so
+//! that a refusal changes nothing (SH-11).
 //!
 //! [`eggs_proto::shard_writes`] names the function of each operation.
 

@@ -1,7 +1,8 @@
-//! PlaceReplacements: copies of some blocks of a span are placed elsewhere. They are an eden file's, as
-//! everything that is being written is, until SwapBlocks makes them the span's. The span is a published
-//! file's or that of a file in writing, whose writer notices nothing: a disk can be emptied without waiting
-//! for writers.
+//! PlaceReplacements: places copies of some of a span's blocks on other block services. Like all data that is
+//! being written, the copies belong to an eden file, until SwapBlocks moves them into the span.
+//!
+//! The span may belong to a published or a pending file. The writer of a pending file notices nothing, so a
+//! disk can be drained without waiting for writers.
 
 use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, ShardId, pb};
@@ -10,18 +11,18 @@ use crate::context::{Answer, Context, Stop, local};
 use crate::eden::{check_services, placed_blocks};
 use crate::{read, schema};
 
-/// What is to be replaced: blocks of a span that is there.
+/// The blocks of an existing span that a request replaces.
 pub(crate) struct Meant {
     pub file: InodeId,
     pub span: pb::Span,
     pub blocks: pb::Blocks,
     pub indexes: Vec<usize>,
-    /// The file in writing whose span in progress this is.
+    /// The pending file's row, if this is its span in progress.
     pub writing: Option<pb::EdenRow>,
 }
 
 impl Meant {
-    /// Services of the span's other blocks.
+    /// Returns the services of the span's other blocks.
     pub fn kept(&self) -> Vec<u64> {
         let kept = |index: &usize| !self.indexes.contains(index);
         (0..self.blocks.blocks.len())
@@ -30,19 +31,19 @@ impl Meant {
             .collect()
     }
 
-    /// Services of the blocks that are to be replaced.
+    /// Returns the services of the blocks that are being replaced.
     pub fn replaced(&self) -> Vec<u64> {
         self.indexes.iter().map(|&index| self.blocks.blocks[index].block_service).collect()
     }
 }
 
-/// The span, when the blocks at those indexes are the ones that are meant.
+/// Loads the span, and checks that the blocks at the given indexes are the ones that the request names.
 pub(crate) fn meant(shard: ShardId, view: &dyn Table, op: &pb::PlaceReplacements) -> Result<Meant, Stop> {
     let file = local(shard, op.file)?;
     blocks_of(view, file, op.offset, &op.indexes, &op.blocks)
 }
 
-/// As [`meant`], of a file of this shard.
+/// Like [`meant`], for a file that is known to be on this shard.
 pub(crate) fn blocks_of(
     view: &dyn Table,
     file: InodeId,
@@ -96,7 +97,8 @@ pub(crate) fn apply(
     let eden = context.new_inode(InodeType::File)?;
     let Meant { file, span, mut blocks, indexes, .. } = meant;
     let old = std::mem::take(&mut blocks.blocks);
-    // The object stays the span's. It would be erased with an eden file that has it, too (TI-2).
+    // The copy in the bucket stays with the span. If the eden file listed it too, it would be erased with
+    // that file (TI-2).
     blocks.copy = None;
     for (&index, &block_service) in indexes.iter().zip(&choices.block_services) {
         let block = context.new_block()?.0;

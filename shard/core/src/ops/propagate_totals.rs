@@ -1,9 +1,10 @@
-//! CountIn, TellTotals and Told: the janitor carries totals from inodes to their directories, up to the root.
+//! CountIn, TellTotals and Told: the operations with which the janitor propagates totals from inodes to their
+//! directories, up to the root.
 //!
-//! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory
-//! that receives totals does not become unpropagated: the inode that has changed stays so until the totals of
-//! the root include the change (TO-2). The exception is a child that was awaited, since a reader may have
-//! listed the shard of that child before it had a mark.
+//! Totals are absolute and versioned, so each of these operations may be repeated or arrive late (TO-3). A
+//! directory that receives totals is not marked as unpropagated. Instead, the inode that changed stays marked
+//! until the root's totals include the change (TO-2). The exception is a child that was awaited, because a
+//! reader may have listed that child's shard before the child was marked.
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_result::Result as Reply;
@@ -32,7 +33,8 @@ pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answe
     }
     let key = schema::file_key(inode);
     let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else {
-        // It was purged, or its shard has lost it. Its directory must not wait for ever.
+        // The inode was purged, or its shard has lost it. Report empty totals so that its directory does not
+        // wait forever.
         let totals = Some(pb::Totals::of(inode, 0));
         let version = context.time.0;
         let report = pb::TotalsReport { inode: inode.0, totals, version, ..Default::default() };
@@ -54,8 +56,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer
     }
 
     let row = context.child(directory, child)?.filter(|_| !directory.is_anchor());
-    // A locked entry has no row. So that readers find it, its change counts as one of the directory's own
-    // names.
+    // A locked entry has no child row. Count its change as a change to the directory's own names, so that
+    // readers find it.
     let is_own = !child.is_directory() || row.is_none();
     let now = context.time.0;
     let totals = report.totals.unwrap_or_default();
@@ -87,7 +89,7 @@ pub(crate) fn propagated(context: &mut Context<'_, '_>, op: &pb::Told) -> Answer
     done()
 }
 
-/// The report of an inode as it is now.
+/// Replies with the current totals report of an inode.
 pub(super) fn answer(context: &mut Context<'_, '_>, inode: InodeId) -> Answer {
     context.store_tallies()?;
     totals::read::report(&*context.tx, inode)?.map_or_else(done, |report| Ok(Reply::Totals(report)))

@@ -1,7 +1,10 @@
-//! Purge: a dead edge goes for good, and the file it owns with it. PurgeDeadEdge, a step, takes an edge that
-//! owns its target; the transaction purges the target next.
+//! Purge: permanently deletes a dead edge and the file that it owns.
 //!
-//! The directory may be removed. What lives is never touched: a dead edge owns nothing that lives (SH-16).
+//! PurgeDeadEdge, a transaction step, deletes an edge that owns its target. The transaction then purges the
+//! target.
+//!
+//! The edge's directory may be a removed one. Living inodes are never affected, because a dead edge never
+//! owns a living inode (SH-16).
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -14,9 +17,10 @@ use crate::{removal, schema};
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
-    // People need not wait for anything.
+    // Unlike the collector, a purge requested by a user has no waiting period.
     let removal = pb::Removal { pins_read_at: 0, ..removal::order(op.removal.as_ref())? };
-    // Who saw it own its target means to end that: undeleted since, it is another wish.
+    // A caller that saw the edge own its target intends to delete that target. If it has been undeleted
+    // since, the request no longer applies.
     let row = if op.owned {
         context.owning_edge(death, op.target, TransactionId(0))?
     } else {
@@ -39,8 +43,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
     done()
 }
 
-/// GC-12. The client has checked this, but a program may have opened the file since, and clients up to 0.3.0
-/// do not check.
+/// Refuses to purge a file that is open (GC-12). The client has already checked this, but a program may have
+/// opened the file since, and clients up to 0.3.0 do not check.
 fn check_unused(context: &Context<'_, '_>, file: InodeId) -> Result<(), Stop> {
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
     if row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {

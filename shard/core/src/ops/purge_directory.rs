@@ -1,5 +1,5 @@
-//! PurgeDirectory, a step: a removed directory that the transaction has locked without any entry, and that no
-//! edge owns any more, goes for good.
+//! PurgeDirectory, a transaction step: permanently deletes a removed directory. The transaction has already
+//! locked it while it had no entries, and no edge owns it any more.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

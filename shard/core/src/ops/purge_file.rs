@@ -1,8 +1,8 @@
-//! PurgeFile, a step: a file or symlink that no edge owns any more goes for good.
+//! PurgeFile, a transaction step: permanently deletes a file or symlink that no edge owns any more.
 //!
-//! It becomes what a writer who died leaves behind: an expired eden file, which lists its blocks until they
-//! are erased. One without blocks is gone at once. One with loans stays, nameless, until the last of them
-//! ends (LN-1).
+//! The file becomes an expired eden file, like one left by a dead writer, which lists its blocks until they
+//! are erased. A file without blocks is deleted immediately. A file with loans is kept without a name until
+//! its last loan ends (LN-1).
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
@@ -12,9 +12,10 @@ use crate::context::{Answer, Context, done};
 use crate::schema::{self, ShardTable};
 use crate::{garbage, pieces};
 
-/// Spans without blocks that go at once; with more of them a file is left for the eraser.
+/// Maximum number of spans without blocks that are deleted immediately. A file with more is left for the
+/// eraser.
 const SPANS_AT_ONCE: usize = 64;
-/// A cookie nobody was given: nobody writes it.
+/// A cookie that is never issued, for eden files that have no writer.
 pub(crate) const NO_WRITER: u64 = 1;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::PurgeFile) -> Answer {
@@ -26,7 +27,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::PurgeFile) -> Answer
     done()
 }
 
-/// Of what is not there nothing is left to purge.
+/// Purges a file. A file that does not exist counts as already purged.
 pub(crate) fn purge(context: &mut Context<'_, '_>, file: InodeId) -> Result<(), TableError> {
     if file.is_link() {
         return context.purge_link(file);
@@ -43,7 +44,8 @@ pub(crate) fn purge(context: &mut Context<'_, '_>, file: InodeId) -> Result<(), 
     context.purged.lent_files += 1;
     context.purged.lent_bytes = context.purged.lent_bytes.saturating_add(pieces::own_sums(&row).0);
     context.forget_attributes(file)?;
-    // The check of an area may not meet it any more, and its borrowers need it open.
+    // Mark the file for the janitor. The area check may no longer find it by name, and its borrowers need
+    // access to it.
     if !row.unchecked_areas.is_empty() && context.tx.get(&schema::mark_key(file))?.is_none() {
         context
             .put(schema::mark_key(file), &pb::MarkRow { directory: row.counted_in, name: Bytes::new() })?;
@@ -51,7 +53,7 @@ pub(crate) fn purge(context: &mut Context<'_, '_>, file: InodeId) -> Result<(), 
     context.put(key, &pb::FileRow { nameless: true, xattrs: Vec::new(), ..row })
 }
 
-/// Purges those of the files that are nameless and have no loans, and then their lenders in the same way.
+/// Purges all `files` that are nameless and have no loans, and then does the same for their lenders.
 pub(crate) fn purge_unlent(context: &mut Context<'_, '_>, mut files: Vec<InodeId>) -> Result<(), TableError> {
     while let Some(file) = files.pop() {
         if let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &schema::file_key(file))?
@@ -64,7 +66,7 @@ pub(crate) fn purge_unlent(context: &mut Context<'_, '_>, mut files: Vec<InodeId
     Ok(())
 }
 
-/// Makes garbage of a published file. Returns the lenders that have lost a loan by that.
+/// Turns a published file into garbage. Returns the lenders whose loan ended as a result.
 fn remove(
     context: &mut Context<'_, '_>,
     file: InodeId,

@@ -13,7 +13,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     let kind = check_contents(&op)?;
     let (directory, directory_row, name) =
         context.destination((op.directory, &op.name), op.expected, op.more.as_ref())?;
-    // Any file replaces the same things.
+    // The replacement rules depend only on the inode type, so any id of that type will do.
     let some_file = InodeId::new(kind, context.shard, 0);
     if directory.is_anchor() && op.special_file != 0 {
         return Err(ShardError::Malformed.with("a special file as a version").into());
@@ -47,7 +47,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     if !op.bytes.is_empty() {
         context.put_new(schema::span_key(file, sums.0 - 1), &span::inline(op.bytes, crc));
     }
-    // A name that goes from one file to the next must not be missing from the past in between.
+    // Do not replace a real file with a placeholder: a name that passes from one file to the next must not be
+    // missing from history in between.
     let placeholder = is_scratch || (op.placeholder && old.as_ref().is_none_or(|old| old.placeholder));
     let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(row.size), ..edge };
     let reply = context.link_as(directory, &name, edge, old.as_ref())?;

@@ -1,5 +1,5 @@
-//! RecordScrub: every block of these files was looked at and was right. Files that were purged meanwhile are
-//! left out.
+//! RecordScrub: records that every block of these files was checked and found intact. Files that were purged
+//! in the meantime are skipped.
 
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{ServiceError, ShardError, pb};

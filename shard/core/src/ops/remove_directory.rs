@@ -1,5 +1,5 @@
-//! RemoveDirectory, a step: a directory that the transaction has locked, and whose name is gone, loses its
-//! owner.
+//! RemoveDirectory, a transaction step: clears the owner of a directory that the transaction has locked and
+//! whose name has been unlinked.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
@@ -14,7 +14,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::RemoveDirectory) -> 
     let Some(mut row) = row.filter(|row| row.transaction == op.transaction) else {
         return Err(ShardError::Changed.with(format_args!("directory {directory} is not locked")).into());
     };
-    // A directory that was revived in vain was in no other.
+    // When this step undoes a revival, the directory was never in the new parent, so there is no former
+    // parent to record.
     if context.outcome(op.transaction, Step::ReviveDirectory)?.is_none() {
         leave(context, &mut row);
     }

@@ -1,4 +1,4 @@
-//! Rename: another name in the same directory.
+//! Rename: renames an entry within its directory.
 
 use eggs_proto::{InodeId, TransactionId, pb};
 
@@ -10,7 +10,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.old_name, TransactionId(0))?;
     if op.old_name == op.new_name {
-        // As rename(2): nothing to do, and nothing is replaced.
+        // Renaming a name to itself is a no-op and replaces nothing, as with rename(2).
         return linked(edge.target, 0, edge.created_at);
     }
     if !is_same_key(&op.old_name, &op.new_name) {

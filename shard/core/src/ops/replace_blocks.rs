@@ -1,4 +1,4 @@
-//! ReplaceBlocks: other block services for some blocks of the span in progress.
+//! ReplaceBlocks: places some blocks of the span in progress on different block services.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
@@ -42,7 +42,7 @@ pub(crate) fn pending_blocks(row: &mut pb::EdenRow) -> Result<&mut pb::Blocks, p
         .ok_or_else(|| ShardError::BadSpan.with("no span in blocks is in progress"))
 }
 
-/// The indexes, when they are distinct ones of the span's blocks.
+/// Checks that the indexes are distinct and refer to blocks of the span, and returns them.
 pub(crate) fn check_indexes(indexes: &[u32], blocks: usize) -> Result<Vec<usize>, pb::Error> {
     let mut checked = Vec::with_capacity(indexes.len().min(blocks));
     for &index in indexes {

@@ -1,5 +1,5 @@
-//! ReturnLoans: ends loans, and purges the nameless files that have no others. TrustLoans: a shard that may
-//! have lost loans purges again.
+//! ReturnLoans: ends loans, and purges nameless files that have no loans left. TrustLoans: lets a shard that
+//! may have lost loans purge files again.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -12,7 +12,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReturnLoans) -> Answ
     let lenders = lenders.collect::<Result<Vec<_>, _>>()?;
     for loan in &op.loans {
         let (lender, borrower) = (InodeId(loan.lender), InodeId(loan.borrower));
-        // LN-2. Only the caller knows about a borrower of another shard.
+        // LN-2. Only the caller knows the state of a borrower on another shard.
         if borrower.shard() != context.shard || !loans::is_in_use(&*context.tx, lender, borrower)? {
             context.tx.delete(schema::loan_key(lender, borrower))?;
         }

@@ -1,5 +1,8 @@
-//! ReviveDirectory, a step: a removed directory gets an owner again, as it was but for that. It is locked, as
-//! no name leads to it yet: nobody who remembers it can put anything into it. Undo: RemoveDirectory.
+//! ReviveDirectory, a transaction step: gives a removed directory an owner again, and otherwise leaves it as
+//! it was. The directory is locked because no name leads to it yet, so a client that still knows its id
+//! cannot add anything to it.
+//!
+//! RemoveDirectory undoes the step.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -14,7 +17,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReviveDirectory) -> 
     }
     let (_, mut row) = removed(context, op.directory)?;
     row.owner = op.owner;
-    // The policies that it comes back with are its own again.
+    // The revived directory's policies are its own again, so it has no successor.
     row.successor = 0;
     row.transaction = op.transaction;
     context.put(schema::directory_key(directory), &row)?;

@@ -1,5 +1,5 @@
-//! SetAttributes: of a directory, file or symlink. Contents never change. What the attributes were is kept
-//! ([`crate::past`]).
+//! SetAttributes: changes the attributes of a directory, file or symlink. Contents never change. The previous
+//! attributes are kept in history ([`crate::past`]).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -62,8 +62,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetAttributes) -> Ans
     done()
 }
 
-/// Stores what readers have seen of a [stamped record](xattr_alias), before the time or the record changes.
-/// Otherwise `touch` would end notes that hold, and a new record would bring back those that do not.
+/// Stores the state of a [stamped record](xattr_alias) as readers have seen it, before the time or the record
+/// changes. Otherwise `touch` would invalidate valid notes, and a new record would revive invalid ones.
 fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
     let mtime = Time(row.mtime);
     let mut all = pairs(&row.xattrs);
@@ -79,7 +79,7 @@ fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
     row.xattrs = stored(all);
 }
 
-/// What the rows of directories and files have in common.
+/// The attribute fields that directory rows and file rows have in common.
 struct Fields<'a> {
     mode: &'a mut u32,
     uid: &'a mut u32,
@@ -90,7 +90,7 @@ struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    /// Changes them, and returns what they were as far as they changed.
+    /// Applies `op`, and returns the previous values of the fields that changed.
     fn change(self, op: &pb::SetAttributes) -> Result<pb::PastAttributesRow, pb::Error> {
         xattrs::check(self.xattrs, &op.with_xattrs, &op.without_xattrs)?;
         let had = self.xattrs.clone();
@@ -108,7 +108,7 @@ impl Fields<'_> {
     }
 }
 
-/// Sets a field, and returns what it was if that was something else.
+/// Sets a field, and returns its previous value if that was different.
 fn set<V: Copy + PartialEq>(field: &mut V, value: Option<V>) -> Option<V> {
     let value = value.filter(|value| *value != *field)?;
     Some(std::mem::replace(field, value))

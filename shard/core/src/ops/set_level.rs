@@ -1,4 +1,4 @@
-//! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can
+//! SetLevel: raises the group to a level. The leader logs this once all stores support that level
 //! ([`crate::level`]).
 
 use eggs_machine::TableError;
@@ -29,7 +29,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetLevel) -> Answer 
     done()
 }
 
-/// The policies that a new cluster begins with, if people have not been faster.
+/// Sets the initial policies of a new cluster, unless a user has already set some.
 fn keep(context: &mut Context<'_, '_>, keep_ns: u64) -> Result<(), TableError> {
     let key = schema::directory_key(InodeId::ROOT);
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
@@ -38,8 +38,7 @@ fn keep(context: &mut Context<'_, '_>, keep_ns: u64) -> Result<(), TableError> {
         let kept = pb::Kept { keep_ns: Some(keep_ns), ..pb::Kept::default() };
         policies.snapshot = retention::to_snapshot(&kept);
         policies.retention = Some(pb::Retention { kept: Some(kept), ..Default::default() });
-        // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know
-        // pieces.
+        // A cluster created by 0.2.0 gets here at level 2, and may have readers that do not support pieces.
         if context.meta().level >= LEVEL_LOANS {
             policy::set_share(&mut policies, Some(true));
         }

@@ -1,4 +1,4 @@
-//! SetOwner, a step: a directory that was moved belongs to another one.
+//! SetOwner, a transaction step: sets the new owner of a moved directory.
 
 use eggs_proto::limits::FORMER_PARENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
@@ -12,7 +12,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwner) -> Answer 
     done()
 }
 
-/// The directory's row with its new owner.
+/// Returns the directory's row with its new owner.
 pub(crate) fn owned(
     context: &Context<'_, '_>,
     directory: u64,
@@ -29,7 +29,8 @@ pub(crate) fn owned(
     Ok((directory, pb::DirectoryRow { owner, ..row }))
 }
 
-/// Notes where the directory was until now: what it held then is kept for as long as the policies there say.
+/// Records the directory's current parent as a former parent. The directory's history from that time is
+/// retained according to that parent's policies.
 pub(crate) fn leave(context: &Context<'_, '_>, row: &mut pb::DirectoryRow) {
     if !context.has_past() {
         return;
@@ -38,8 +39,8 @@ pub(crate) fn leave(context: &Context<'_, '_>, row: &mut pb::DirectoryRow) {
     let until = context.time.0;
     row.was_in.retain(|was| was.directory != directory);
     if row.was_in.len() >= FORMER_PARENTS_MAX {
-        // Which directories the oldest were is forgotten. That there were some is not: the collector has to
-        // leave what they keep.
+        // Drop the oldest former parent, but mark the list as truncated, so that the collector still keeps
+        // what that parent may need.
         row.was_in.remove(0);
         if let Some(oldest) = row.was_in.first_mut() {
             oldest.directory = 0;

@@ -1,4 +1,5 @@
-//! SetOwners, a step: directories of one shard that were exchanged belong to others. All of them, or none.
+//! SetOwners, a transaction step: sets the new owners of exchanged directories on one shard. Either all of
+//! them are updated or none.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
@@ -6,7 +7,7 @@ use super::set_owner::owned;
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-/// An exchange has two.
+/// An exchange involves two directories.
 const DIRECTORIES_MAX: usize = 2;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwners) -> Answer {

@@ -1,5 +1,5 @@
-//! SetPolicy: one policy of a directory, or inherit it again. How long the past is kept is said by
-//! SetRetention; programs of 0.1.0 say it here.
+//! SetPolicy: sets one policy of a directory, or unsets it so that it is inherited again. History retention
+//! is set with SetRetention, but 0.1.0 clients set it through this operation.
 
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{ServiceError, ShardError, pb, policy};
@@ -29,7 +29,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetPolicy) -> Answer 
         pb::PolicyKind::PolicyBlock => replace(&mut policies.block, value.block),
         pb::PolicyKind::PolicyStripe => replace(&mut policies.stripe, value.stripe),
     };
-    // A value that lacks the policy it is said to hold is a mistake, not a wish to unset it.
+    // A value that lacks the policy named by `kind` is an error, not a request to unset the policy.
     if given == unset || kind == pb::PolicyKind::PolicyUnspecified {
         return Err(ShardError::Malformed.with("policy").into());
     }

@@ -1,5 +1,5 @@
-//! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and
-//! [`crate::quota`] holds it.
+//! SetQuota: limits the living contents below a directory. The quota is inherited along with the policies,
+//! and [`crate::quota`] enforces it.
 
 use eggs_proto::{pb, totals};
 
@@ -19,7 +19,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetQuota) -> Answer 
     totals::set_quota(&mut policies, quota);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
-    // No successor has this setting.
+    // Clear the successor, which does not have this new setting.
     row.successor = 0;
     context.changing(directory)?.own.get_or_insert_default().quotas = tally::quota(&row).is_some().into();
     context.note_policies(directory, &row)?;

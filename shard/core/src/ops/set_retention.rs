@@ -1,5 +1,5 @@
-//! SetRetention: how long the past, the versions and the files of a directory are kept. Words that are not
-//! named stay as they are.
+//! SetRetention: sets how long the history, versions and files of a directory are kept. Settings that the
+//! request does not name are left unchanged.
 
 use eggs_proto::pb::VersioningChange;
 use eggs_proto::retention::{self, LOCKED, Lifetime, Word};
@@ -20,7 +20,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetRetention) -> Ans
     let unset = words.map(|&number| Word::from_number(number)).collect::<Option<Vec<Word>>>();
     let unset = unset.ok_or_else(|| malformed("a word of the policy".to_owned()))?;
     let mut policies = row.policies.take().unwrap_or_default();
-    // A directory whose policy 0.1.0 has stored kept everything until now.
+    // A directory whose policy was stored by 0.1.0 has kept everything until now.
     let mut own = retention::own(&policies);
     if let Some(kept) = own.as_mut().and_then(|own| own.kept.as_mut()) {
         kept.locked.take_if(|_| op.unset.contains(&LOCKED));
@@ -32,15 +32,15 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetRetention) -> Ans
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
-    // No successor has this setting.
+    // Clear the successor, which does not have this new setting.
     row.successor = 0;
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
 }
 
-/// Changes `versioning` in a policy whose other words are changed already. A directory with `object-lock` has
-/// it on itself, so no change above ends it.
+/// Changes `versioning` in a policy whose other settings have already been changed. A directory with
+/// `object-lock` turns versioning on in its own policy, so that no change in an ancestor can turn it off.
 fn with_versioning(
     mut own: pb::Retention,
     op: &pb::SetRetention,

@@ -1,4 +1,4 @@
-//! SetSharing: the policy `share` of a directory. Writers follow it, as they do the other policies on how
+//! SetSharing: sets the `share` policy of a directory. Writers follow it, like the other policies on how
 //! files are stored.
 
 use eggs_proto::{pb, policy};
@@ -12,7 +12,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetSharing) -> Answe
     policy::set_share(&mut policies, op.share);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
-    // No successor has this setting.
+    // Clear the successor, which does not have this new setting.
     row.successor = 0;
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;

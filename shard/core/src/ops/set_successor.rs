@@ -1,8 +1,8 @@
-//! SetSuccessor: notes which directory has the settings of this one now (ADR 0058). A writer may remove one
-//! that has a successor.
+//! SetSuccessor: records which directory has taken over the settings of this one (ADR 0058). A writer may
+//! remove a directory that has a successor.
 //!
-//! The successor's own history must not end sooner because a writer has published it. So its former retention
-//! can be extended.
+//! The successor's own history must not expire sooner just because a writer published it, so this operation
+//! can also extend its former retention.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb, retention};
 

@@ -1,4 +1,5 @@
-//! SetTiers: the policies `cloud`, `local` and `spill` of a directory. The janitor and writers follow them.
+//! SetTiers: sets the `cloud`, `local` and `spill` policies of a directory. The janitor and writers follow
+//! them.
 
 use eggs_proto::{pb, tiers};
 

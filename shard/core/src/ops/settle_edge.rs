@@ -1,5 +1,5 @@
-//! SettleEdge, a step: a name that the transaction has locked leads to another inode as of the instant at
-//! which the other name was given to what it led to; it is unlocked.
+//! SettleEdge, a transaction step: points a name that the transaction has locked at its new inode, and
+//! unlocks it. The change is backdated to the instant at which the name's old inode got the other name.
 
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -11,7 +11,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SettleEdge) -> Answe
     let (directory, row) = context.directory(op.directory)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
-    // Only a locked one could not be read as living since then.
+    // The edge must be locked, because only then can no reader have seen it as living since the exchange.
     if edge.target != op.target || edge.target == new.0 || edge.transaction != op.transaction {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }

@@ -1,10 +1,10 @@
-//! SkipNumbers: the shard continues with the only copy that was left. What the lost ones had given out is not
-//! known here, and may stand in other shards, on disks and in programs, so new ids begin far behind. Loans
-//! may be lost as well (LN-1).
+//! SkipNumbers: advances the id counters when a shard continues from its only surviving replica. The ids that
+//! the lost replicas had issued are unknown here, and may exist in other shards, on disks and in programs, so
+//! new ids start far beyond them. Loans may have been lost as well (LN-1).
 //!
-//! A restore skips numbers, too (BK-4). That holds at every level: the backup may be from just before the
-//! shard was raised, and the only replica that applies the command is the restored one. Ids of leases are
-//! instants, so they need no gap.
+//! A restore also skips numbers (BK-4). This works at every level, because the backup may be from just before
+//! the shard's level was raised, and only the restored replica applies the command. Lease ids are instants,
+//! so they need no gap.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END};
@@ -23,22 +23,22 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answ
     for next in [&mut meta.next_file, &mut meta.next_symlink, &mut meta.next_block] {
         *next = next.saturating_add(op.count());
     }
-    // Those of a restore count as gone, so that the shard's weight stays.
+    // Directory ids skipped by a restore count as gone, so that the shard's weight is unchanged.
     let gone = u64::from(op.restores) * DIRECTORIES_SKIPPED_BY_RESTORE;
     meta.gone_directories = meta.gone_directories.saturating_add(gone);
     meta.next_directory = meta.next_directory.saturating_add(if gone == 0 { op.count() } else { gone });
     if gives_numbers {
-        // At the end none is given any more: better than one that somebody has.
+        // Stop issuing numbers at the end of the range, rather than issue one that is in use.
         meta.next_number = meta.next_number.saturating_add(op.count()).min(NUMBER_END);
     }
     done()
 }
 
-/// The ids of blocks that a restore has just left out. The old cluster has given them to the blocks that it
+/// Returns the block ids that a restore has just skipped. The old cluster used them for the blocks that it
 /// wrote after its backup.
 ///
 /// # Errors
-/// If the state cannot be read.
+/// Fails if the state cannot be read.
 pub fn skipped_blocks(
     shard: ShardId,
     view: &dyn Table,

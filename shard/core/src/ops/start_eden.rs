@@ -1,7 +1,7 @@
-//! StartEden: begins a file in the shard of a directory; with a span, also places its first one.
+//! StartEden: starts a pending file on a directory's shard, and places its first span if one is given.
 //!
-//! What is to replace the contents of a published file has to be in that file's shard, which may have no
-//! directory: there the file stands for one.
+//! New contents for a published file must be written on that file's shard, which may have no directory. In
+//! that case the request names the file instead of a directory.
 
 use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -21,7 +21,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &
     // A removed directory keeps its row until it is purged.
     let may_be_removed =
         op.may_move && context.tx.get(&schema::directory_key(InodeId(op.directory)))?.is_some();
-    // A holder stores contents ahead of its queue, which may still have to make the directory.
+    // The holder of a write delegation stores contents ahead of its queue, which may not have created the
+    // directory yet.
     if context.queued.is_none() && !may_be_removed {
         beside(context, op.directory)?;
     }
@@ -46,9 +47,9 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &
     Ok(context.keep_eden(file, &mut row, blocks, choices)?)
 }
 
-/// Refuses what is neither a directory of this shard nor a published file.
+/// Checks that `id` is a directory or a published file on this shard.
 fn beside(context: &Context<'_, '_>, id: u64) -> Result<(), Stop> {
-    // To replicas of 0.1.0 a pipe is a file, too (SH-21).
+    // Compare the kind, because 0.1.0 replicas treat a pipe as a file too (SH-21).
     if InodeId(id).kind() != Some(InodeType::File) {
         return context.directory_or_anchor(id).map(drop);
     }

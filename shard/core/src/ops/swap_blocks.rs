@@ -1,8 +1,8 @@
-//! SwapBlocks: copies of blocks, proven to be where they were placed, take the place of those they copy. One
-//! step: before it the span has the old ones, after it the new ones, and the old ones are listed as garbage.
+//! SwapBlocks: replaces blocks of a span with copies that are proven to be stored where they were placed. In
+//! one atomic step, the span gets the new blocks and the old ones are listed as garbage.
 //!
-//! Refused when the blocks that were copied are not the span's any more (SH-18): then somebody else was
-//! quicker, or the contents were swapped, and what was copied here is garbage itself.
+//! The operation is refused if the copied blocks no longer belong to the span (SH-18). In that case another
+//! swap came first or the contents were swapped, and the copies are garbage themselves.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
@@ -23,7 +23,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapBlocks, choices:
     let meant = blocks_of(&*context.tx, file, *offset, indexes, blocks)?;
     let kept = meant.kept();
     if copies.iter().any(|copy| kept.contains(&copy.block_service)) {
-        // Another swap has put one of the others there (SH-19).
+        // Another swap has put one of the span's other blocks on that service (SH-19).
         return Err(ShardError::Changed
             .with(format_args!("places of the span at {offset} of {file}"))
             .into());
@@ -36,7 +36,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapBlocks, choices:
     }
     let span = pb::Span { blocks: Some(blocks), ..span };
     if let Some(mut writing) = writing {
-        // Its writer has proofs of the old blocks, or will have: the copies are proven here.
+        // The writer has or will have proofs for the old blocks. Record the indexes as moved, because the
+        // copies were proven here.
         writing.moved.extend(indexes.into_iter().map(|index| index as u32));
         writing.moved.sort_unstable();
         writing.moved.dedup();

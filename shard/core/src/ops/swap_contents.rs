@@ -1,6 +1,6 @@
-//! SwapContents: the spans of an eden file take the place of a published file's, whose contents are the same.
-//! What the file had becomes the eden file's, which has no writer any more: its blocks and loans are garbage.
-//! A file with pieces becomes plain.
+//! SwapContents: replaces the spans of a published file with the spans of an eden file that has the same
+//! contents. The eden file takes over the old blocks and loans and expires, which makes them garbage. A file
+//! with pieces becomes a plain file.
 
 use eggs_machine::{Row, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
@@ -15,14 +15,14 @@ use crate::schema::{self, Key, ShardTable};
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapContents, choices: &pb::ChosenOp) -> Answer {
     let file = context.local(op.file)?;
-    // To replicas of 0.1.0 a pipe is a file, too (SH-21).
+    // Compare the kind, because 0.1.0 replicas treat a pipe as a file too (SH-21).
     if file.kind() != Some(InodeType::File) {
         return Err(ShardError::Malformed.with(format_args!("{file} is no file")).into());
     }
     let mut published = file_row(&*context.tx, file)?;
     let (eden, mut row) = context.writing(op.eden, op.cookie)?;
     if row.composition.is_some() || !row.lenders.is_empty() {
-        // They could be of a file that borrows from this one (LN-3).
+        // The pieces could come from a file that borrows from this one, which would create a cycle (LN-3).
         return Err(ShardError::BadSpan.with(format_args!("pieces for the contents of {file}")).into());
     }
     let certified = context.certified(eden, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
@@ -52,7 +52,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapContents, choice
     if !published.lenders.is_empty() {
         (row.borrower, row.lenders) = (file.0, std::mem::take(&mut published.lenders));
     }
-    // Nobody has looked at the new blocks yet.
+    // The new blocks have not been scrubbed yet.
     context.put(schema::file_key(file), &pb::FileRow { scrubbed_at: 0, ..published })?;
     context.note_uncopied(file)?;
     context.expire(eden, row)?;
@@ -60,7 +60,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapContents, choice
     done()
 }
 
-/// The rows of a file's spans, when they and `more` are not too many to move at once.
+/// Returns the rows of a file's spans. Fails if they and `more` further spans are too many to swap in one
+/// step.
 fn spans(context: &Context<'_, '_>, file: InodeId, more: usize) -> Result<Vec<Row>, Stop> {
     let limit = if context.meta().level < LEVEL_LOANS { SWAP_SPANS_BEFORE_LOANS } else { SWAP_SPANS_MAX };
     let rows = context.tx.first_rows(schema::SPAN, file.0, limit + 1)?;
@@ -88,7 +89,7 @@ fn exchange(
     context.recount(other, &come, &gone)
 }
 
-/// Puts the spans under another file; their blocks.
+/// Stores the spans under another file, and returns their blocks.
 fn put(context: &mut Context<'_, '_>, file: InodeId, rows: &[Row]) -> Result<Vec<pb::Block>, TableError> {
     let mut blocks = Vec::new();
     for (key, value) in rows {

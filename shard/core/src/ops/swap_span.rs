@@ -1,6 +1,9 @@
-//! SwapSpan: a span on disks gets a copy in a bucket, a span that is in both loses one of them, or a span in
-//! a bucket returns to the disks. Or a fitted span gets another layout. What it loses becomes the garbage of
-//! an eden file. It never loses its last set of blocks, and gets blocks only with their proofs (TI-1).
+//! SwapSpan: changes where a span is stored. A span on disks can get a copy in a bucket, a span that is in
+//! both can drop either one, a span in a bucket can return to the disks, and a fitted span can get another
+//! layout.
+//!
+//! Dropped blocks become the garbage of an eden file. A span never loses its last set of blocks, and gains
+//! blocks only with their proofs (TI-1).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::CLASS_CLOUD;
@@ -78,7 +81,8 @@ fn is_on_disks(span: &pb::Span) -> bool {
     span.storage_class != u32::from(CLASS_CLOUD)
 }
 
-/// Takes its only span from an eden file. `what` names the spans that `fits` accepts.
+/// Takes the only span of an eden file. `what` describes the spans that `fits` accepts, for the error
+/// message.
 fn proven_span(
     context: &Context<'_, '_>,
     add: &pb::AddCopy,

@@ -1,19 +1,19 @@
-//! TakeNumbers: numbers that nobody else gets, for files that a program handles before the cluster knows
-//! them. One shard gives them all.
+//! TakeNumbers: allocates unique numbers for files that a program handles before the cluster knows about
+//! them. A single shard issues all of them.
 
 use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN};
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
 use crate::context::{Answer, Context};
 
-/// The shard that gives them.
+/// The shard that issues the numbers.
 pub(crate) const GIVES_NUMBERS: ShardId = ShardId(0);
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::TakeNumbers) -> Answer {
     if context.shard != GIVES_NUMBERS {
         return Err(ShardError::Malformed.with("shard 0 alone gives numbers").into());
     }
-    // No number is 0, so the first that would have it are not given.
+    // Skip the first range, because 0 is not a valid number.
     let first = context.meta().next_number.max(NUMBERS_TAKEN);
     if first >= NUMBER_END {
         return Err(ShardError::Internal.with("no numbers are left").into());

@@ -1,8 +1,8 @@
-//! Undelete: a dead edge that owns its target becomes a living one again, in the same directory and from now
-//! on. What the past shows stays as it was; the dead edge does not own the target any more.
+//! Undelete: creates a living edge from a dead edge that owns its target, in the same directory and at the
+//! current instant. History is unchanged, but the dead edge no longer owns the target.
 //!
-//! The target's inode may be of any shard: what an edge owns exists (SH-16), for whoever purges it takes the
-//! edge first. UndeleteEdge, a step, does the same to a directory, which the transaction has revived.
+//! The target may be on any shard. An owned inode always exists (SH-16), because a purge deletes the edge
+//! first. UndeleteEdge, a transaction step, does the same for a directory that the transaction has revived.
 
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};

@@ -1,4 +1,4 @@
-//! Unlink: a file or symlink moves to the dead map.
+//! Unlink: moves the entry of a file or symlink to the dead map.
 
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
@@ -22,9 +22,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unlink) -> Answer {
     if InodeId(edge.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }
-    // Programs have seen what a queue makes and removes within one command.
+    // Exclude queued operations, because programs have seen a file even if the queue creates and removes it
+    // within one command.
     if context.is_unseen(&edge) && context.queued.is_none() {
-        // Its interval is empty, so no instant misses it when it is purged (SH-5).
+        // Make the edge's interval empty, so that purging it leaves no gap at any instant (SH-5).
         edge.created_at = context.time.0;
     }
     context.unlink(directory, &op.name, &edge, true, context.time, None)?;

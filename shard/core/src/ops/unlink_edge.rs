@@ -1,5 +1,5 @@
-//! UnlinkEdge, a step: the living entry moves to the dead map; `owned` false when the inode lives on
-//! elsewhere. It may hold the transaction's own lock, which goes with it.
+//! UnlinkEdge, a transaction step: moves a living entry to the dead map. `owned` is false if the inode lives
+//! on elsewhere. The entry may be locked by the same transaction, and that lock is removed with it.
 
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -14,7 +14,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::UnlinkEdge) -> Answe
     }
     let died_at = match Time(op.died_at) {
         Time::ZERO => context.time,
-        // It is locked since before, so it cannot be of then or later, nor can that be to come.
+        // The edge was locked before it died, so the time of death must be after its creation and not in the
+        // future.
         at if at.0 > edge.created_at && at <= context.time => at,
         at => return Err(ShardError::Malformed.with(format_args!("a death at {}", at.0)).into()),
     };

@@ -1,4 +1,5 @@
-//! Unmark: the janitor will not restripe these files, or has checked them for an area ([`crate::unchecked`]).
+//! Unmark: clears the marks of files that the janitor will not restripe, or has checked for an area
+//! ([`crate::unchecked`]).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::BATCH_OPS_MAX;
@@ -20,7 +21,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unmark) -> Answer {
     done()
 }
 
-/// Lets an area open the contents of a file.
+/// Makes the contents of a file accessible to an area.
 pub(crate) fn open(context: &mut Context<'_, '_>, file: InodeId, area: u64) -> Result<(), TableError> {
     let key = schema::file_key(file);
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;

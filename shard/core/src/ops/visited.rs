@@ -1,5 +1,6 @@
-//! Visited: the collector has looked at the dead entries of a directory, and says when it looks again. Or it
-//! has seen that former parents of the directory keep nothing any more, so that they can be forgotten.
+//! Visited: the collector reports that it has examined the dead entries of a directory, and schedules its
+//! next visit. It can also report former parents that no longer retain anything, so that they can be
+//! forgotten.
 
 use eggs_proto::{Time, pb};
 
@@ -9,9 +10,10 @@ use crate::schema::{self, ShardTable};
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Visited) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let key = schema::directory_key(directory);
-    // One that was purged needs no visits.
+    // A purged directory needs no visits.
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return done() };
-    // A removed directory goes by its last place, also while a transaction tries to bring it back.
+    // A removed directory uses the policies of its last parent, even while a transaction is trying to revive
+    // it, so keep its former parents.
     if row.owner != 0 && row.transaction == 0 {
         row.was_in.retain(|was| !op.over.contains(was));
     }
@@ -25,7 +27,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Visited) -> Answer {
     let next = match (has_dead, op.next) {
         (false, _) => Time::ZERO,
         (true, 0) if row.visit != 0 => Time(row.visit),
-        // What died before the group had the level was never planned.
+        // No visit was ever scheduled for entries that died before the group reached the level.
         (true, 0) => context.time,
         (true, next) => Time(next),
     };

@@ -1,13 +1,13 @@
-//! Attributes that are too old for the A table, and that a snapshot may have: the tables `a`, `x` and `g`
-//! (SH-20).
+//! The archive of attributes that are too old for the A table but may be needed by a snapshot: the `a`, `x`
+//! and `g` tables (SH-20).
 //!
-//! A snapshot can be made for an instant that has passed, so every change stays for the grace, as a dead
-//! entry does (GC-5). Then the collector removes it unless a snapshot has it. An `a` row is complete, so a
-//! read takes one however many there are, and a removal touches no other.
+//! A snapshot can be created for a past instant, so every change is kept for the grace period, like a dead
+//! entry (GC-5). After that, the collector removes it unless a snapshot needs it. Each `a` row is
+//! self-contained, so a read needs only one row however many there are, and removing a row affects no other.
 //!
-//! Extended attributes are large and seldom change. So only a change of them gets an `x` row, which also
-//! serves the `a` rows before it. The collector sees the rows of an inode oldest first, and gives each row
-//! that it keeps an `x` row of its own.
+//! Extended attributes are large and rarely change, so only a change to them gets an `x` row, which also
+//! serves the `a` rows before it. The collector visits the rows of an inode oldest first, and gives each row
+//! that it keeps its own `x` row.
 
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Row, Table, TableError};
@@ -18,7 +18,7 @@ use super::before_changes;
 use crate::context::Context;
 use crate::schema::{self, Key, ShardTable};
 
-/// A row that a snapshot has is looked at again after this many graces: about once a day.
+/// A row that a snapshot needs is revisited after this many grace periods, which is about once a day.
 const GRACES_BETWEEN_VISITS: u64 = 24;
 
 impl Context<'_, '_> {
@@ -64,8 +64,8 @@ impl Context<'_, '_> {
         self.put(schema::archive_visit_key(Time(next), inode, until), &pb::Done {})
     }
 
-    /// The extended attributes of an archived row. `None` if no snapshot has the row, or the inode was
-    /// purged.
+    /// Returns the extended attributes of an archived row, or `None` if no snapshot needs the row or the
+    /// inode was purged.
     fn pinned_xattrs(
         &self,
         inode: InodeId,
@@ -85,19 +85,21 @@ impl Context<'_, '_> {
     }
 }
 
-/// The first `limit` visits that are planned for `until` or earlier.
+/// Returns the first `limit` visits that are scheduled for `until` or earlier.
 pub(crate) fn due(view: &dyn Table, until: Time, limit: usize) -> Result<Vec<Row>, TableError> {
     let end = prefix_end(&schema::id_key(schema::ARCHIVE_VISIT, until.0));
     view.page(&[schema::ARCHIVE_VISIT], &end, limit)
 }
 
-/// The archived row that an inode had at an instant, or the next one if that was collected.
+/// Returns the archived row that applied to an inode at instant `at`, or the next one if that row was
+/// collected.
 pub(super) fn first_after(view: &dyn Table, inode: InodeId, at: Time) -> Result<Option<Row>, TableError> {
     let end = prefix_end(&schema::id_key(schema::ARCHIVED, inode.0));
     Ok(view.page(&schema::archived_key(inode, at.next()), &end, 1)?.pop())
 }
 
-/// The extended attributes of an archived row. `None`: they stayed the same until the first A row.
+/// Returns the extended attributes of an archived row, or `None` if they did not change until the first A
+/// row.
 pub(super) fn xattrs(
     view: &dyn Table,
     inode: InodeId,

@@ -1,7 +1,7 @@
-//! What the operations of a write add under which quotas, by the leader's rows.
+//! Determines from the leader's rows how much each operation of a write adds under which quotas.
 //!
-//! The leader climbs from a directory to the first one above it that is of another shard. The registry knows
-//! the quotas from there on.
+//! The leader walks up from a directory to its first ancestor on another shard. The registry knows the quotas
+//! from there on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,23 +18,25 @@ use super::{Above, Charge, Lack, Purse, refuse, too_little_parity};
 use crate::schema::{self, Key, ShardTable};
 use crate::{read, tally};
 
-/// Directories that the leader climbs for one write to a directory. The registry does the rest.
+/// Maximum number of ancestors that the leader walks up for one write to a directory. The registry handles
+/// the rest.
 const CLIMBED_MAX: usize = 64;
-/// The names of a file with hard links that are charged for a new version.
+/// Maximum number of a hard-linked file's names that are charged for a new version.
 const LINKS_MAX: usize = 64;
 
-/// A living directory of this shard.
+/// Quota information about a living directory on this shard.
 #[derive(Debug, Clone)]
 struct Place {
-    /// At and above it.
+    /// The quotas at and above the directory.
     quotas: Vec<pb::Quota>,
-    /// A caller without rights is charged nothing, or it could use up the credit of others.
+    /// Whether the caller may write here. A caller without rights is not charged, because it could otherwise
+    /// use up the credit of others.
     is_writable: bool,
-    /// The lease that holds it, if that is short enough for a reserve.
+    /// The lease that has a write delegation on the directory, if its lifetime is short enough for a reserve.
     held_by: u64,
 }
 
-/// A name that an operation gives.
+/// A name that an operation creates.
 #[derive(Clone, Copy)]
 struct Name<'a> {
     directory: u64,
@@ -42,14 +44,14 @@ struct Name<'a> {
     replace: i32,
 }
 
-/// What is found out about one operation.
+/// The result of examining one operation.
 #[derive(Default)]
 struct Found {
     charge: Charge,
     assumed: Option<pb::Assumed>,
     parity_min: u32,
     refusal: Option<pb::Error>,
-    /// The file that it publishes in a directory, which is no anchor.
+    /// The size of the file that the operation publishes, unless it is published in an anchor.
     published: Option<Amount>,
 }
 
@@ -60,11 +62,11 @@ pub(super) struct Survey<'a> {
     purse: &'a Purse,
     grants: Option<&'a [pb::Grant]>,
     places: BTreeMap<InodeId, Option<Place>>,
-    /// The files that earlier operations of a queue make. A queue stops at its first failure, so later ones
-    /// can rely on them.
+    /// The files that earlier operations of a queue create. A queue stops at its first failure, so later
+    /// operations can rely on them.
     made: BTreeMap<InodeId, Amount>,
-    /// The names that earlier operations change. The rows do not say what these will lead to. It is known
-    /// only after a queue's publication.
+    /// The names that earlier operations change. The rows do not show what these names will point to. The
+    /// amount is known only if a queued operation published the file.
     touched: BTreeMap<(u64, Bytes), Option<Amount>>,
     unknown_places: BTreeSet<InodeId>,
     unknown_sizes: BTreeSet<InodeId>,
@@ -76,7 +78,7 @@ impl Found {
         self.charge.growth.extend(limited.filter(|(_, amount)| *amount != Amount::ZERO));
     }
 
-    /// The operation fails without this inode, so it adds nothing.
+    /// Records that the operation will fail because this inode is missing, so it adds nothing.
     fn misses(&mut self, inode: InodeId) {
         self.assumed = Some(pb::Assumed { missing: inode.0, ..Default::default() });
     }
@@ -86,7 +88,8 @@ fn op_of(chosen: &pb::ChosenOp) -> Option<&Op> {
     chosen.op.as_ref().filter(|_| chosen.refused.is_none())?.op.as_ref()
 }
 
-/// Whether a file is published and deleted at once. That is how a writer keeps what it cannot publish.
+/// Returns whether the two operations publish a file and immediately delete it. Writers do this to save a
+/// file that they cannot publish.
 fn is_buried(first: &pb::ChosenOp, second: &pb::ChosenOp) -> bool {
     let Some(Op::Unlink(unlink)) = op_of(second).filter(|_| second.queued.is_none()) else { return false };
     let (directory, name, file) = match op_of(first) {
@@ -107,12 +110,12 @@ fn amount_put(op: &pb::PutSmall) -> Amount {
     Amount { bytes, entries: 1 }
 }
 
-/// The name of the living version that is dropped.
+/// Returns the name of the living version that the operation drops.
 fn dropped_name(op: &pb::DropVersion) -> Option<&Bytes> {
     op.unlinked().map(|dropped| &dropped.name)
 }
 
-/// The names that an operation may take away or give to another inode.
+/// Returns the names that an operation may remove or point at another inode.
 fn changed_names(op: &Op) -> Vec<(u64, &Bytes)> {
     match op {
         Op::PutSmall(op) => vec![(op.directory, &op.name)],
@@ -153,7 +156,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// One charge for each operation. They are right only without a [`Survey::lack`].
+    /// Returns one charge per operation. The charges are valid only if [`Survey::lack`] reports nothing.
     pub fn charges(&mut self, ops: &mut [pb::ChosenOp]) -> Result<Vec<Charge>, TableError> {
         let mut charges = Vec::with_capacity(ops.len());
         for index in 0..ops.len() {
@@ -249,7 +252,7 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// Remembers what later operations of the write will meet.
+    /// Records the effects of an operation that later operations of the same write will see.
     fn note(
         &mut self,
         op: &Op,
@@ -272,8 +275,8 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// Charges a new file, or a new version for each name of a file with hard links. Returns the least parity
-    /// that it must have.
+    /// Charges for a new file, or for a new version under each name of a hard-linked file. Returns the
+    /// minimum parity that the file must have.
     fn publish(
         &mut self,
         name: Name<'_>,
@@ -304,7 +307,7 @@ impl<'a> Survey<'a> {
         Ok(parity_min(&quotas))
     }
 
-    /// Charges what a revived version has more than the living one that is dropped.
+    /// Charges the amount by which a revived version exceeds the living version that is dropped.
     fn revive(&mut self, op: &pb::DropVersion, found: &mut Found) -> Result<(), TableError> {
         let Some(newest) = op.newest.as_ref().filter(|_| !op.revive_as.is_empty()) else { return Ok(()) };
         let (name, replace) = match dropped_name(op) {
@@ -316,7 +319,8 @@ impl<'a> Survey<'a> {
         self.add_inode(&quotas, name, (op.directory, newest.target), found)
     }
 
-    /// A quota is listed once for each name below it.
+    /// Returns the quotas above the names of a hard-linked file. A quota is listed once for each name below
+    /// it.
     fn above_links(&mut self, anchor: InodeId) -> Result<Vec<pb::Quota>, TableError> {
         let mut quotas = Vec::new();
         for (key, _) in self.view.first_rows(schema::CHILD, anchor.0, LINKS_MAX)? {
@@ -329,7 +333,7 @@ impl<'a> Survey<'a> {
         Ok(quotas)
     }
 
-    /// Charges what a name has more than before.
+    /// Charges the amount by which a name's new target exceeds its previous one.
     fn add(
         &mut self,
         quotas: &[pb::Quota],
@@ -352,7 +356,7 @@ impl<'a> Survey<'a> {
             return Ok(());
         };
         let mut bytes = 0;
-        // Otherwise the operation fails, because the name is taken.
+        // If replacing is not allowed, the operation fails because the name is taken, so nothing is charged.
         if replace != i32::from(pb::Replace::Refuse) {
             let replaced = self.amount_of(directory, InodeId(edge.target))?.unwrap_or_default();
             bytes = replaced.bytes.min(amount.bytes);
@@ -363,7 +367,7 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// The same for a name of a file that exists, and has or had a name in `from`.
+    /// Like `add`, but for a new name of an existing file that has or had a name in `from`.
     fn add_inode(
         &mut self,
         quotas: &[pb::Quota],
@@ -397,7 +401,8 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// What the target of an entry of `directory` counts as. `None`: it is of this shard, and does not exist.
+    /// Returns the amount that the target of an entry in `directory` counts as. Returns `None` if the target
+    /// belongs to this shard and does not exist.
     fn amount_of(&mut self, directory: u64, inode: InodeId) -> Result<Option<Amount>, TableError> {
         if let Some(&amount) = self.made.get(&inode) {
             return Ok(Some(amount));
@@ -412,7 +417,7 @@ impl<'a> Survey<'a> {
         }
         let child: Option<pb::ChildRow> =
             schema::get(self.view, &schema::child_key(InodeId(directory), inode))?;
-        // The size behind a link changes without its row.
+        // The size of a link's target can change without its child row changing.
         let reported =
             child.filter(|child| child.version != 0 && !inode.is_link()).and_then(|child| child.totals);
         let known =
@@ -423,7 +428,7 @@ impl<'a> Survey<'a> {
         Ok(Some(known.unwrap_or_default()))
     }
 
-    /// The quotas that a file comes under when it moves.
+    /// Returns the quotas that a file newly comes under when it moves.
     fn entered(&mut self, from: u64, to: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
         let mut quotas = self.written(to, found)?;
         if !quotas.is_empty() {
@@ -433,7 +438,7 @@ impl<'a> Survey<'a> {
         Ok(quotas)
     }
 
-    /// The quotas of the directory that an operation changes. Empty if the operation will fail.
+    /// Returns the quotas of the directory that an operation changes, or none if the operation will fail.
     fn written(&mut self, directory: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
         let directory = InodeId(directory);
         if !self.is_local(directory) {
@@ -451,7 +456,7 @@ impl<'a> Survey<'a> {
         directory.is_directory() && !directory.is_anchor() && directory.shard() == self.shard
     }
 
-    /// `None`: the directory does not live here.
+    /// Returns the quota information of a directory, or `None` if it is not a living directory on this shard.
     fn place(&mut self, directory: InodeId) -> Result<Option<Place>, TableError> {
         if let Some(place) = self.places.get(&directory) {
             return Ok(place.clone());
@@ -475,7 +480,7 @@ impl<'a> Survey<'a> {
         Ok(place)
     }
 
-    /// The quotas at and above a directory of any shard.
+    /// Returns the quotas at and above a directory on any shard.
     fn climb(&mut self, mut here: InodeId) -> Result<Vec<pb::Quota>, TableError> {
         let mut quotas = Vec::new();
         for _ in 0..CLIMBED_MAX {

@@ -1,10 +1,11 @@
-//! The credit of one host of shards: spare credit that all writes share, and reserves for the queues of
-//! holders.
+//! The quota credit of one shard host: spare credit that all writes share, and reserves for the queues of
+//! write delegation holders.
 //!
-//! A holder confirms changes to programs before the shard has them, so these must not be refused (QU-4). It
-//! gets a hold under a quota only with a reserve, which its queue draws on once the registry denies credit.
-//! From then on its lease is *ending*: it gets no more holds, and the shell fails its `AwaitChange`, on which
-//! every holder stops confirming, sends its queue and ends the lease.
+//! A holder acknowledges changes to programs before the shard has them, so those changes must not be refused
+//! (QU-4). It therefore gets a delegation under a quota only together with a reserve, which its queue draws
+//! on once the registry denies credit. From then on its lease is *ending*: it gets no more delegations, and
+//! the I/O shell fails its `AwaitChange`. Every holder reacts to that by no longer acknowledging changes,
+//! sending its queue and ending the lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,24 +14,26 @@ use eggs_proto::credit::{RESERVE, RESERVE_LIFETIME};
 use eggs_proto::pb::Amount;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
-/// Of the writes that find no spare credit within this time, only the first asks for more.
+/// Minimum interval between requests for more spare credit. Only the first write that finds none within this
+/// time asks for more.
 const REFILL_PAUSE: Duration = Duration::from_millis(100);
-/// Beyond this many of either, ended spare credit and silent holders are forgotten.
+/// When there are more spare credit entries or holders than this, expired credit and inactive holders are
+/// evicted.
 const REMEMBERED_MAX: usize = 4096;
 /// A lease with a reserve that was not renewed for this long has ended.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// What one operation needs.
+/// The credit that one operation needs.
 #[derive(Debug, Clone, Default)]
 pub struct Charge {
-    /// What it adds under each quota. A quota may be listed several times.
+    /// The amount that the operation adds under each quota. A quota may be listed several times.
     pub growth: Vec<(pb::Quota, Amount)>,
     pub is_of_upload: bool,
-    /// Not 0: it comes from the queue of this lease, or takes a hold for it.
+    /// If nonzero, the lease from whose queue the operation comes, or for which it takes a write delegation.
     pub lease: u64,
-    /// That lease holds its directory.
+    /// Whether `lease` has a write delegation on the operation's directory.
     pub is_held: bool,
-    /// It takes a hold under these quotas.
+    /// The quotas under which the operation takes a write delegation.
     pub holds_under: Vec<pb::Quota>,
 }
 
@@ -52,8 +55,8 @@ impl Credit {
     }
 }
 
-/// What the registry has answered for one write. No other write can take its credit, so large writes are not
-/// starved by small ones.
+/// The registry's answers for one write. No other write can use this credit, so large writes are not starved
+/// by small ones.
 #[derive(Debug, Default)]
 pub struct Purse {
     credit: BTreeMap<u64, Credit>,
@@ -91,7 +94,7 @@ impl Holder {
     fn draw(&mut self, charge: &Charge, now: Time) -> bool {
         let mut reserves = self.reserves.clone();
         for (quota, amount) in &charge.growth {
-            // The hold is older than the quota, or than this leader.
+            // Create a missing reserve. The delegation predates the quota or this leader.
             if charge.is_held {
                 let credit = Credit { left: RESERVE, until: now.saturating_add(RESERVE_LIFETIME) };
                 reserves.entry(quota.directory).or_insert((*quota, credit));
@@ -106,10 +109,10 @@ impl Holder {
     }
 }
 
-/// What a write needs in all, by the directories of the quotas.
+/// The total credit that a write needs, keyed by quota directory.
 type Needs = BTreeMap<u64, pb::WantedCredit>;
 
-/// The credit that a host has. Times are those of the hybrid clock.
+/// The credit that a host has. All times come from the hybrid clock.
 #[derive(Debug, Default)]
 pub struct Spender {
     spare: BTreeMap<u64, Spare>,
@@ -120,7 +123,8 @@ impl Spender {
     /// Pays for the operations of a write that gets the instant `now`.
     ///
     /// # Errors
-    /// Nothing was paid. Ask the registry for this, call [`Spender::answered`], and try again.
+    /// Returns the missing credit, and pays nothing. Request it from the registry, call
+    /// [`Spender::answered`], and try again.
     pub fn spend(
         &mut self,
         charges: &[Charge],
@@ -209,7 +213,8 @@ impl Spender {
         holder
     }
 
-    /// Takes in the answer to what [`Spender::spend`] has wanted. Without an answer, pass an empty one.
+    /// Records the registry's answer to the credit that [`Spender::spend`] asked for. If there was no answer,
+    /// pass an empty one.
     pub fn answered(
         &mut self,
         wanted: &[pb::WantedCredit],
@@ -219,7 +224,7 @@ impl Spender {
     ) {
         let until = Time(answer.until);
         if wanted.iter().any(|wanted| wanted.lease != 0) {
-            // A write may take holds under several quotas, and asks for each in turn.
+            // A write may take delegations under several quotas, and asks for each in turn.
             purse.has_asked_for_reserves |= until <= now;
             return self.reserved(wanted, until, now);
         }
@@ -246,7 +251,7 @@ impl Spender {
         }
     }
 
-    /// The reserves that must be extended before a lease is renewed. If it names any, call
+    /// Returns the reserves that must be extended before a lease is renewed. If there are any, call
     /// [`Spender::extended`] afterwards.
     pub fn renewing(&mut self, lease: u64, now: Time) -> Vec<pb::WantedCredit> {
         let Some(holder) = self.holders.get_mut(&lease) else { return Vec::new() };
@@ -260,12 +265,12 @@ impl Spender {
         self.reserved(wanted, Time(answer.until), now);
     }
 
-    /// Whether the holder of this lease must stop.
+    /// Returns whether the holder of this lease must stop.
     pub fn is_ending(&self, lease: u64) -> bool {
         self.holders.get(&lease).is_some_and(|holder| holder.is_ending)
     }
 
-    /// A lease has ended. Returns whether it had reserves.
+    /// Forgets a lease that has ended. Returns whether it had reserves.
     pub fn forget(&mut self, lease: u64) -> bool {
         self.holders.remove(&lease).is_some()
     }

@@ -1,8 +1,8 @@
-//! The ways of a caller with grants: the tops of its areas, and the directories that are or were above them
-//! (AR-3).
+//! The ways of a caller with grants: the roots of its areas, and their current and former ancestors (AR-3).
 //!
-//! Such a directory may have millions of names, and the place at which a page ends would give one away. So
-//! its listing looks up only the names that lead on, which the C rows of its children have.
+//! Such a directory may have millions of names, and the position at which a page ends would leak one of them.
+//! A listing therefore looks up only the names that lead towards the areas, which it finds in the C rows of
+//! the directory's children.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,12 @@ use crate::list::list;
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 
-/// Dead entries among which a listing of the past looks for former names: a few milliseconds. A walk finds
-/// any.
+/// Maximum number of dead entries that a historical listing searches for former names, which takes a few
+/// milliseconds. A walk has no such limit.
 const DEAD_ROWS_MAX: usize = 1 << 13;
 
-/// Whether a listing of the dead map looks for the directories that `publish` has replaced under one name.
+/// Returns whether a listing of the dead map looks for the directories that `publish` has replaced under one
+/// name.
 pub(super) fn asks_for_predecessors(op: &pb::List) -> bool {
     op.newest_first && op.changes.is_none() && op.only.as_ref().is_some_and(|only| only.names.len() == 1)
 }
@@ -35,13 +36,14 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         self.rights.reach.ways.binary_search(&inode).is_ok()
     }
 
-    /// Whether the inode is known here, and is neither in the caller's areas nor on its ways.
+    /// Returns true if the inode is known here and is neither in the caller's areas nor on its ways.
     pub(super) fn is_hidden(&self, inode: u64) -> Result<bool, TableError> {
         Ok(self.has_ways() && !self.is_on_way(inode) && self.is_foreign(inode)?)
     }
 
-    /// Whether the caller may see an entry of a foreign directory. Before `publish` replaced it, the name of
-    /// an area led to a directory that the ways may lack. If another host has that one, it decides there.
+    /// Returns whether the caller may see an entry of a foreign directory. Before `publish` replaced it, an
+    /// area's name pointed to a directory that may be missing from the ways. If that directory is on another
+    /// host, that host decides.
     pub(super) fn leads_on(&self, directory: u64, name: &[u8], target: u64) -> Result<bool, TableError> {
         if self.is_on_way(target) {
             return Ok(true);
@@ -52,14 +54,15 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(self.children(InodeId(directory))?.iter().any(|child| !child.dead && child.name == name))
     }
 
-    /// The living and the deleted children of a directory that are on the ways.
+    /// Returns the living and deleted children of a directory that are on the ways.
     fn children(&self, directory: InodeId) -> Result<Vec<pb::ChildRow>, TableError> {
         let Some(view) = (self.views)(directory.shard()) else { return Ok(Vec::new()) };
         let row = |&child: &u64| schema::get(view, &schema::child_key(directory, InodeId(child))).transpose();
         self.rights.reach.ways.iter().filter_map(row).collect()
     }
 
-    /// The names that lead on, or with `is_past` have done so at any time.
+    /// Returns the names that lead towards the caller's areas. If `is_past` is set, also includes names that
+    /// did so at any earlier time.
     fn names(&self, directory: InodeId, is_past: bool) -> Result<BTreeSet<Bytes>, TableError> {
         let mut names: BTreeSet<Bytes> =
             self.children(directory)?.into_iter().map(|child| child.name).collect();
@@ -75,8 +78,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(names)
     }
 
-    /// The one name that is asked for, if a directory of the ways has had it. A pass from before a `publish`
-    /// lacks the one that has it now.
+    /// Returns the single requested name, if a directory on the ways once had it. A pass issued before a
+    /// `publish` does not include the directory that has the name now.
     fn former_name(&self, shard: ShardId, op: &pb::List) -> Result<Option<Bytes>, Stop> {
         let Some([name]) = op.only.as_ref().map(|only| &only.names[..]) else { return Ok(None) };
         let deaths = pb::List {
@@ -90,7 +93,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(list(shard, self.view, &deaths)?.entries.iter().any(has_had_it).then(|| name.clone()))
     }
 
-    /// Lists the entries of a foreign directory that lead on, now or at an instant.
+    /// Lists the entries of a foreign directory that lead towards the caller's areas, now or at an instant.
     pub(super) fn list_way(&self, shard: ShardId, op: &pb::List) -> Result<pb::ListReply, Stop> {
         let directory = local_directory(shard, op.directory)?;
         let is_wanted = |name: &Bytes| {
@@ -115,7 +118,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
             entry.ended_by.clear();
             self.attributes(&mut entry.attributes)?;
         }
-        // The limit applies only now, so that a page does not end without an entry to go on from.
+        // Apply the limit only after filtering, so that a page never ends without an entry to resume from.
         let limit = page_limit(op.limit);
         if let Some(next) = page.entries.get(limit).map(|entry| entry.name.clone()) {
             page.entries.truncate(limit);

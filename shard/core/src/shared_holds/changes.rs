@@ -1,8 +1,9 @@
-//! Which directories a command may change, as far as a shared hold covers them (HO-10).
+//! Determines the directories in which a command may change something that a read delegation (shared hold)
+//! covers (HO-10).
 //!
-//! A hold covers the living names of a directory, and the attributes whose [home](super::home) it is. It does
-//! not cover dead entries, totals, spans, keys and locks, nor that an inode without a living name is purged.
-//! So the janitor's daily work recalls nothing.
+//! A hold covers the living names of a directory, and the attributes of the inodes whose [home](super::home)
+//! is that directory. It does not cover dead entries, totals, spans, keys or locks, nor the purging of an
+//! inode without a living name. The janitor's routine work therefore recalls nothing.
 
 use std::collections::BTreeSet;
 
@@ -16,25 +17,26 @@ use crate::context::{check_name, local, local_directory};
 use crate::rights::Rights;
 use crate::schema;
 
-/// What a command may change, by the state on which it is prepared.
+/// The things that a command may change, based on the state on which it is prepared.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// All are of the command's shard.
+    /// The affected directories, all of which are on the command's shard.
     pub directories: BTreeSet<InodeId>,
-    /// Those of them that a look-up depends on: the homes of files, and `searched`.
+    /// The subset of `directories` that a lookup depends on: the homes of files, and `searched`.
     pub(super) looked_at: BTreeSet<InodeId>,
-    /// Those in which a name was looked up.
+    /// The directories in which a name was looked up.
     pub(super) searched: BTreeSet<InodeId>,
-    /// It changes a file that has no home yet, and may get one from an earlier command.
+    /// Set if the command changes a file that has no home yet, but may get one from an earlier command.
     pub(super) has_homeless: bool,
-    /// The files that it may change, or their anchors. Their links are given no home until it is applied.
+    /// The files that the command may change, or their anchors. Their links get no home until the command is
+    /// applied.
     pub(super) files: BTreeSet<InodeId>,
-    /// It changes a link with a home through something else than its name. The writer cannot know which name
-    /// to forget.
+    /// Set if the command changes a link that has a home, other than through its name. The writer then cannot
+    /// know which cached name to invalidate.
     pub(super) recalls_writer: bool,
 }
 
-/// One thing that an operation changes. Those of other shards do not count.
+/// One thing that an operation changes. Subjects on other shards are ignored.
 #[derive(Debug, Clone, Copy)]
 enum Subject<'a> {
     /// The names or the attributes of a directory.
@@ -43,21 +45,21 @@ enum Subject<'a> {
     Inode(u64),
     /// A directory, and the inode that a name in it leads to.
     Name(u64, &'a [u8]),
-    /// The same of a name that has died at an instant.
+    /// Like `Name`, but for a name that died at the given instant.
     Death(u64, &'a [u8], u64),
-    /// A version that is replaced. If it has an anchor, the new one goes there.
+    /// A version that is being replaced. If it has an anchor, the new version goes there.
     Version(u64),
-    /// A link whose name has come or gone at an instant.
+    /// A link that gained or lost its name at the given instant.
     Mark(u64, u64),
     /// A link, and the directory in which it is counted from now on.
     Count(u64, u64),
 }
 
-/// Finds what a command may change. An operation that names an inode outside the caller's areas is refused
-/// here already, so that it recalls nothing.
+/// Finds what a command may change. An operation that refers to an inode outside the caller's areas is
+/// refused here already, so that it recalls nothing.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> Result<Changes, TableError> {
     let mut search = Search { shard, view, changes: Changes::default(), made: BTreeSet::new() };
     let mut found = Vec::new();
@@ -103,7 +105,8 @@ fn names_foreign(view: &dyn Table, rights: Rights<'_>, subjects: &[Subject<'_>])
     Ok(false)
 }
 
-/// The match has no wildcard, so a new operation does not compile until it has a line here.
+/// Collects the subjects of an operation. The match has no wildcard, so a new operation does not compile
+/// until it is listed here.
 fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
     use Subject::{Count, Death, Directory, Inode, Mark, Name, Version};
     match op {
@@ -120,9 +123,9 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
         | Op::SetSharing(pb::SetSharing { directory, .. })
         | Op::SetTiers(pb::SetTiers { directory, .. })
         | Op::SetSuccessor(pb::SetSuccessor { directory, .. })
-        // Its holder answers changes before the shard has them.
+        // The holder of a write delegation acknowledges changes before the shard has them.
         | Op::TakeHold(pb::TakeHold { directory, .. })
-        // It gives old files a home.
+        // Counting gives old files a home.
         | Op::CountEntries(pb::CountEntries { directory })
         | Op::DiscardDirectory(pb::DiscardDirectory { directory, .. })
         | Op::RemoveDirectory(pb::RemoveDirectory { directory, .. })
@@ -137,7 +140,7 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
         }
         Op::SetAttributes(pb::SetAttributes { inode, .. })
         | Op::MarkArea(pb::MarkArea { inode, .. })
-        // It changes `hole_bytes`.
+        // Swapping the contents changes `hole_bytes`.
         | Op::SwapContents(pb::SwapContents { file: inode, .. }) => found.push(Inode(*inode)),
         Op::MarkLink(op) => found.push(Mark(op.link, op.at)),
         Op::CountIn(op) if InodeId(op.inode).is_directory() => {}
@@ -229,7 +232,7 @@ struct Search<'a> {
     shard: ShardId,
     view: &'a dyn Table,
     changes: Changes,
-    /// The reserved inodes that the operations so far make. Their homes are among the directories already.
+    /// The reserved inodes that earlier operations create. Their homes are already among the directories.
     made: BTreeSet<u64>,
 }
 
@@ -241,7 +244,7 @@ impl Search<'_> {
             Subject::Name(id, name) => {
                 let Some(directory) = self.search(id, name) else { return Ok(()) };
                 let edge: Option<pb::EdgeRow> = schema::get(self.view, &schema::living_key(directory, name))?;
-                // If a file has a link here and a home, that is this directory.
+                // Skip links: if the file has a link here and has a home, that home is this directory.
                 edge.map(|edge| edge.target).filter(|&target| !InodeId(target).is_link())
             }
             Subject::Death(id, name, died_at) => {
@@ -307,12 +310,13 @@ impl Search<'_> {
         if let Some(row) = homes::file_row(self.view, version)?.filter(|row| row.anchor != 0) {
             return self.add_anchor(InodeId(row.anchor));
         }
-        // An earlier command may give it an anchor.
+        // An earlier command may give the version an anchor.
         self.changes.files.insert(version);
         Ok(())
     }
 
-    /// The janitor counts each new link in the directory where it is already. That recalls nothing.
+    /// Adds the effects of counting a link in a directory. The janitor counts each new link in the directory
+    /// that it is already in, which recalls nothing.
     fn add_count(&mut self, link: InodeId, directory: InodeId) -> Result<(), TableError> {
         let Some(row) = homes::file_row(self.view, link)? else { return Ok(()) };
         self.changes.files.insert(InodeId(row.anchor));

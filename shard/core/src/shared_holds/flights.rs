@@ -1,7 +1,7 @@
-//! The commands of one shard that are proposed, and not known to be applied.
+//! Tracks a shard's in-flight commands, which are proposed but not yet known to be applied.
 //!
-//! A mark never depends on the task that waits for the command, which may be cancelled. It goes when a later
-//! command has landed, or when the leader has applied its whole log.
+//! A command's marks never depend on the task that waits for it, because that task may be cancelled. They are
+//! cleared when a later command is applied, or when the leader has applied its whole log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,28 +9,29 @@ use eggs_proto::InodeId;
 
 use super::changes::Changes;
 
-/// Beyond this number the oldest flights are kept as one.
+/// Maximum number of in-flight commands tracked separately. Beyond this, the oldest ones are merged.
 const FLIGHTS_MAX: usize = 4096;
-/// Directories that a command takes over from earlier ones. If there are more, it waits for those to land.
+/// Maximum number of directories that a command inherits from earlier ones. If there are more, it waits until
+/// those commands are applied.
 const INHERITED_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Flights {
-    /// With their numbers, the oldest first.
+    /// The in-flight commands with their numbers, oldest first.
     flying: VecDeque<(u64, Changes)>,
-    /// The latest flight that may change each directory.
+    /// The latest in-flight command that may change each directory.
     changing: BTreeMap<InodeId, u64>,
-    /// The same of `Changes::searched`.
+    /// The latest in-flight command for each directory in `Changes::searched`.
     searched: BTreeMap<InodeId, u64>,
-    /// The same of `Changes::files`.
+    /// The latest in-flight command for each file in `Changes::files`.
     files: BTreeMap<InodeId, u64>,
     admitted: u64,
 }
 
 impl Flights {
-    /// A command's look-ups have not seen the flights before it. What they have found may be on its way to
-    /// any directory of a flight that changes the place where they have looked, so the command gets those
-    /// too. `None`: they are too many.
+    /// Extends `changes` to account for earlier in-flight commands, which the command's lookups did not see.
+    /// If such a command changes a directory where a lookup was made, the inode that was found may be moving
+    /// to any of that command's directories, so those are added too. Returns `None` if there are too many.
     pub fn widen(&self, mut changes: Changes) -> Option<Changes> {
         let is_sure =
             !changes.has_homeless && changes.looked_at.iter().all(|id| !self.changing.contains_key(id));
@@ -50,7 +51,7 @@ impl Flights {
         Some(changes)
     }
 
-    /// Returns the number of the flight.
+    /// Registers an in-flight command, and returns its number.
     pub fn begin(&mut self, changes: Changes) -> u64 {
         self.admitted += 1;
         let number = self.admitted;
@@ -72,7 +73,7 @@ impl Flights {
         number
     }
 
-    /// Ends the flights up to `number`.
+    /// Removes the in-flight commands up to `number`.
     pub fn land(&mut self, number: u64) {
         while self.flying.front().is_some_and(|(oldest, _)| *oldest <= number)
             && let Some((_, changes)) = self.flying.pop_front()
@@ -83,14 +84,15 @@ impl Flights {
         }
     }
 
-    /// A flight may also rename a directory that an earlier one had yet to make. No look-up has found that,
-    /// so its parent stands for it.
+    /// Returns whether an in-flight command may change the directory. A command may also rename a directory
+    /// that an earlier one has yet to create. No lookup finds such a directory, so its parent stands in for
+    /// it.
     pub fn may_change(&self, directory: InodeId, parent: InodeId) -> bool {
         self.changing.contains_key(&directory) || self.searched.contains_key(&parent)
     }
 
-    /// A flight has recalled only the home that the file had when it was prepared. The file may have had none
-    /// then, or no anchor.
+    /// Returns whether an in-flight command may change the file. Such a command has recalled only the home
+    /// that the file had when it was prepared, and the file may have had no home or no anchor then.
     pub fn may_change_file(&self, file: InodeId) -> bool {
         self.files.contains_key(&file)
     }

@@ -1,11 +1,11 @@
-//! Which directory's shared hold covers the attributes of an inode.
+//! Determines an inode's home: the directory whose read delegation (shared hold) covers its attributes.
 //!
 //! A file's row names the directory in which it is counted, and every operation that moves the file within
-//! its shard updates that.
+//! its shard updates that field.
 //!
-//! A file with hard links changes through names in any directory. So a link has a home only while it is the
-//! file's one name, as after git has linked a new object and removed its first name. Versions in anchors have
-//! none.
+//! A file with hard links can change through names in any directory. A link therefore has a home only while
+//! it is the file's only name, as is the case after git links a new object and removes its first name.
+//! Versions in anchors have no home.
 
 use std::collections::BTreeSet;
 
@@ -15,21 +15,23 @@ use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::schema::{self, Key, ShardTable};
 
-/// The links of an anchor among which its one name is looked for. Dead names have links too, until they are
-/// purged.
+/// Maximum number of an anchor's links that are searched for its only name. Dead names also have links until
+/// they are purged.
 const LINKS_MAX: usize = 8;
 
-/// Adds homes to an answer about the state that a shard had at one instant.
+/// Adds homes to a reply about the state that a shard had at one instant.
 #[derive(Debug)]
 pub struct Homes {
     pub(super) shard: ShardId,
-    /// The anchors and versions that writes on their way at that instant may change.
+    /// The anchors and versions that may be changed by writes that were in flight at that instant.
     pub(super) changing: BTreeSet<InodeId>,
 }
 
 impl Homes {
+    /// Sets the homes of this shard's inodes in `reply`.
+    ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn add(&self, view: &dyn Table, reply: &mut Reply) -> Result<(), TableError> {
         let own = |attributes: &&mut pb::Attributes| InodeId(attributes.inode).shard() == self.shard;
         let mut all = attributes_in(reply).into_iter().filter(own);
@@ -37,7 +39,7 @@ impl Homes {
     }
 }
 
-/// Sets `attributes.home`, unless they are of a file with hard links that `may_change`.
+/// Sets `attributes.home`, except for a hard-linked file for which `may_change` returns true.
 pub(super) fn set(
     view: &dyn Table,
     attributes: &mut pb::Attributes,
@@ -50,10 +52,10 @@ pub(super) fn set(
     Ok(())
 }
 
-/// The home of an inode of the view's shard.
+/// Returns the home of an inode on the view's shard.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn home(view: &dyn Table, inode: InodeId) -> Result<Option<InodeId>, TableError> {
     if inode.is_directory() {
         return Ok(Some(inode).filter(|directory| !directory.is_anchor()));
@@ -70,7 +72,7 @@ pub(super) fn file_row(view: &dyn Table, file: InodeId) -> Result<Option<pb::Fil
     schema::get(view, &schema::file_key(file))
 }
 
-/// The directory of the file's own shard in which it is counted.
+/// Returns the directory in which a file is counted, if that is on the file's own shard.
 pub(super) fn counted_in(file: InodeId, row: &pb::FileRow) -> Option<InodeId> {
     let home = InodeId(row.counted_in);
     (home.is_directory() && home.shard() == file.shard() && !home.is_anchor()).then_some(home)
@@ -82,7 +84,8 @@ pub(super) struct OnlyName {
     pub home: InodeId,
 }
 
-/// `None` also if the name is on another shard, or was moved and the janitor has not told the link yet.
+/// Returns the only name of a hard-linked file. Also returns `None` if the name is on another shard, or was
+/// moved and the janitor has not updated the link yet.
 pub(super) fn only_name(view: &dyn Table, anchor: InodeId) -> Result<Option<OnlyName>, TableError> {
     let of_anchor: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(anchor))?;
     if of_anchor.is_none_or(|row| row.named_links != 1) {
@@ -98,7 +101,7 @@ pub(super) fn only_name(view: &dyn Table, anchor: InodeId) -> Result<Option<Only
     Ok(None)
 }
 
-/// All attributes that an answer shows.
+/// Returns all attributes in a reply.
 pub(super) fn attributes_in(reply: &mut Reply) -> Vec<&mut pb::Attributes> {
     match reply {
         Reply::Stat(stat) => stat.attributes.iter_mut().collect(),

@@ -1,4 +1,4 @@
-//! The readers of one shard: their leases, holds and recalls, as one leader knows them.
+//! One leader's view of a shard's readers: their leases, read delegations (holds) and recalls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,9 +8,10 @@ use eggs_proto::{InodeId, ShardError, ShardId, pb};
 
 use super::Wake;
 
-/// After a reader has delayed a write, the directory is not granted for this many times the delay (HO-12).
+/// After a reader has delayed a write, no hold on the directory is granted for this many times the delay
+/// (HO-12).
 const PAUSE_FACTOR: u32 = 60;
-/// Paused directories of one shard. Beyond this number the whole shard pauses.
+/// Maximum number of paused directories per shard. Beyond this, the whole shard is paused.
 const PAUSES_MAX: usize = 16_384;
 
 #[derive(Debug)]
@@ -18,14 +19,15 @@ pub(super) struct Readers {
     shard: ShardId,
     session: u64,
     readers: BTreeMap<u64, Reader>,
-    /// By directory and lease, so a write looks only at the readers of its own directories.
+    /// The holds, keyed by directory and lease so that a write examines only the readers of its own
+    /// directories.
     holds: BTreeMap<(InodeId, u64), Hold>,
-    /// The `held` and `recalled` of all readers.
+    /// The total size of `held` and `recalled` across all readers.
     hold_count: usize,
     /// Leases of earlier leaders whose readers have not acknowledged the session. They may hold any
     /// directory.
     inherited: BTreeSet<u64>,
-    /// What earlier leaders have renewed has run out by then (HO-11).
+    /// The time by which all leases renewed by earlier leaders have expired (HO-11).
     inherited_until: Duration,
     pauses: Pauses,
 }
@@ -36,24 +38,24 @@ struct Reader {
     user: u64,
     /// The reader does not trust its holds after this time, unless it gets another reply.
     until: Duration,
-    /// The end of the lease may be in the log.
+    /// Set if the end of the lease may already be in the log.
     is_ending: bool,
     held: BTreeSet<InodeId>,
-    /// Recalls that are not acknowledged, with their numbers.
+    /// Unacknowledged recalls, with their sequence numbers.
     recalled: BTreeMap<InodeId, u64>,
     latest_recall: u64,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Hold {
-    /// Once it is recalled: the reader's `until` of that moment. Every later reply has the recall, so no
-    /// renewal extends this.
+    /// Set at the recall, to the reader's `until` at that moment. Every later reply includes the recall, so
+    /// no renewal extends this time.
     ends_at: Option<Duration>,
-    /// Since when a write waits for it.
+    /// When a write began waiting for this hold.
     awaited_since: Option<Duration>,
 }
 
-/// Until when directories are not granted.
+/// The times until which no holds on directories are granted.
 #[derive(Debug, Default)]
 struct Pauses {
     until: BTreeMap<InodeId, Duration>,
@@ -84,7 +86,7 @@ impl Pauses {
         *until = (*until).max(now + pause);
     }
 
-    /// A hold has ended, after a write may have waited for it.
+    /// Pauses a directory after a hold has ended, if a write had to wait for that hold.
     fn after(&mut self, directory: InodeId, hold: Hold, now: Duration) {
         if let Some((since, ends_at)) = hold.awaited_since.zip(hold.ends_at) {
             let delay = now.min(ends_at).saturating_sub(since);
@@ -146,7 +148,7 @@ impl Readers {
         self.inherited.insert(reader.lease);
     }
 
-    /// The row of a lease is gone: its reader has given it back, or has stopped trusting it.
+    /// Removes a lease whose row is gone, because its reader has released it or has stopped trusting it.
     pub fn end(&mut self, lease: u64, now: Duration, wakes: &mut Vec<Wake>) {
         let Some(reader) = self.readers.remove(&lease) else { return };
         for directory in reader.held.into_iter().chain(reader.recalled.into_keys()) {
@@ -156,12 +158,12 @@ impl Readers {
         wakes.push(Wake::Reader(self.shard, lease));
     }
 
-    /// The lease that a request names, if the request has its token.
+    /// Returns the lease that a request names, if the request has its token.
     fn shown(&self, reader: pb::Reader) -> Option<&Reader> {
         self.readers.get(&reader.lease).filter(|known| known.token == reader.token && !known.is_ending)
     }
 
-    /// Whether a reader can get holds at all.
+    /// Returns whether a reader is eligible for holds at all.
     pub fn may_ask(&self, reader: pb::Reader, user: u64) -> bool {
         self.shown(reader).is_some_and(|known| known.user == user) && !self.inherited.contains(&reader.lease)
     }
@@ -170,7 +172,8 @@ impl Readers {
         self.readers.get(&lease).is_some_and(|reader| reader.held.contains(&directory))
     }
 
-    /// While a recall of the directory is not acknowledged, the acknowledgement would end a new hold.
+    /// Returns whether a reader may get a hold on the directory. It may not while a recall of the directory
+    /// is unacknowledged, because the acknowledgement would end the new hold.
     pub fn may_hold(&self, lease: u64, directory: InodeId, now: Duration) -> bool {
         let Some(reader) = self.readers.get(&lease) else { return false };
         let has_room = reader.held.len() + reader.recalled.len() < READER_HOLDS_MAX;
@@ -184,7 +187,8 @@ impl Readers {
         }
     }
 
-    /// Returns whether the reply would tell the reader something.
+    /// Renews a lease and processes its acknowledgements. Returns whether the reply would contain anything
+    /// new for the reader.
     pub fn renew(
         &mut self,
         op: &pb::AwaitRecall,
@@ -204,7 +208,7 @@ impl Readers {
         let dropped: Vec<InodeId> = acknowledged.map(|(directory, _)| directory).collect();
         for directory in op.unwanted.iter().take(READER_HOLDS_MAX).copied().map(InodeId) {
             if let Some(hold) = self.holds.get_mut(&(directory, lease)) {
-                // One that is acknowledged now has its end already.
+                // A hold that is being acknowledged now already has its end time.
                 hold.ends_at.get_or_insert_with(|| reader.recall(directory));
             }
         }
@@ -257,19 +261,21 @@ impl Readers {
                 hold.awaited_since.get_or_insert(now);
                 until = until.max(Some(ends_at));
             }
-            // The recall stays with the reader, which may come back.
+            // Keep the recall with the reader, which may come back.
             for hold in lapsed.into_iter().filter_map(|lease| self.holds.remove(&(directory, lease))) {
                 self.pauses.after(directory, hold, now);
             }
         }
-        // Also those that no reader holds yet, or the write could meet new holds whenever it comes back.
+        // Pause even the directories that no reader holds yet. Otherwise the write could run into new holds
+        // on every retry.
         if is_new {
             directories.iter().for_each(|&directory| self.pauses.extend(directory, HOLD_PAUSE, now));
         }
         until
     }
 
-    /// A reader has dropped a directory. Writers are woken only by the last one that they wait for.
+    /// Removes a hold that a reader has dropped. Writers are woken only when the last hold that they wait for
+    /// is gone.
     fn release(&mut self, lease: u64, directory: InodeId, now: Duration, wakes: &mut Vec<Wake>) {
         self.hold_count -= 1;
         let Some(hold) = self.holds.remove(&(directory, lease)) else { return };
@@ -281,7 +287,8 @@ impl Readers {
         }
     }
 
-    /// The last lease may be a writer's own, which it does not wait for.
+    /// Removes a lease from the inherited set. Wakes writers when at most one is left, because that one may
+    /// be a writer's own, which it does not wait for.
     fn release_inherited(&mut self, lease: u64, wakes: &mut Vec<Wake>) {
         if self.inherited.remove(&lease) && self.inherited.len() <= 1 {
             wakes.push(Wake::Writers(self.shard));
@@ -292,7 +299,7 @@ impl Readers {
         self.readers.values().any(|reader| reader.until <= now)
     }
 
-    /// Returns up to `most` leases that have run out, and refuses them from now on.
+    /// Returns up to `most` expired leases, and refuses them from now on.
     pub fn give_up(&mut self, most: usize, now: Duration) -> Vec<u64> {
         let mut leases = Vec::new();
         for (&lease, reader) in self.readers.iter_mut().filter(|(_, reader)| reader.until <= now).take(most) {

@@ -10,13 +10,13 @@ use crate::context::{Stop, local, local_directory, read_meta};
 use crate::schema::{self, Key, ShardTable};
 use crate::{read, tally};
 
-/// Rows of one page: a few milliseconds.
+/// Maximum number of rows per page. A page takes a few milliseconds.
 const ROWS: usize = 1024;
 
-/// Of an inode of the view's shard. `None`: it is not there.
+/// Returns the totals report of an inode on the view's shard, or `None` if the inode does not exist.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn report<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<TotalsReport>, TableError> {
     let view: &dyn Table = &ByRef(view);
     if inode.is_directory() {
@@ -53,8 +53,8 @@ pub(crate) fn of_directory(inode: InodeId, row: &pb::DirectoryRow, tally: &pb::T
     }
 }
 
-/// Every link has the size of the present version. What the anchor keeps of the past counts once, with its
-/// first link.
+/// Returns the totals of a link. Every link has the size of the current version. The anchor's history is
+/// counted only once, with its first link.
 fn of_link(view: &dyn Table, link: InodeId, anchor: InodeId) -> Result<Totals, TableError> {
     let size = read::attributes(view, link, Time::ZERO)?.map_or(0, |version| version.size);
     let living = Totals::of(link, size);
@@ -108,11 +108,11 @@ pub(crate) fn list_children(
     Ok(reply)
 }
 
-/// Lists the H rows of those wanted shards that `views` has. `is_idle` says of a shard that it has applied
-/// all that was proposed.
+/// Lists the H rows of the requested shards that `views` has. `is_idle` returns whether a shard has applied
+/// everything that was proposed.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     is_idle: impl Fn(ShardId) -> bool,
@@ -123,7 +123,7 @@ pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
     for (index, &number) in op.shards.iter().enumerate().take(ShardId::all().count()) {
         let Ok(shard) = ShardId::try_from(number) else { continue };
         let Some(view) = views(shard) else { continue };
-        // What is proposed from now on gets a later instant than `now`.
+        // Anything proposed from now on gets an instant later than `now`.
         if op.at > group::clock(view)?.0 && !(op.at < now.0 && is_idle(shard)) {
             continue;
         }
@@ -155,7 +155,8 @@ pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
     Ok(reply)
 }
 
-/// Counting begins at the root, which is older than every level.
+/// Returns the root's report if it has not been counted yet. Counting begins at the root, which predates
+/// every level.
 fn uncounted_root(view: &dyn Table) -> Result<Option<TotalsReport>, TableError> {
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId::ROOT))?;
     let is_due = read_meta(view)?.level >= LEVEL_TOTALS && row.is_some_and(|row| row.tally.is_none());
@@ -166,6 +167,6 @@ fn not_a_key() -> TableError {
     TableError("a key of the totals is invalid".to_owned())
 }
 
-// The name of 0.3.0.
+// Alias under the name used in 0.3.0.
 #[doc(hidden)]
 pub use self::list_unpropagated as list_untold;

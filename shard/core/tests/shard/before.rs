@@ -1,9 +1,10 @@
-//! SH-21: below level 2, commands leave the very bytes that 0.1.0 leaves. One replica that differs is no copy
-//! any more.
+//! SH-21: below level 2, commands write exactly the same bytes as 0.1.0 does. Otherwise replicas would
+//! diverge.
 //!
-//! `golden_0.1.0.txt` was computed by a model of 0.1.0's operations, written after its sources; the model
-//! also gives the rows of `golden.txt` that it covers, which 0.1.0 made itself. To have 0.1.0 confirm it, run
-//! this file there. It uses only what that version has, too. CHANGELOG.md names its commit:
+//! `golden_0.1.0.txt` was computed by a model of 0.1.0's operations, written from its sources. The model also
+//! reproduces the rows of `golden.txt` that it covers, which 0.1.0 itself produced. To confirm the file
+//! against 0.1.0, run this test there. It only uses features that 0.1.0 also has. CHANGELOG.md names the
+//! commit:
 //!
 //! ```text
 //! git worktree add ../0.1.0 COMMIT
@@ -25,7 +26,7 @@ fn xattr(name: &'static str, value: &'static str) -> pb::ExtendedAttribute {
     pb::ExtendedAttribute { name: name.into(), value: value.into() }
 }
 
-/// Each old command that has new effects from level 2 on.
+/// Runs each old command that has new effects from level 2 on.
 fn sample() -> Shard {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
@@ -66,7 +67,7 @@ fn sample() -> Shard {
         shard.ok(Op::SetPolicy(pb::SetPolicy { directory, kind: kind.into(), value: Some(value) }));
     }
     shard.ok(Op::SetOwner(pb::SetOwner { transaction: 3, directory: other, owner: directory }));
-    // What a step is refused with is remembered in words.
+    // A step's refusal is stored together with its message text.
     let root = pb::SetOwner { transaction: 4, directory: ROOT, owner: directory };
     assert_eq!(shard.one(Op::SetOwner(root)).1, Err(ShardError::IsRoot));
     let transaction = 5;

@@ -1,5 +1,5 @@
-//! Collecting the past: what a shard removes when the collector says so, what it does not, and what it says
-//! of it afterwards.
+//! Tests for collecting history: what a shard removes at the collector's request, what it keeps, and how it
+//! reports the gaps afterwards.
 
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PAST, LEVEL_PLACEHOLDERS, PINS_MAX};
 use eggs_proto::pb::shard_reply::Result as Reply;
@@ -17,7 +17,7 @@ fn dead(shard: &Shard, directory: u64) -> Vec<pb::Entry> {
     shard.list(pb::List { directory, dead: true, ..Default::default() })
 }
 
-/// An order of now. What died before `kept_since` is not kept at all.
+/// Builds a removal request dated now. Entries that died before `kept_since` are not retained at all.
 fn order(shard: &Shard, pinned: &[u64], kept_since: u64) -> pb::Removal {
     pb::Removal {
         pinned: pinned.to_vec(),
@@ -50,7 +50,7 @@ fn row(shard: &Shard) -> pb::DirectoryRow {
     schema::get(&shard.table, &schema::directory_key(InodeId::ROOT)).unwrap().unwrap()
 }
 
-/// The names at an instant, and those whose versions were collected; or why it is not listed.
+/// Returns the names at an instant and the names whose versions were collected, or the listing error.
 fn list_at(
     shard: &Shard,
     at: u64,
@@ -124,7 +124,7 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
         knows_moved_versions: true,
         ..Default::default()
     };
-    // What it says of times to come is not believed.
+    // A read time in the future is not trusted.
     assert_eq!(collect(&mut shard, &read_at(u64::MAX), &death).left, [0]);
     shard.now += 9 * HOUR;
     assert_eq!(collect(&mut shard, &read_at(died_at + HOUR - 1), &death).left, [0]);
@@ -132,7 +132,7 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
     let hasty = pb::Removal { grace_ns: 1, ..read_at(died_at + HOUR - 1) };
     assert_eq!(collect(&mut shard, &hasty, &death).left, [0]);
     assert_eq!(collect(&mut shard, &read_at(died_at + HOUR), &death).left, [0; 0]);
-    // A cluster of tests has another one.
+    // A test cluster can have a different grace period.
     shard.put(ROOT, "f", b"");
     shard.ok(unlink(ROOT, "f"));
     let map = pb::ClusterMapReply { grace_ns: SECOND, ..Default::default() };
@@ -158,7 +158,7 @@ fn an_inode_goes_with_the_last_of_its_names() {
     assert_eq!(collect(&mut shard, &order, std::slice::from_ref(new)).left, [0]);
     assert_eq!(look_at(&shard, "old", at), Ok(file));
     assert_eq!(collect(&mut shard, &order, &[old.clone(), new.clone()]).files, 1);
-    // Brought back under another name it is still the same.
+    // A file that is undeleted under another name is still the same inode.
     shard.put(ROOT, "a", b"1");
     shard.ok(unlink(ROOT, "a"));
     let pb::Entry { name, died_at, target, .. } = dead(&shard, ROOT).remove(0);
@@ -175,7 +175,7 @@ fn an_inode_goes_with_the_last_of_its_names() {
 /// GC-12
 #[test]
 fn an_open_file_stays_until_each_holder_has_released_it_or_is_silent() {
-    // A row does not tell 40 holders apart.
+    // A row does not track 40 holders individually.
     for (holders, released, must_expire) in [(2, 2, false), (2, 1, true), (40, 39, true)] {
         let mut shard = Shard::raised();
         shard.put(ROOT, "f", b"1");
@@ -247,7 +247,8 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
         areas: Vec::new(),
     }));
     let now = order(&shard, &[], 0);
-    // Of what lives again only the old name goes. The directory is locked until its removal has ended.
+    // For the undeleted file, only the old name is removed. The directory is locked until its removal has
+    // finished.
     assert_eq!(
         collect(&mut shard, &now, &deaths),
         pb::CollectReply { left: vec![1, 2, 3], ..Default::default() }
@@ -311,7 +312,7 @@ fn an_order_without_a_reason_is_none() {
         let error = shard.prepare(vec![op], false).unwrap_err();
         assert_eq!(code(&error), ShardError::Unauthorized);
     }
-    // Nor does a step of a transaction remove what must not go.
+    // A transaction step does not remove retained entries either.
     shard.put(ROOT, "f", b"");
     shard.ok(unlink(ROOT, "f"));
     let pb::Entry { name, died_at, target, .. } = dead(&shard, ROOT).remove(0);
@@ -341,11 +342,11 @@ fn a_name_that_lost_old_versions_does_not_hide_the_others() {
     assert_eq!(look_at(&shard, "f", born_at + SECOND), Ok(second));
     assert!(look_at(&shard, "other", born_at).is_ok());
     assert_eq!(look_at(&shard, "never", born_at), Err(ShardError::NotFound));
-    // A program that does not know `unknown` would take the missing names for absent.
+    // A client that does not know `unknown` would treat the missing names as absent.
     assert_eq!(list_at(&shard, born_at, false), Err(ShardError::Collected));
     assert_eq!(list_at(&shard, born_at, true), Ok((vec!["other".into()], vec!["f".into()])));
     assert_eq!(list_at(&shard, born_at + SECOND, false).unwrap().0.len(), 2);
-    // The next one that goes says so on what lives.
+    // Collecting the next version marks the living entry.
     assert_eq!(collect(&mut shard, &versions, &deaths[1..]).files, 1);
     assert_eq!(look_at(&shard, "f", born_at + SECOND), Err(ShardError::Collected));
     assert_eq!(look_at(&shard, "f", 0), Ok(third));
@@ -377,7 +378,7 @@ fn instants_of_snapshots_stay_readable_however_late_an_order_comes() {
     let only = Ok((vec!["stays".into()], vec![]));
     assert_eq!(list_at(&shard, pinned, false), only);
     assert_eq!(list_at(&shard, pinned + 1, false), Err(ShardError::Collected));
-    // This one was made before the snapshot, and does not know it.
+    // This request was made before the snapshot, and does not know about it.
     let late = pb::Removal { pins_read_at: pinned + HOUR - 1, ..order(&shard, &[], shard.now) };
     assert_eq!(collect(&mut shard, &late, &deaths[..1]).left, [0; 0]);
     assert_eq!(list_at(&shard, pinned, false), only);
@@ -394,7 +395,7 @@ fn instants_of_snapshots_stay_readable_however_late_an_order_comes() {
     shard.verify();
 }
 
-/// People purge what they want; what is in a snapshot beside it can still be read.
+/// Users may purge anything, but the rest of a snapshot stays readable.
 #[test]
 fn a_purge_leaves_instants_of_snapshots_readable_too() {
     let mut shard = Shard::raised();
@@ -459,7 +460,7 @@ fn the_first_death_calls_the_collector() {
     let visited = |next| Op::Visited(pb::Visited { directory: ROOT, next, over: vec![], pinned_bytes: None });
     shard.ok(visited(died_at + HOUR));
     assert_eq!((due(&shard, died_at + HOUR - 1), due(&shard, died_at + HOUR)), (vec![], vec![ROOT]));
-    // Something is left, and it is looked at as planned.
+    // Dead entries remain, so the scheduled visit is kept.
     shard.ok(visited(0));
     assert_eq!(row(&shard).visit, died_at + HOUR);
     shard.now += 2 * HOUR;
@@ -552,7 +553,7 @@ fn a_policy_of_before_keeps_everything_until_it_is_set_again() {
         Op::SetPolicy(pb::SetPolicy { directory: ROOT, kind: pb::PolicyKind::PolicySnapshot.into(), value })
     };
     shard.ok(set_old(old));
-    // Neither does a cluster that was upgraded get the policy of new ones.
+    // An upgraded cluster does not get the default policy of new clusters either.
     let cluster = |keep_ns| {
         let map = pb::ClusterMapReply { level: eggs_proto::limits::LEVEL, keep_ns, ..Default::default() };
         Cluster::from_map(&map)
@@ -568,19 +569,19 @@ fn a_policy_of_before_keeps_everything_until_it_is_set_again() {
     assert_eq!(retention.kept.unwrap().keep_ns, Some(2 * HOUR));
     assert_eq!(retention.before[0].kept.unwrap().keep_ns, Some(u64::MAX), "for another day");
     assert!(!places(&shard).keeps_all);
-    // Programs of before read and write it still; what they set waits for a day, too.
+    // Old clients still read and write the policy. Their changes are delayed by a day too.
     assert_eq!(row(&shard).policies.unwrap().snapshot.unwrap().keep_ns, Some(2 * HOUR));
     shard.ok(set(keep(3 * HOUR), true));
     shard.ok(set_old(old));
     let retention = places(&shard).retention.unwrap();
     assert_eq!(retention.kept.unwrap().keep_ns, Some(HOUR));
     assert_eq!(retention.before[0].kept.unwrap().keep_ns, Some(3 * HOUR));
-    // A new cluster begins with one.
+    // A new cluster starts with a policy.
     let mut shard = Shard::default();
     let raise = level::due(&shard.table, &cluster(5 * HOUR)).unwrap().unwrap();
     answer(&shard.apply(&raise)[0]).unwrap();
     assert_eq!(places(&shard).retention.unwrap().kept, Some(keep(5 * HOUR)));
-    // Programs of before do not know of its snapshots, and leave them.
+    // Old clients do not know about the policy's snapshots, and leave them unchanged.
     let daily = pb::Kept { daily: Some(7), ..Default::default() };
     shard.ok(set(daily, true));
     let kind = pb::PolicyKind::PolicySnapshot.into();

@@ -1,4 +1,4 @@
-//! What is dead: brought back, or purged for good.
+//! Tests for undeleting and purging dead entries.
 
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, InodeType, ShardError, ShardId, pb};
 
 use crate::support::*;
 
-/// The deaths of a name, oldest first.
+/// Returns the deaths of a name, oldest first.
 fn deaths(shard: &Shard, directory: u64, name: &str) -> Vec<pb::Entry> {
     let dead = shard.list(pb::List { directory, dead: true, ..Default::default() });
     dead.into_iter().filter(|entry| entry.name == name.as_bytes()).collect()
@@ -50,7 +50,7 @@ fn a_file_comes_back_and_the_past_stays() {
     assert_eq!(names_at(&shard, back.0), ["f"]);
     assert!(!deaths(&shard, ROOT, "f")[0].owned);
     assert_eq!(shard.refused(undelete(ROOT, &death, "g")), ShardError::NotOwned);
-    // It dies again, and that death owns it.
+    // When the file is deleted again, the new dead edge owns it.
     shard.ok(unlink(ROOT, "f"));
     let owned: Vec<bool> = deaths(&shard, ROOT, "f").iter().map(|entry| entry.owned).collect();
     assert_eq!(owned, [false, true]);
@@ -75,7 +75,7 @@ fn what_cannot_be_undeleted() {
     shard.ok(rename(ROOT, "f", "g", pb::Replace::Refuse));
     let moved = deaths(&shard, ROOT, "f").remove(1);
     assert_eq!(shard.refused(undelete(ROOT, &moved, "h")), ShardError::NotOwned);
-    // Nothing comes back into a removed directory.
+    // Undeleting into a removed directory is refused.
     let directory = shard.mkdir(1, ROOT, "d");
     shard.put(directory, "x", b"x");
     shard.ok(unlink(directory, "x"));
@@ -133,7 +133,7 @@ fn a_purged_file_leaves_its_blocks_to_the_eraser_and_nothing_else() {
         shard.table.iter().any(|(key, _)| key[0] == b'B'),
         "SH-8: its blocks are counted until they are erased"
     );
-    // Nobody writes to it again, with whatever cookie.
+    // The purged file cannot be written to with any cookie.
     for cookie in [placed.cookie, 1] {
         let extend =
             pb::ExtendEden { file: placed.file, cookie, certify: None, span: None, ..Default::default() };
@@ -141,7 +141,7 @@ fn a_purged_file_leaves_its_blocks_to_the_eraser_and_nothing_else() {
     }
     assert_eq!(shard.refused(purge(ROOT, &death)), ShardError::NotFound);
     assert_eq!(shard.refused(undelete(ROOT, &death, "h")), ShardError::NotFound);
-    // The name it had before goes by itself.
+    // The file's former name is purged separately.
     shard.ok(purge(ROOT, &moved));
     assert_eq!(deaths(&shard, ROOT, "f"), []);
     shard.verify();
@@ -167,9 +167,9 @@ fn what_lives_is_never_purged() {
     shard.ok(unlink(ROOT, "f"));
     let death = deaths(&shard, ROOT, "f").remove(0);
     shard.ok(undelete(ROOT, &death, "g"));
-    // Who saw it before it came back meant to purge the file.
+    // A caller that listed the entry before the undelete meant to purge the file.
     assert_eq!(shard.refused(purge(ROOT, &death)), ShardError::NotOwned);
-    // The dead edge goes, the file it led to stays.
+    // The dead edge is purged, but its target stays.
     let death = deaths(&shard, ROOT, "f").remove(0);
     shard.ok(purge(ROOT, &death));
     assert!(shard.stat(file).is_some());

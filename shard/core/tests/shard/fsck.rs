@@ -1,4 +1,4 @@
-//! The checker, checked: every kind of damage is found under its invariant's number.
+//! Tests that fsck reports every kind of damage under the number of its invariant.
 
 use eggs_machine::Tx;
 use eggs_proto::pb::write_op::Op;
@@ -18,7 +18,7 @@ struct Ruin {
     eden: InodeId,
 }
 
-/// A healthy shard with one of everything.
+/// Builds a healthy shard with one of everything.
 fn healthy() -> Ruin {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
@@ -91,7 +91,7 @@ impl Ruin {
     }
 }
 
-/// Damage, and the invariant that must be named.
+/// Damages a healthy shard, and checks that fsck reports `invariant`.
 fn expect(invariant: &str, damage: impl FnOnce(&mut Ruin)) {
     let mut ruin = healthy();
     damage(&mut ruin);

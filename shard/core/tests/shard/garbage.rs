@@ -1,4 +1,4 @@
-//! What nobody needs any more: listed until it is erased, then forgotten; what lives is never listed.
+//! Tests for garbage, which is listed until it is erased and then forgotten. Live data is never listed.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use eggs_proto::{BlockId, BlockServiceId, ShardError, flags, mac, pb};
 
 use crate::support::*;
 
-/// As the block services would answer an erasure.
+/// Builds the replies that the block services would give to erase requests.
 pub fn erase(garbage: &[pb::GarbageBlock]) -> Vec<pb::ErasedBlock> {
     let erased = |block: &pb::GarbageBlock| {
         let service = BlockServiceId(block.block_service);
@@ -28,7 +28,7 @@ fn forget(blocks: Vec<pb::ErasedBlock>) -> Op {
     Op::ForgetGarbage(pb::ForgetGarbage { blocks, loans: Vec::new() })
 }
 
-/// A file in writing of two spans in blocks and one pending, abandoned; 6 blocks each.
+/// Creates and abandons a pending file with two certified spans and one span in progress, of 6 blocks each.
 fn abandoned(shard: &mut Shard) -> u64 {
     let mut eden = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 4, 2)))));
     let file = eden.file;
@@ -61,7 +61,8 @@ fn what_a_writer_left_is_erased_in_parts() {
     let all = shard.garbage();
     assert_eq!(all.len(), 19);
     assert!(all.iter().all(|block| block.file == file));
-    // One block of each span, of the pending one and the replaced one; then all the others.
+    // First erase one block of each certified span, one of the pending span and the replaced block. Then
+    // erase all the others.
     for part in [vec![0, 1, 7, 13], (0..19).collect()] {
         let part: Vec<_> = part.into_iter().map(|index| all[index].clone()).collect();
         shard.ok(forget(erase(&part)));
@@ -73,9 +74,9 @@ fn what_a_writer_left_is_erased_in_parts() {
         }
     }
     assert_eq!(shard.garbage(), []);
-    // Nothing of the file is left in any table.
+    // No table has any row of the file left.
     assert!(!shard.rows().iter().any(|(key, _)| key.windows(8).any(|id| id == file.to_be_bytes())));
-    // Repeated, it finds nothing to do.
+    // Repeating the request is a no-op.
     shard.ok(forget(erase(&all)));
 }
 
@@ -94,12 +95,12 @@ fn only_proven_erasures_are_forgotten() {
     let certificate = mac::erase_certificate(&key_of(service.0), service, block);
     forged[4].proof = certificate.to_vec().into();
     assert_eq!(shard.refused(forget(forged.clone())), ShardError::BadProof);
-    // One good one among them is taken.
+    // A valid proof among the forged ones is accepted.
     forged.push(all[5].clone());
     shard.ok(forget(forged.clone()));
     assert_eq!(shard.garbage().len(), 18);
     assert!(shard.prepare(vec![forget(all.clone())], false).is_err(), "without the secret");
-    // As soon as a leader knows of no block service, it does not know which are gone.
+    // A leader that knows no block services cannot tell which ones are gone.
     shard.cluster = cluster(0);
     forged[0].block_service = 99;
     assert_eq!(shard.refused(forget(forged)), ShardError::Busy);
@@ -155,7 +156,7 @@ fn what_lives_is_never_listed_nor_forgotten() {
     });
     shard.ok(forget(proven.collect()));
     assert_eq!(before, shard.rows());
-    // Dead is not garbage either: it can come back.
+    // A deleted file is not garbage either, because it can be undeleted.
     shard.ok(unlink(ROOT, "f"));
     assert_eq!(shard.garbage(), []);
 }
@@ -169,7 +170,7 @@ fn garbage_comes_in_pages_of_whole_files() {
     let rest = shard.garbage_page(page.blocks[37].file, 40);
     assert_eq!((rest.blocks.len(), rest.more), (19, false));
     assert_eq!(rest.blocks[0].file, files[2]);
-    // One that fits no page is listed in part.
+    // A file that does not fit in a page is listed in part.
     let mut rounds = 0;
     loop {
         let mut after = 0;

@@ -1,4 +1,4 @@
-//! Golden bytes of stored rows: what a table holds must stay readable by every later version.
+//! Golden bytes of stored rows. Every later version must remain able to read them.
 
 use crate::support::*;
 use eggs_proto::limits::LEVEL_PAST;
@@ -9,13 +9,13 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// One of every kind of row, made at known times.
+/// Builds a shard with one of every kind of row, created at known times.
 fn sample() -> Shard {
     let mut shard = Shard::default();
     let directory = shard.mkdir(3, ROOT, "d");
     shard.put(directory, "f", b"one");
     shard.put(directory, "f", b"");
-    // The leader's choices, made by hand: placement may change, the format may not.
+    // Make the leader's choices by hand, because placement may change but the format must not.
     let choose = |op, block_services: &[u64], proven_blocks: &[u64]| pb::ShardCommand {
         ops: vec![pb::ChosenOp {
             op: Some(pb::WriteOp { op: Some(op) }),
@@ -53,7 +53,7 @@ fn sample() -> Shard {
     shard
 }
 
-/// What is kept of the past, in a group that has the level for it.
+/// Builds a shard with history rows, in a group whose level supports them.
 fn sample_of_the_past() -> Shard {
     let mut shard = Shard::at_level(LEVEL_PAST);
     let directory = shard.mkdir(3, ROOT, "d");
@@ -108,7 +108,7 @@ fn rows_of_the_past() {
     check(&sample_of_the_past(), GOLDEN_PAST);
 }
 
-/// The row of copies on their way into a span.
+/// The row of block copies that are about to be swapped into a span.
 #[test]
 fn a_row_of_copies() {
     let row = pb::EdenRow {
@@ -135,7 +135,7 @@ fn limits_on_history_and_parity() {
     assert_eq!(hex(&prost::Message::encode_to_vec(&op)), "f01a01");
 }
 
-/// What the leader logs for quotas.
+/// The quota fields that the leader logs.
 #[test]
 fn choices_for_quotas() {
     let assumed = pb::Assumed { missing: 1, directory: 2, name: "a".into(), target: 4, bytes: 5 };
@@ -144,7 +144,7 @@ fn choices_for_quotas() {
     assert_eq!(hex(&prost::Message::encode_to_vec(&chosen)), golden);
 }
 
-/// What the collector leaves.
+/// The rows and fields that the collector writes.
 #[test]
 fn rows_of_the_collector() {
     let kept = pb::KeptRow { instants: vec![1, 2] };

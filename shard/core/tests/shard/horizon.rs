@@ -13,7 +13,7 @@ use crate::garbage::erase;
 use crate::support::*;
 use crate::tiers::{BUCKET, copy, swap, with_file, written};
 
-/// A signed page.
+/// Returns a signed page of garbage.
 fn page(shard: &Shard, after_file: u64, disks: u64, buckets: u64) -> pb::ListGarbageReply {
     let horizon = Some(pb::GarbageHorizon { disks, buckets });
     let op = pb::ListGarbage { after_file, limit: 0, with_loans: true, horizon };
@@ -27,7 +27,7 @@ fn forget(shard: &mut Shard, blocks: &[pb::GarbageBlock]) {
     shard.verify();
 }
 
-/// The blocks of expired files that keep a block service from being empty.
+/// Counts the blocks of expired files that keep a block service from being empty.
 fn garbage_on(shard: &Shard, block_service: u64) -> usize {
     let op = pb::ListServiceFiles { block_service, ..Default::default() };
     let Reply::ListServiceFiles(reply) = shard.read(Read::ListServiceFiles(op)) else { panic!() };
@@ -53,7 +53,7 @@ fn purge(shard: &mut Shard, name: &str) {
     shard.ok(Op::Purge(pb::Purge { directory: ROOT, name, died_at, target, ..Default::default() }));
 }
 
-/// Makes garbage with its last command. It gets a shard with the file "f".
+/// A scenario whose last command creates garbage. It is given a shard with the file "f".
 type Way = fn(&mut Shard, u64);
 
 const WAYS: [(&str, Way); 11] = [
@@ -169,7 +169,7 @@ fn objects_wait_in_rows_that_are_not_read() {
     let listed = page(&shard, 0, u64::MAX, 0).blocks;
     let deferred = pb::GarbageBlock { file, block: object, ..Default::default() };
     assert_eq!((listed.len(), &listed[6]), (7, &deferred));
-    // The disks are away at first.
+    // The disks are offline at first.
     forget(&mut shard, &listed[6..]);
     let deferred_at = shard.now;
     assert_eq!(page(&shard, 0, u64::MAX, 0).blocks, listed[..6]);

@@ -1,4 +1,4 @@
-//! SH-15: whatever the bytes, the machine answers, and stays whole.
+//! SH-15: the machine replies to any input and stays consistent.
 
 use bytes::Bytes;
 use eggs_machine::Tx;
@@ -10,7 +10,7 @@ use prost::Message;
 
 use crate::support::*;
 
-/// Null, real, near misses, other shards and types, nonsense.
+/// Generates inode ids: null, real ones, near misses, other shards and types, and random values.
 fn ids() -> impl Strategy<Value = u64> {
     let id = |kind, shard, counter| InodeId::new(kind, ShardId(shard), counter).0;
     prop_oneof![
@@ -123,7 +123,7 @@ fn special_files() -> impl Strategy<Value = u32> {
     prop::sample::select(vec![0, 0, 0, 1, 2, 3, 12, u32::MAX])
 }
 
-/// Where a step says that an inode came from, or went to.
+/// Generates the name that a step says an inode came from or went to.
 fn other() -> impl Strategy<Value = Option<pb::OtherName>> {
     prop::option::of((ids(), names()).prop_map(|(directory, name)| pb::OtherName {
         directory,
@@ -289,7 +289,7 @@ pub fn client_ops() -> impl Strategy<Value = Op> {
     .boxed()
 }
 
-/// The files and instants of [`peopled`] are among the entries.
+/// Generates version operations. The entries include the files and instants of [`peopled`].
 fn version_ops() -> impl Strategy<Value = Op> {
     let entries = || {
         let died_at = prop_oneof![Just(0), times(), (1000u64..1012).prop_map(|seconds| seconds * SECOND)];
@@ -506,7 +506,7 @@ pub fn steps() -> impl Strategy<Value = Op> {
                 }),
             },
         ),
-        // The floor stays low, or nothing else would ever run.
+        // Keep the floor low, or every other step would be refused.
         (prop::collection::vec(4u64..9, 0..3), 0u64..2).prop_map(|(transactions, floor)| {
             Op::ForgetTransactions(pb::ForgetTransactions { transactions, floor })
         }),
@@ -663,8 +663,8 @@ fn peopled(raised: bool) -> Shard {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
-    /// What a coordinator would never do leaves rows that `check` may not like; a client's operations
-    /// must not.
+    /// Steps that a real coordinator would never send may leave rows that `check` rejects, but a client's
+    /// operations must not.
     #[test]
     #[ignore = "in the full suite"]
     fn clients_cannot_break_a_shard(
@@ -710,7 +710,7 @@ proptest! {
         }
     }
 
-    /// Operations that no leader has prepared: choices missing or made up.
+    /// Applies operations that no leader has prepared, with missing or made-up choices.
     #[test]
     fn made_up_choices_are_answered(
         raised in any::<bool>(),
@@ -725,7 +725,7 @@ proptest! {
             block_services,
             refused: None, ..Default::default() });
         let command = pb::ShardCommand { ops: ops.collect(), by: String::new(), reach: None, date: 0 };
-        // Nobody has the key of a block service that was made up.
+        // There is no key for a made-up block service.
         let signed = eggs_shard_core::sign(&mut shard.apply_unsigned(&command.encode_to_vec()), &shard.cluster);
         prop_assert!(signed.err().is_none_or(|error| error.code == ShardError::Busy.code()));
         shard.verify();

@@ -60,7 +60,8 @@ fn fenced(mut op: Op, at: u64) -> Op {
 }
 
 impl Shard {
-    /// The instant of an operation that succeeds: the id of a lease, or the number of a key.
+    /// Runs an operation that must succeed, and returns its instant, which is the id of a lease or the number
+    /// of a key.
     fn numbered(&mut self, op: Op) -> u64 {
         self.ok(op);
         self.now
@@ -80,7 +81,8 @@ impl Shard {
         self.lock_range(lease, action, range).number != 0
     }
 
-    /// What a lease hears of the last command, which must wake its reads if that is anything.
+    /// Returns a lease's notifications about the last command, and checks that its reads were woken if there
+    /// are any.
     fn news(&self, lease: u64) -> pb::AwaitChangeReply {
         let op = pb::AwaitChange { lease, seen: self.now - 1, ..Default::default() };
         let is_woken = self.effects.contains(&Effect::Changed(subject(&op)));
@@ -113,7 +115,7 @@ impl Shard {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The bytes are the last ones of a file, where sums overflow.
+    /// Uses the last bytes of a file, where sums overflow.
     #[test]
     fn ranges_are_as_a_table_of_bytes(steps in prop::collection::vec((0..3usize, 0..8u64, 0..8u64, 0..3u8), 1..40)) {
         let mut shard = Shard::raised();
@@ -337,7 +339,7 @@ fn all_of_it_waits_for_its_level() {
     }
 }
 
-/// Every kind of row, with every field.
+/// Builds a shard with every kind of lease row, with every field set.
 fn sample() -> Shard {
     let mut shard = Shard::raised();
     let (mount, [other]) = (shard.numbered(take(true)), shard.leases());

@@ -19,7 +19,7 @@ fn hard_link(file: u64, new_directory: u64, new_name: &'static str) -> Op {
     Op::HardLink(pb::HardLink { file, directory: ROOT, name, new_directory, new_name, replace: 0 })
 }
 
-/// The file `a`, and its second name `b` in a directory.
+/// Creates the file `a`, and gives it the second name `b` in a directory.
 fn linked(directory: u64) -> (Shard, u64, pb::HardLinkReply) {
     let mut shard = Shard::raised();
     let file = shard.put(ROOT, "a", b"first");
@@ -32,7 +32,7 @@ fn elsewhere() -> u64 {
     InodeId::new(InodeType::Directory, ShardId(9), 1).0
 }
 
-/// As a mount that has opened `a` before it was linked.
+/// Saves a new version, like a mount that opened `a` before it was linked.
 fn save(expected: u64) -> Op {
     let Op::PutSmall(put) = put_small(ROOT, "a", b"saved", pb::Replace::File) else { unreachable!() };
     Op::PutSmall(pb::PutSmall {

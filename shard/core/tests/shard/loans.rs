@@ -1,4 +1,4 @@
-//! Pieces and loans (LN-1 to LN-3). This file has the requests that the tests are made of.
+//! Tests for pieces and loans (LN-1 to LN-3). This file has the request helpers that the tests use.
 
 mod areas;
 mod fsck;
@@ -18,12 +18,13 @@ use eggs_shard_core::schema;
 use crate::garbage::erase;
 use crate::support::*;
 
-/// A file of another shard.
+/// Returns the id of a file on another shard.
 fn far(counter: u64) -> u64 {
     InodeId::new(InodeType::File, ShardId(2), counter).0
 }
 
-/// `bytes`, which are at an offset of `lender`, or of the own spans for 0.
+/// Builds a piece for `bytes`, which are at `source_offset` in `lender`, or in the file's own spans if
+/// `lender` is 0.
 fn piece(lender: u64, source_offset: u64, bytes: &[u8]) -> pb::Piece {
     pb::Piece { size: bytes.len() as u64, crc: crc(bytes), lender, source_offset, ..Default::default() }
 }
@@ -91,7 +92,7 @@ impl Shard {
         link(self.ok(Op::PutSmall(small(name, own, pieces)))).inode
     }
 
-    /// A file that has the byte "x" of `lender`, which is of another shard.
+    /// Publishes a file that borrows the byte "x" from `lender`, which is on another shard.
     fn borrow_far(&mut self, name: &str, lender: u64) -> u64 {
         let file = eden(self.ok(start(ROOT, None)));
         self.ok(extend(&file, &[lender], None));
@@ -139,7 +140,7 @@ impl Shard {
         self.table.iter().filter(|(key, _)| tags.contains(&key[0])).count()
     }
 
-    /// Erases the garbage. After that nothing must be left of any file.
+    /// Erases the garbage, and checks that nothing is left of any file.
     fn verify_empty(&mut self) {
         self.verify();
         self.erase_garbage();
@@ -148,7 +149,7 @@ impl Shard {
         assert_eq!(meta.gone_files, meta.next_file - 1);
     }
 
-    /// Changes a row, or deletes it, as no command would.
+    /// Changes or deletes a row directly, bypassing the commands.
     fn spoil(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let mut tx = Tx::new(&self.table, self.hash);
         match value {

@@ -1,4 +1,5 @@
-//! What a shard does without the coordinator, beside the coordinator's transactions.
+//! Tests for the operations that a shard performs without the coordinator, and how they interact with the
+//! coordinator's transactions.
 
 use eggs_machine::Tx;
 use eggs_proto::limits::{BATCH_OPS_MAX, MKDIR_NAMES_MAX};
@@ -86,7 +87,7 @@ fn directories_are_made_in_each_other_in_one_step() {
     }
     let long: &'static str = "long names make a path that is too long".repeat(6).leak();
     assert_eq!(shard.refused(mkdir(ROOT, &[long; 20])), ShardError::NameTooLong);
-    // One write does not make more directories than it has operations otherwise.
+    // One write cannot create more directories than the maximum number of operations.
     let many = vec![mkdir(x, &["n"; MKDIR_NAMES_MAX]); BATCH_OPS_MAX / MKDIR_NAMES_MAX + 1];
     assert_eq!(code(&shard.prepare(many, false).unwrap_err()), ShardError::TooLarge);
     shard.verify();
@@ -134,7 +135,7 @@ fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
     assert_eq!(shard.refused(rmdir(ROOT, "n", d)), ShardError::NotFound);
     assert_eq!(shard.refused(rmdir(d, "f", file)), ShardError::NotDirectory);
     assert_eq!(shard.refused(rmdir(ROOT, "d", d)), ShardError::NotEmpty);
-    // The only entry is on its way elsewhere.
+    // The only entry is being moved elsewhere.
     shard.ok(lock(3, d, "f", file));
     assert_eq!(shard.refused(rmdir(ROOT, "d", d)), ShardError::Locked);
     shard.put(d, "g", b"");
@@ -142,7 +143,7 @@ fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
     shard.ok(unlink(d, "g"));
     shard.ok(Op::UnlockEdge(pb::UnlockEdge { transaction: 3, directory: d, name: "f".into() }));
     shard.ok(unlink(d, "f"));
-    // The directory itself is.
+    // The directory itself is being moved.
     shard.ok(lock(4, ROOT, "d", d));
     assert_eq!(shard.refused(rmdir(ROOT, "d", d)), ShardError::Locked);
     let link =
@@ -151,12 +152,12 @@ fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
     assert_eq!(shard.refused(rmdir(other, "d", d)), ShardError::Locked, "the owner is still to be set");
     shard.ok(Op::SetOwner(pb::SetOwner { transaction: 4, directory: d, owner: other }));
     shard.ok(rmdir(other, "d", d));
-    // The old name is unlinked whatever has become of the directory.
+    // The old name can be unlinked regardless of what has happened to the directory.
     let directory = ROOT;
     let name = "d".into();
     let old = pb::UnlinkEdge { transaction: 4, directory, name, target: d, ..Default::default() };
     shard.ok(Op::UnlinkEdge(old));
-    // A directory that a transaction removes.
+    // A directory that a transaction is removing.
     shard.ok(Op::LockDirectory(pb::LockDirectory {
         transaction: 5,
         directory: other,
@@ -222,8 +223,8 @@ fn two_names_are_exchanged_at_one_instant() {
     shard.verify();
 }
 
-/// `rm -r` removes the files of a directory and the directory with one write. Whoever asks for it repeats
-/// what was locked.
+/// `rm -r` removes a directory and its files in one write. The client retries the operations that found a
+/// lock.
 #[test]
 fn files_go_with_their_directory_unless_one_is_locked() {
     let mut shard = Shard::raised();
@@ -237,7 +238,7 @@ fn files_go_with_their_directory_unless_one_is_locked() {
     };
     assert_eq!(remove(&mut shard), [Some(ShardError::Locked), None, Some(ShardError::Locked)]);
     shard.ok(Op::UnlockEdge(pb::UnlockEdge { transaction: 2, directory: d, name: "f".into() }));
-    // Somebody else has put a file there since.
+    // Another client has added a file in the meantime.
     shard.put(d, "h", b"");
     assert_eq!(remove(&mut shard), [None, Some(ShardError::NotFound), Some(ShardError::NotEmpty)]);
     shard.ok(unlink(d, "h"));
@@ -245,7 +246,7 @@ fn files_go_with_their_directory_unless_one_is_locked() {
     shard.verify();
 }
 
-/// Changes the counters of a shard, which takes less time than so many directories.
+/// Changes a shard's counters directly, which is faster than creating that many directories.
 fn count(shard: &mut Shard, change: impl FnOnce(&mut pb::ShardMetaRow)) {
     let mut meta: pb::ShardMetaRow = schema::get(&shard.table, schema::META_KEY).unwrap().unwrap();
     change(&mut meta);
@@ -258,7 +259,7 @@ fn count(shard: &mut Shard, change: impl FnOnce(&mut pb::ShardMetaRow)) {
 
 #[test]
 fn new_directories_leave_a_shard_that_has_enough() {
-    /// What a shard may have however little the others have.
+    /// The weight that a shard may always have, however small the other shards are.
     const ROOM: u64 = 49_152;
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
@@ -274,14 +275,14 @@ fn new_directories_leave_a_shard_that_has_enough() {
     assert_eq!(said(&shard, d), Placing::Stays);
     assert_eq!(make(&mut shard, "b"), (ROOM + 1, Placing::Leaves));
     assert_eq!((said(&shard, ROOT), said(&shard, d)), (Placing::Spreads, Placing::Leaves));
-    // The others have as much.
+    // The other shards now have the same weight.
     let place = pb::GroupPlace { group: 2, leader: 1, alive: true, weight: ROOM, ..Default::default() };
     let map = pb::ClusterMapReply { groups: vec![place], ..Default::default() };
     let alone = std::mem::replace(&mut shard.cluster, Cluster::from_map(&map));
     assert_eq!(said(&shard, d), Placing::Stays);
     assert_eq!(make(&mut shard, "c"), (ROOM + 2, Placing::Stays));
     shard.cluster = alone;
-    // What is gone for good is no weight any more, and 16 files are as much as a directory.
+    // Permanently deleted inodes no longer count, and 16 files weigh as much as one directory.
     count(&mut shard, |meta| meta.gone_directories = 2);
     assert_eq!(said(&shard, d), Placing::Stays);
     count(&mut shard, |meta| meta.next_file = 17);

@@ -1,4 +1,4 @@
-//! Tests of the shard's state machine through the doors its users come by: prepare, apply, read.
+//! Tests of the shard's state machine through its public interfaces: prepare, apply and read.
 
 mod before;
 mod collect;

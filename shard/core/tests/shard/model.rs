@@ -1,4 +1,5 @@
-//! The namespace of a shard against a map: random operations, then every instant that ever was.
+//! Compares a shard's namespace with a map-based model. Runs random operations, then checks every past
+//! instant.
 
 mod alone;
 mod compare;
@@ -17,7 +18,7 @@ use crate::support::*;
 
 const NAMES: [&str; 5] = ["a", "a\x01", "a!", "ab", "b"];
 
-/// Indexes are taken modulo what there is.
+/// A random operation. Indexes are taken modulo the number of existing items.
 #[derive(Debug, Clone)]
 enum Do {
     Put {
@@ -51,7 +52,7 @@ enum Do {
         directory: usize,
         name: usize,
     },
-    /// `alone`: without the steps of a coordinator, if the group can do that.
+    /// If `alone` is set and the group supports it, the shard does this without coordinator steps.
     Mkdir {
         directory: usize,
         name: usize,
@@ -70,14 +71,14 @@ enum Do {
         replace: bool,
         alone: bool,
     },
-    /// The names of two files in two directories, without the steps of a coordinator.
+    /// Exchanges the names of two files in two directories, without coordinator steps.
     ExchangeAlone {
         from: usize,
         one: usize,
         to: usize,
         other: usize,
     },
-    /// The `death`th death in a directory is undone, under a name of that directory or of another.
+    /// Undeletes the `death`th dead entry of a directory, into the same directory or another one.
     Undelete {
         directory: usize,
         death: usize,
@@ -126,7 +127,7 @@ struct World {
 }
 
 impl World {
-    /// `raised`: the group has the level at which it remembers what was purged.
+    /// Creates the shard and model. `raised` gives the group the level at which it records what was purged.
     fn new(raised: bool) -> World {
         let mut model = Model::default();
         model.directories.insert(ROOT, Directory::default());

@@ -1,4 +1,4 @@
-//! The index of a large directory, against whole listings (SH-28).
+//! Compares the index of a large directory with full listings (SH-28).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use eggs_shard_core::schema;
 use crate::support::*;
 
 fn fill(mut shard: Shard) -> Shard {
-    // The root is older than its totals.
+    // The root predates totals, so it must be counted first.
     shard.ok(Op::CountEntries(pb::CountEntries { directory: ROOT }));
     for names in (0..INDEXED_ENTRIES_MIN).collect::<Vec<_>>().chunks(64) {
         shard
@@ -22,7 +22,7 @@ fn fill(mut shard: Shard) -> Shard {
     shard
 }
 
-/// A shard whose root has just got an index.
+/// Builds a shard whose root has just got an index.
 fn indexed() -> Shard {
     let mut shard = fill(Shard::raised());
     assert_eq!(index_rows(&shard), 0);

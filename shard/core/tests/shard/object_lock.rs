@@ -28,8 +28,8 @@ fn purge(directory: u64, death: &pb::Entry, removal: Option<pb::Removal>) -> Op 
     Op::Purge(pb::Purge { directory, name, died_at, target, owned: true, removal })
 }
 
-/// The operations that would take the file `f` from its living entry. `g` is beside it, and `h` is in
-/// `other`.
+/// Returns the operations that would take the file `f` from its living entry. `g` is in the same directory,
+/// and `h` is in `other`.
 fn moves(directory: u64, other: u64, [f, g, h]: [u64; 3]) -> Vec<Op> {
     let name = || Bytes::from("f");
     let exchange = |(name, target): (&'static str, u64), (other_name, other_target): (&'static str, u64)| {
@@ -95,7 +95,7 @@ fn moves(directory: u64, other: u64, [f, g, h]: [u64; 3]) -> Vec<Op> {
     ]
 }
 
-/// The same for its dead entry.
+/// Returns the operations that would take a file from its dead entry.
 fn removals(directory: u64, death: &pb::Entry) -> Vec<Op> {
     let pb::Entry { died_at, target, .. } = *death;
     let name = || death.name.clone();

@@ -1,4 +1,4 @@
-//! The clients' operations on names and attributes.
+//! Tests for client operations on names and attributes.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
@@ -36,7 +36,7 @@ fn an_empty_file_touches_few_rows() {
     shard.put(ROOT, "first", b"");
     let before = shard.table.len();
     shard.put(ROOT, "f", b"");
-    // L and F; D, M and the clock are rewritten.
+    // The L and F rows are new. D, M and the clock are rewritten.
     assert_eq!(shard.table.len(), before + 2);
 }
 
@@ -128,7 +128,7 @@ fn rename_moves_and_replaces() {
     let dead: Vec<_> = dead.iter().map(|e| (&e.name[..], e.target, e.owned)).collect();
     assert_eq!(dead, [(&b"a"[..], a, false), (&b"b"[..], b, true)]);
     assert_eq!(shard.stat(ROOT).unwrap().mtime, time.0);
-    // To itself: nothing happens.
+    // Renaming a name to itself is a no-op.
     let reply = link(shard.ok(rename(ROOT, "b", "b", pb::Replace::Refuse)));
     assert_eq!((reply.inode, reply.replaced), (a, 0));
     shard.verify();
@@ -165,7 +165,7 @@ fn unlink_moves_to_the_dead_map() {
     assert_eq!(answer, Ok(Answer::Done(pb::Done {})));
     assert_eq!(shard.stat(ROOT).unwrap().mtime, time.0);
     assert_eq!(shard.refused(unlink(ROOT, "f")), ShardError::NotFound);
-    // The file itself is still there, for the past.
+    // The file itself is kept for history.
     assert_eq!(shard.stat(file).unwrap().size, 1);
     shard.verify();
 }

@@ -1,5 +1,5 @@
-//! What a group can do from level 2 on, and that it does nothing of it before. The files in `past/` have the
-//! tests.
+//! Helpers for testing what a group can do from level 2 on, and that it does none of it earlier. The tests
+//! are in `past/`.
 
 mod archive;
 mod attributes;
@@ -36,7 +36,7 @@ fn other(name: &'static str) -> pb::OtherName {
     pb::OtherName { directory: ROOT, name: name.into(), died_at: 0 }
 }
 
-/// As a log may have it: nothing was refused before.
+/// Builds a command as it could appear in a log, without the leader having refused anything.
 fn logged(op: Option<Op>) -> pb::ShardCommand {
     let op = Some(pb::WriteOp { op });
     pb::ShardCommand {

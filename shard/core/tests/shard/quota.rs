@@ -1,4 +1,4 @@
-//! What the leader charges for operations, and what replicas check of that.
+//! Tests for what the leader charges for operations, and what replicas verify about those charges.
 
 use eggs_proto::pb::Amount;
 use eggs_proto::pb::write_op::Op;
@@ -8,7 +8,7 @@ use eggs_shard_core::quota::{self, Lack, Purse, Spender};
 use crate::support::*;
 use crate::versions::wire;
 
-/// With the directories `/q`, which has this quota, `/q/sub` and `/out`.
+/// Builds a shard with the directories `/q`, which has this quota, `/q/sub` and `/out`.
 fn limited(quota: pb::Quota) -> (Shard, [u64; 3]) {
     let mut shard = Shard::raised();
     let top = shard.mkdir(1, ROOT, "q");
@@ -23,7 +23,7 @@ fn both_limits() -> pb::Quota {
     pb::Quota { bytes: Some(1000), files: Some(10), ..Default::default() }
 }
 
-/// The command, and the credit that a leader without any lacks for it.
+/// Returns the prepared command, and the credit that it needs from a leader that has none.
 fn charge(shard: &mut Shard, ops: Vec<Op>) -> (pb::ShardCommand, Amount) {
     let mut command = shard.prepare(ops, false).unwrap();
     let credit = (&mut Spender::default(), &Purse::default());

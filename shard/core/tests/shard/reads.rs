@@ -147,7 +147,7 @@ fn a_walk_goes_on_into_shards_led_here() {
     assert_eq!(reply.attributes, two.stat(file));
     assert_eq!((reply.spans.len(), reply.all_spans), (1, true));
     assert_eq!(reply.stopped, None);
-    // Only the first shard is led here: the walk ends at the door of the other.
+    // Only the first shard is led here, so the walk stops at the boundary to the other.
     let reply = one.walk(&walk).unwrap();
     assert_eq!((reply.consumed, reply.inode, reply.directory), (1, directory, ROOT));
     assert_eq!((reply.stopped, reply.attributes), (None, None));
@@ -201,7 +201,7 @@ fn a_second_walk_is_answered_as_if_it_were_alone_or_not_at_all() {
     let both = |first: &pb::Walk, second: pb::Walk| {
         shard.walk(&pb::Walk { second: Some(Box::new(second)), ..first.clone() }).unwrap()
     };
-    // Some end at a file, an error, or the door of another shard.
+    // Some walks end at a file, at an error, or at the boundary to another shard.
     let ways = [&["d", "g"][..], &[], &["no"], &["f", "g"], &["away", "g"]].map(walk);
     let consumed = ways.each_ref().map(|way| shard.walk(way).unwrap().consumed);
     assert_eq!(consumed, [2, 0, 0, 1, 1]);

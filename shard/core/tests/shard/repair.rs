@@ -1,5 +1,4 @@
-//! Blocks and contents of published files are replaced: what a repair, a rebalance or a restripe does to a
-//! shard.
+//! Tests for replacing the blocks and contents of published files, as a repair, rebalance or restripe does.
 
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
@@ -75,11 +74,11 @@ fn blocks_are_swapped() {
     assert_eq!(on_service(&shard, placed.blocks[0].block_service), [(file, 1, true)]);
     let garbage: Vec<_> = shard.garbage().iter().map(|block| block.block).collect();
     assert_eq!(garbage, [old[4].block, old[1].block]);
-    // What is done is done once.
+    // The swap cannot be applied twice.
     assert_eq!(shard.refused(again), ShardError::Expired);
 }
 
-/// A disk is not empty while a file in writing may come to have blocks there.
+/// A disk is not empty while a pending file may still get blocks there.
 #[test]
 fn blocks_that_are_being_written_are_listed_with_their_service() {
     let mut shard = Shard::default();
@@ -114,7 +113,7 @@ fn blocks_that_are_being_written_are_listed_with_their_service() {
         }
         assert_eq!(paged, all, "in pages of {limit}");
     }
-    // Those of whom the writer is gone are garbage.
+    // Once the writer is gone, its blocks are garbage and are no longer listed.
     shard.ok(Op::AbandonEden(pb::AbandonEden { file: placed.file, cookie: placed.cookie }));
     assert!(on_service(&shard, service).iter().all(|&(file, ..)| file != placed.file));
 }
@@ -142,7 +141,7 @@ fn only_proven_copies_are_swapped_in() {
     };
     let results = shard.apply(&pb::ShardCommand { ops: vec![op], by: String::new(), reach: None, date: 0 });
     assert_eq!(answer(&results[0]), Err(ShardError::BadProof));
-    // Nor without the secret.
+    // A swap without the secret is refused too.
     let unauthorized = shard.prepare(vec![Op::SwapBlocks(good.clone())], false).unwrap_err();
     assert_eq!(code(&unauthorized), ShardError::Unauthorized);
     shard.ok(Op::SwapBlocks(good));
@@ -160,12 +159,12 @@ fn a_span_changed_by_another_swap_is_left_alone() {
     assert_eq!(shard.refused(swap(&other)), ShardError::Changed);
     assert_eq!(shard.refused(Op::PlaceReplacements(outdated)), ShardError::Changed);
     shard.ok(Op::AbandonEden(pb::AbandonEden { file: other.file, cookie: other.cookie }));
-    // What the second has written is garbage, too.
+    // The second swap's copy is garbage too.
     assert!(shard.garbage().iter().any(|block| block.block == other.blocks[0].block));
     shard.verify();
 }
 
-/// SH-19: two swaps of one span, prepared beside each other for one service.
+/// SH-19: two swaps of one span are prepared concurrently, and both choose the same service.
 #[test]
 fn two_swaps_never_bring_blocks_together() {
     let mut shard = Shard::with(cluster(7));
@@ -178,7 +177,7 @@ fn two_swaps_never_bring_blocks_together() {
     shard.verify();
 }
 
-/// As on six disks, one of which has a damaged block.
+/// The cluster has six disks, one of which has a damaged block.
 #[test]
 fn a_damaged_block_comes_back_to_its_disk_when_there_is_no_other() {
     let mut shard = Shard::with(cluster(6));
@@ -209,7 +208,7 @@ fn replacements_go_where_they_are_told() {
     assert_eq!(placed.blocks[0].block_service, unused[0]);
 }
 
-/// What is moved to even out disks has the same failure domains to lose as before, at least.
+/// A block that is moved to rebalance disks must not reduce the span's tolerance to failure domain losses.
 #[test]
 fn what_is_moved_without_need_comes_no_closer_to_the_others() {
     let by_two = |info: &mut pb::BlockServiceInfo| info.failure_domain = format!("domain {}", info.id / 2);
@@ -227,14 +226,14 @@ fn what_is_moved_without_need_comes_no_closer_to_the_others() {
     assert_eq!(shard.refused(Op::PlaceReplacements(crowd)), ShardError::NoBlockServices);
     let placed = eden(shard.ok(Op::PlaceReplacements(both)));
     assert_eq!(placed.blocks[0].block_service, free[0]);
-    // One that shares its domain already may go where it shares one.
+    // A block that already shares its domain may move to another shared domain.
     shard.cluster = cluster_with(20, |info| info.failure_domain = "all".to_owned());
     let placed = eden(shard.ok(Op::PlaceReplacements(pb::PlaceReplacements {
         only: shared[..1].to_vec(),
         ..place(&shard, file, &[0])
     })));
     assert_eq!(placed.blocks[0].block_service, shared[0]);
-    // What is lost goes where there is room.
+    // A lost block goes wherever there is free space.
     shard.cluster = cluster_with(20, |info| {
         by_two(info);
         info.read_only = !shared.contains(&info.id);
@@ -282,7 +281,7 @@ fn replacements_that_cannot_be() {
     let nobody = pb::PlaceReplacements { file: file + 100, ..good.clone() };
     assert_eq!(shard.refused(Op::PlaceReplacements(nobody)), ShardError::NotFound);
     let placed = eden(shard.ok(Op::PlaceReplacements(good)));
-    // It is no file and never becomes one.
+    // An eden file with block copies is not a normal file and can never be published.
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&placed.blocks) });
     let file = placed.file;
     let cookie = placed.cookie;
@@ -313,7 +312,7 @@ fn replacements_that_cannot_be() {
     ] {
         assert_ne!(shard.refused(op), ShardError::Expired);
     }
-    // And a file in writing holds no copies.
+    // Conversely, a normal pending file holds no copies.
     let writing = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 4, 2)))));
     assert_eq!(shard.refused(swap(&writing)), ShardError::BadSpan);
     shard.verify();
@@ -340,7 +339,7 @@ fn a_purged_file_takes_nothing() {
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&contents.blocks) });
     assert_eq!(shard.refused(swap_contents(file, &contents, certify)), ShardError::NotFound);
     assert_eq!(shard.refused(start(file, None)), ShardError::NotFound);
-    // Its deadline passes, and the copies are garbage as all of the file is.
+    // After the deadline, the copies are garbage like the rest of the file.
     assert_eq!(shard.garbage().len(), 6);
     shard.now += limits::EDEN_DEADLINE.as_nanos() as u64;
     assert_eq!(shard.refused(swap(&placed)), ShardError::Expired);
@@ -356,7 +355,7 @@ fn contents_are_swapped() {
     let before = shard.stat(file);
     let old = shard.blocks(file);
     shard.ok(Op::RecordScrub(pb::RecordScrub { files: vec![file] }));
-    // The file stands for a directory of its shard.
+    // The request names the file instead of a directory on its shard.
     let new = eden(shard.ok(start(file, Some(blocks_span(0, 1000, 77, 1, 2)))));
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&new.blocks) });
     shard.ok(swap_contents(file, &new, certify.clone()));
@@ -434,7 +433,7 @@ fn too_many_spans_are_not_swapped() {
     assert_eq!(shard.refused(swap_contents(long.file, &short, None)), ShardError::TooLarge);
 }
 
-/// A swap moved the blocks between placing and swapping the contents: the new contents win all the same.
+/// A block swap happens between placing and swapping the contents. The new contents still win.
 #[test]
 fn contents_and_blocks_are_swapped_beside_each_other() {
     let mut shard = Shard::with(cluster(12));
@@ -517,7 +516,7 @@ fn many_are_opened_at_once() {
     assert!(opened[1].spans.is_empty() && opened[1].all_spans);
     assert_eq!((&opened[4].spans, opened[4].all_spans), (&shard.spans(file), true));
     assert!(open(vec![]).is_empty());
-    // No more than fit a message; at least one.
+    // The reply has no more inodes than fit in a message, and at least one.
     let many = open(vec![file; 100_000]);
     assert!((1..=limits::PAGE_ENTRIES_MAX as usize).contains(&many.len()));
 }
@@ -562,7 +561,7 @@ fn services_that_are_gone_take_nothing() {
     shard.verify();
 }
 
-/// Whoever empties a disk sees the spans of files in writing, the one in progress too.
+/// Returns the spans of a pending file as a drain sees them, including the span in progress.
 fn in_writing(shard: &Shard, file: u64) -> Vec<pb::Span> {
     let op =
         Read::GetSpans(pb::GetSpans { file, offset: 0, limit: 0, in_writing: true, knows_pieces: false });
@@ -598,7 +597,7 @@ fn a_disk_is_emptied_under_a_writer_who_notices_nothing() {
     let spans = in_writing(&shard, file.file);
     assert_eq!(spans.iter().map(|span| span.offset).collect::<Vec<_>>(), [0, 1000]);
     let (old, new) = move_block(&mut shard, file.file, &spans[0], 2);
-    // One of the span in progress: its writer has the proof of the old one, or will have.
+    // Move a block of the span in progress. Its writer has, or will have, the proof for the old block.
     let (pending_old, pending_new) = move_block(&mut shard, file.file, &spans[1], 3);
     let garbage: Vec<_> = shard.garbage().iter().map(|block| block.block).collect();
     assert_eq!(garbage, [old, pending_old]);

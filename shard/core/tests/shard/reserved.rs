@@ -1,4 +1,4 @@
-//! Reserved places (SH-27).
+//! Tests for reserved block placements (SH-27).
 
 use eggs_proto::limits::{CLASS_CLOUD, EDEN_DEADLINE, LEVEL_NEEDS, RESERVED_BLOCK_BYTES_MAX};
 use eggs_proto::pb::shard_reply::Result as Reply;
@@ -23,7 +23,8 @@ fn with_span(span: pb::NewSpan) -> Option<pb::ReservedContents> {
     Some(pb::ReservedContents { attributes, more: None, span: Some(span) })
 }
 
-/// Publishes [`SIZE`] bytes, with proofs of blocks that have `proven_crc`. Those of [`blocks_span`] have 5.
+/// Builds a request that publishes [`SIZE`] bytes, with proofs for blocks that have `proven_crc`. The blocks
+/// from [`blocks_span`] have CRC 5.
 fn linking(places: &pb::EdenReply, directory: u64, proven_crc: u32) -> pb::LinkEden {
     let proof = |place: &pb::PlacedBlock| {
         let key = key_of(place.block_service);

@@ -1,4 +1,4 @@
-//! The counts of spans by shape are what the spans say, whatever happens to files, disks and the level
+//! Tests that the span counts by shape match the actual spans, whatever happens to files, disks and the level
 //! (SH-24, SH-25).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 
 use crate::support::*;
 
-/// Disks 1 … in these domains.
+/// Builds a cluster whose disks, numbered from 1, are in these domains.
 fn cluster_in(domains: &[u8]) -> Cluster {
     cluster_with(domains.len() as u64, |disk| disk.failure_domain = domains[disk.id as usize - 1].to_string())
 }
@@ -29,7 +29,7 @@ fn step(shard: &mut Shard) -> bool {
     due.is_some_and(|command| answer(&shard.apply(&command)[0]).is_ok())
 }
 
-/// A file in writing with `spans` spans of 1000 bytes, the last one in progress.
+/// Writes a pending file with `spans` spans of 1000 bytes. The last span is still in progress.
 fn write(
     shard: &mut Shard,
     spans: u64,
@@ -93,7 +93,7 @@ fn listed(shard: &Shard, shape: &pb::Shape) -> Vec<u64> {
     }
 }
 
-/// What is reported, if anything, is what the spans of the files say.
+/// Checks that the reported counts, if there are any, match the spans of the files.
 fn assert_true(shard: &Shard, files: &[u64], domains: &[u8]) {
     let Some(counts) = report(shard) else { return };
     let (mut all, mut needed) = (Vec::new(), BTreeMap::<u64, BTreeSet<u64>>::new());
@@ -151,7 +151,7 @@ proptest! {
             }
             shard.cluster = cluster_in(&domains);
             match (event, file) {
-                // Some are so long that a step of counting ends within them.
+                // Some files are so long that a counting step ends in the middle of them.
                 (2..5, _) => files.push(put(&mut shard, if choice > 215 { 130 } else { 1 + u64::from(choice % 3) }, layout)),
                 (5, _) => {
                     let (eden, certify) = write(&mut shard, 2, layout);
@@ -306,7 +306,7 @@ fn directories_with_policies_are_found_without_reading_all() {
         assert_eq!(found(&shard), kept);
     }
     shard.verify();
-    // To read this row would be an error.
+    // Corrupt a row, so that reading it would fail.
     let mut tx = eggs_machine::Tx::new(&shard.table, shard.hash);
     tx.put(schema::directory_key(InodeId(all[1])), vec![0xff]).unwrap();
     let (batch, _) = tx.finish();

@@ -1,4 +1,5 @@
-//! Shared holds (HO-9 to HO-12): a leader's memory beside a shard, with time as the tests set it.
+//! Tests for read delegations (shared holds, HO-9 to HO-12). They run a leader's in-memory state next to a
+//! shard, with time controlled by the test.
 
 mod changes;
 mod links;
@@ -29,7 +30,7 @@ struct Leader {
 struct Proposed(pb::ShardCommand, Flight);
 
 impl Leader {
-    /// With two directories in the root.
+    /// Creates a leader whose shard has two directories in the root.
     fn new() -> (Leader, u64, u64) {
         let mut shard = Shard::raised();
         let one = shard.mkdir(100, ROOT, "a");
@@ -79,7 +80,7 @@ impl Leader {
         answer
     }
 
-    /// Puts a file into a directory, or returns until when that must wait.
+    /// Puts a file into a directory, or returns the time until which the write must wait.
     fn put(&mut self, directory: u64, writer: Option<pb::Reader>) -> Result<(), Duration> {
         let proposed = self.propose(put_small(directory, "f", b"", pb::Replace::File), writer)?;
         self.land(proposed).unwrap();
@@ -124,7 +125,7 @@ impl Leader {
         self.holds.recalls(self.shard.shard, op)
     }
 
-    /// The home that a read gives an inode, or 0.
+    /// Returns the home that a read reports for an inode, or 0.
     fn home(&self, inode: u64) -> u64 {
         let mut reply = self.shard.read(Read::Stat(pb::Stat { inode, at: 0 }));
         self.holds.add_homes(|_| Some(&self.shard.table), &mut reply).unwrap();
@@ -132,7 +133,7 @@ impl Leader {
         stat.attributes.unwrap().home
     }
 
-    /// Hears all recalls and acknowledges them.
+    /// Receives all recalls and acknowledges them.
     fn obey(&mut self, reader: pb::Reader) -> Vec<u64> {
         let heard = self.ask(&self.request(reader, 0)).unwrap();
         self.ask(&self.request(reader, heard.latest)).unwrap();
@@ -238,7 +239,7 @@ fn a_new_leader_holds_writes_back_until_its_readers_have_dropped_all() {
 fn a_directory_is_not_granted_until_its_write_is_known_to_be_applied() {
     let (mut leader, one, other) = Leader::new();
     let reader = leader.reader();
-    // Its handler is cancelled.
+    // The command's handler is cancelled, so it never reports the outcome.
     let Proposed(command, _) = leader.propose(chmod(one), None).unwrap();
     leader.apply(&command).unwrap();
     assert!(leader.share(reader, &[one]).is_empty());

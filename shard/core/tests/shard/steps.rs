@@ -1,4 +1,4 @@
-//! The coordinator's steps: each once, each with its undo.
+//! Tests that each coordinator step runs only once and can be undone.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
@@ -65,7 +65,7 @@ fn a_repeated_step_gives_its_first_answer() {
     let rows = shard.rows();
     assert_eq!(shard.one(create(1, ROOT)), first);
     assert_eq!(shard.rows(), rows);
-    // A refusal, too, even when it would succeed by now.
+    // A refusal is repeated too, even if the step would succeed now.
     let refused = shard.one(lock(2, "f", 77));
     assert_eq!(refused.1, Err(ShardError::NotFound));
     let file = shard.put(ROOT, "f", b"");
@@ -133,7 +133,8 @@ fn an_empty_directory_is_removed_and_takes_nothing_more() {
     assert_eq!(shard.refused(lock_directory(4, ROOT, ROOT)), ShardError::IsRoot);
     let eden = eden(shard.ok(start(directory, None)));
     shard.ok(lock_directory(5, directory, ROOT));
-    // Until its name is gone it is there, and empty; nobody knows whether it will be.
+    // Until its name is removed, the directory exists and is empty. Whether it will be removed is not known
+    // yet.
     assert_eq!(shard.stat(directory).unwrap().parent, Some(ROOT));
     assert_eq!(shard.list(pb::List { directory, ..Default::default() }), []);
     assert_eq!(shard.refused(put_small(directory, "g", b"", pb::Replace::File)), ShardError::Locked);
@@ -161,7 +162,7 @@ fn an_empty_directory_is_removed_and_takes_nothing_more() {
         assert_eq!(shard.refused(op), ShardError::NotFound);
     }
     let (died, _) = shard.one(unlink_edge(5, ROOT, "d", directory, true));
-    // What was in it can still be seen.
+    // The directory's history is still readable.
     let at = died.0 - 1;
     let walk = |at, name: &'static str| pb::Walk {
         start: ROOT,
@@ -176,8 +177,8 @@ fn an_empty_directory_is_removed_and_takes_nothing_more() {
     shard.verify();
 }
 
-/// Whoever reads a name that a move has locked is told so, and what is known of the move decides; in the end
-/// the name has died when the move says.
+/// A reader of a name that a move has locked is told about the lock, and the known outcome of the move
+/// decides the result. In the end, the name dies at the instant of the move.
 #[test]
 fn a_locked_name_is_what_became_of_the_move() {
     let mut shard = Shard::default();
@@ -191,7 +192,7 @@ fn a_locked_name_is_what_became_of_the_move() {
     assert_eq!(shard.walk(&stayed).unwrap().inode, file);
     let gone = shard.walk(&pb::Walk { moved: vec![7], ..walk.clone() }).unwrap();
     assert_eq!(gone.stopped.unwrap().code, ShardError::NotFound.code());
-    // It may be gone already: not even that it exists is said.
+    // The file may already have been moved, so the reply does not even say that it exists.
     let put = put_small(ROOT, "f", b"", pb::Replace::Refuse);
     assert_eq!(shard.refused(put), ShardError::Locked);
     let unlink = |died_at: u64| {
@@ -250,11 +251,11 @@ fn a_removal_is_undone() {
     shard.ok(unlock_directory(2, directory));
     assert_eq!(shard.stat(directory).unwrap().parent, Some(ROOT));
     shard.put(directory, "f", b"");
-    // Undoing what was refused gives nothing back.
+    // Undoing a refused step changes nothing.
     shard.one(lock_directory(3, directory, ROOT)).1.unwrap_err();
     shard.ok(unlock_directory(3, directory));
     assert_eq!(shard.stat(directory).unwrap().parent, Some(ROOT));
-    // Undone before it came: it must not come any more.
+    // A step that is undone before it arrives must be refused.
     shard.ok(unlink(directory, "f"));
     shard.ok(unlock_directory(4, directory));
     assert_eq!(shard.one(lock_directory(4, directory, ROOT)).1, Err(ShardError::StaleSession));
@@ -281,7 +282,7 @@ fn a_locked_edge_waits_for_its_transaction() {
     for op in changes {
         assert_eq!(shard.refused(op), ShardError::Locked);
     }
-    // Somebody else's unlock does nothing.
+    // An unlock by another transaction does nothing.
     shard.ok(unlock(6, "f"));
     assert_eq!(shard.refused(unlink(ROOT, "f")), ShardError::Locked);
     assert_eq!(shard.one(lock(6, "f", file)).1, Err(ShardError::StaleSession));
@@ -363,8 +364,9 @@ fn times_of_steps_are_their_own() {
     assert!(matches!(results[0].result, Some(Answer::Link(_))));
 }
 
-/// Whoever reads a name that an exchange has locked is told so, and finds what the coordinator says it leads
-/// to; in the end it leads there since the instant at which the other name was given away.
+/// A reader of a name that an exchange has locked is told about the lock, and finds the target that the
+/// coordinator reports. In the end, the name points to that target from the instant at which the other name
+/// was reassigned.
 #[test]
 fn a_locked_name_is_what_became_of_the_exchange() {
     let mut shard = Shard::default();
@@ -412,7 +414,7 @@ fn a_locked_name_is_what_became_of_the_exchange() {
         };
         Op::SettleEdge(step)
     };
-    // Each under another number: what is refused once is refused for ever.
+    // Use a different transaction number, because a step that is refused once stays refused.
     assert_eq!(shard.refused(settle(8, other, at.0)), ShardError::Locked);
     shard.put(ROOT, "h", b"later");
     shard.ok(settle(7, other, at.0));
@@ -518,7 +520,7 @@ fn directories_are_made_in_each_other_and_discarded_whole() {
     let gone = shard.rows().into_iter().filter(|(key, _)| matches!(key[0], b'D' | b'L' | b'X'));
     let there = before.into_iter().filter(|(key, _)| matches!(key[0], b'D' | b'L' | b'X'));
     assert_eq!(gone.collect::<Vec<_>>(), there.collect::<Vec<_>>(), "as if they had never been");
-    // Somebody has put something into the last of them.
+    // A client has added a file to the innermost directory.
     let first = link(shard.ok(create(6, names()))).inode;
     shard.put(first + 2, "f", b"");
     assert_eq!(shard.refused(discard(6, first)), ShardError::NotEmpty);

@@ -21,7 +21,7 @@ pub struct Shard {
     pub hash: StateHash,
     pub now: u64,
     pub cluster: Cluster,
-    /// Of the last command.
+    /// The effects of the last command.
     pub effects: Vec<eggs_shard_core::leases::Effect>,
     random: u64,
 }
@@ -30,17 +30,17 @@ pub fn key_of(service: u64) -> mac::Key {
     [service as u8; 32]
 }
 
-/// A cluster that has switched to a level.
+/// Returns a cluster that has switched to a level.
 pub fn switched_to(level: u32) -> Cluster {
     Cluster::from_map(&pb::ClusterMapReply { level, ..Default::default() })
 }
 
-/// `n` writable block services of class 3, each in a domain of its own.
+/// Returns a cluster of `n` writable block services of class 3, each in its own domain.
 pub fn cluster(n: u64) -> Cluster {
     cluster_with(n, |_| {})
 }
 
-/// As [`cluster`], each changed.
+/// Like [`cluster`], but applies `change` to each block service.
 pub fn cluster_with(n: u64, change: impl Fn(&mut pb::BlockServiceInfo)) -> Cluster {
     let info = |id| pb::BlockServiceInfo {
         id,
@@ -80,7 +80,7 @@ impl Shard {
         this
     }
 
-    /// One whose group has the level of this program.
+    /// Creates a shard whose group is at this program's level.
     pub fn raised() -> Shard {
         Shard::at_level(LEVEL)
     }
@@ -91,7 +91,7 @@ impl Shard {
         shard
     }
 
-    /// As the leader does when the cluster has switched to the level.
+    /// Raises the level, as the leader does once the cluster has switched to it.
     pub fn raise(&mut self) {
         self.raise_to(LEVEL);
     }
@@ -146,7 +146,7 @@ impl Shard {
         pb::WriteReply::decode(outcome.reply).unwrap()
     }
 
-    /// Operations as one batch, with the cluster secret.
+    /// Applies operations as one batch, with the cluster secret.
     pub fn batch(&mut self, ops: Vec<Op>) -> Vec<pb::WriteResult> {
         let command = self.prepare(ops, true).unwrap();
         self.apply(&command)
@@ -163,7 +163,7 @@ impl Shard {
         self.one(op).1.unwrap_or_else(|error| panic!("{error}: {what}"))
     }
 
-    /// A refusal; it must change nothing (SH-11).
+    /// Applies an operation that must be refused, and checks that it changed nothing (SH-11).
     pub fn refused(&mut self, op: Op) -> ShardError {
         let what = format!("{op:?}");
         let before = self.rows();
@@ -172,7 +172,7 @@ impl Shard {
         error
     }
 
-    /// All rows but the clock's and the memory of steps.
+    /// Returns all rows except the clock and the recorded step outcomes.
     pub fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let ours = |key: &[u8]| key[0] != 0 && key[0] != b'T';
         self.table.iter().filter(|(k, _)| ours(k)).map(|(k, v)| (k.to_vec(), v.to_vec())).collect()
@@ -223,7 +223,7 @@ impl Shard {
         }
     }
 
-    /// Everything is as it must be.
+    /// Checks that fsck finds nothing and that the state hash is correct.
     pub fn verify(&self) {
         assert_eq!(self.findings(), Vec::<String>::new());
         let mut hash = StateHash::default();
@@ -240,7 +240,7 @@ impl Shard {
         }
     }
 
-    /// A directory in this shard, linked, as the coordinator makes it.
+    /// Creates and links a directory on this shard, as the coordinator does.
     pub fn mkdir(&mut self, transaction: u64, parent: u64, name: &str) -> u64 {
         let made = self.ok(Op::CreateDirectory(pb::CreateDirectory {
             transaction,
@@ -260,7 +260,7 @@ impl Shard {
         made.inode
     }
 
-    /// A published file "name" of one span of `size` bytes in (4, 2) blocks.
+    /// Publishes a file with one span of `size` bytes in (4, 2) blocks.
     pub fn put_blocks(&mut self, name: &str, size: u32) -> u64 {
         let eden = eden(self.ok(start(ROOT, Some(blocks_span(0, size, 77, 4, 2)))));
         let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&eden.blocks) });
@@ -281,12 +281,12 @@ impl Shard {
         }
     }
 
-    /// The blocks of a file's first span.
+    /// Returns the blocks of a file's first span.
     pub fn blocks(&self, file: u64) -> Vec<pb::Block> {
         self.spans(file).remove(0).blocks.unwrap().blocks
     }
 
-    /// A page of garbage, signed.
+    /// Returns a signed page of garbage.
     pub fn garbage_page(&self, after_file: u64, limit: u32) -> pb::ListGarbageReply {
         let Reply::ListGarbage(mut reply) =
             self.read(Read::ListGarbage(pb::ListGarbage { after_file, limit, ..Default::default() }))
@@ -303,7 +303,7 @@ impl Shard {
         reply.blocks
     }
 
-    /// The proofs a block service would give for what was placed.
+    /// Returns the proofs that the block services would give for the placed blocks.
     pub fn proofs(placed: &[pb::PlacedBlock]) -> Vec<bytes::Bytes> {
         placed
             .iter()
@@ -319,7 +319,7 @@ impl Shard {
     }
 }
 
-/// The code of an error on the wire.
+/// Decodes the code of a wire error.
 pub fn code(error: &pb::Error) -> ShardError {
     ShardError::from_code(error.code).unwrap()
 }
@@ -414,7 +414,8 @@ pub fn zeros_span(offset: u64, size: u32) -> pb::NewSpan {
     pb::NewSpan { offset, size, crc, body: Some(pb::new_span::Body::Zeros(pb::Done {})) }
 }
 
-/// A span of `size` bytes in (data, parity) blocks of one stripe; what is in them does not matter.
+/// Builds a span of `size` bytes in (data, parity) blocks with one stripe. The contents of the blocks do not
+/// matter.
 pub fn blocks_span(offset: u64, size: u32, crc: u32, data: u32, parity: u32) -> pb::NewSpan {
     let block = |index| pb::NewBlock { crc: if data == 1 { 5 } else { index }, cell_crcs: vec![9] };
     pb::NewSpan {

@@ -1,4 +1,5 @@
-//! Spans move between disks and a bucket (TI-1, TI-2), and directories say when.
+//! Tests for moving spans between disks and a bucket (TI-1, TI-2), and for the directory policies that say
+//! when.
 
 use eggs_proto::limits::{CLASS_CLOUD, LEVEL_PAST};
 use eggs_proto::pb::swap_span::Change;
@@ -10,7 +11,7 @@ use crate::support::*;
 
 pub const BUCKET: u64 = 9;
 
-/// Eight disks, a bucket, and a file of one span on six of the disks.
+/// Sets up eight disks, a bucket, and a file with one span on six of the disks.
 pub fn with_file(mut shard: Shard) -> (Shard, u64) {
     shard.cluster = cluster_with(BUCKET, |info| {
         if info.id == BUCKET {
@@ -40,7 +41,7 @@ pub fn swap(file: u64, change: Change) -> Op {
     Op::SwapSpan(pb::SwapSpan { file, offset: 0, change: Some(change) })
 }
 
-/// Returns the id of the copy.
+/// Copies a file's span to the bucket, and returns the id of the copy.
 pub fn copy(shard: &mut Shard, file: u64) -> u64 {
     let (add, id) = written(shard, object(1000, 77));
     shard.ok(swap(file, Change::Add(add)));
@@ -162,7 +163,7 @@ fn a_copy_outlives_a_repair_and_is_garbage_with_its_span() {
 
     let (pb::AddCopy { eden, cookie, certify }, _) = written(&mut shard, blocks_span(0, 1000, 77, 2, 1));
     shard.ok(Op::SwapContents(pb::SwapContents { file, eden, cookie, certify }));
-    // The bucket is away at first.
+    // The bucket is offline at first.
     for (in_bucket, left) in [(false, vec![id]), (true, vec![])] {
         let mut blocks = erase(&shard.garbage());
         blocks.retain(|block| (block.block_service == BUCKET) == in_bucket);

@@ -1,4 +1,4 @@
-//! What readers of totals can see at each step of the janitor.
+//! Tests for what readers of totals can see at each step of the janitor.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, InodeType, ShardId, Time, pb};
@@ -6,7 +6,8 @@ use eggs_shard_core::totals;
 
 use crate::support::*;
 
-/// Whether a reader that lists this shard now finds out that the totals above `directory` cannot be believed.
+/// Returns whether a reader that lists this shard now would learn that the totals above `directory` are
+/// stale.
 fn is_stale(shard: &Shard, directory: u64) -> bool {
     let op = pb::ListUntold { shards: vec![shard.shard.0.into()], ..Default::default() };
     let page = totals::read::list_unpropagated(|_| Some(&shard.table), |_| true, &op, Time::ZERO).unwrap();
@@ -19,7 +20,7 @@ fn mark_propagated(shard: &mut Shard, inode: u64) {
     shard.ok(Op::Told(pb::Told { inode, version }));
 }
 
-/// TO-2. The reader may have listed the shard of the child before that had a mark.
+/// TO-2. The reader may have listed the child's shard before the child was marked.
 #[test]
 fn a_directory_stays_stale_when_an_awaited_child_reports() {
     let mut shard = Shard::raised();

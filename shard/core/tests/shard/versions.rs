@@ -46,7 +46,7 @@ fn living(shard: &Shard) -> Vec<pb::Entry> {
     shard.list(pb::List { directory: ROOT, ..Default::default() })
 }
 
-/// With markers, oldest first.
+/// Returns the dead entries including markers, oldest first.
 fn dead(shard: &Shard, directory: u64) -> Vec<pb::Entry> {
     shard.list(pb::List { directory, dead: true, with_markers: true, ..Default::default() })
 }

@@ -1,4 +1,4 @@
-//! Files in writing: spans, proofs, replaced blocks, deadlines, publishing.
+//! Tests for pending files: spans, proofs, replaced blocks, deadlines and publishing.
 
 use std::cell::Cell;
 
@@ -97,7 +97,7 @@ fn a_file_of_spans_of_every_kind() {
     assert_eq!(shard.refused(extend(&file, None, Some(zeros_span(12, 10)))), ShardError::BadSpan);
     let certified = certify(7, &second.blocks);
     shard.ok(extend(&file, certified, Some(zeros_span(12, 10))));
-    // Certifying a span without blocks says nothing new.
+    // Certifying a span without blocks is a no-op.
     let nothing = Some(pb::CertifySpan { offset: 12, proofs: vec![] });
     shard.ok(publish(&file, nothing, whole.len() as u64, crc(&whole)));
     let stored = spans(&shard, file.file, 0);
@@ -137,7 +137,7 @@ fn a_span_needs_the_proofs_of_its_blocks() {
     shard.verify();
 }
 
-/// What another process needs when the one that wrote the file has ended.
+/// Another process needs this information to resume the file after the original writer has exited.
 #[test]
 fn a_writer_is_told_how_far_its_file_has_come() {
     let mut shard = Shard::default();
@@ -172,7 +172,7 @@ fn a_writer_is_told_how_far_its_file_has_come() {
     assert_eq!(told(&shard, cookie).unwrap_err(), ShardError::Expired);
 }
 
-/// SH-14: proofs were verified, and before the command is applied a block is replaced.
+/// SH-14: a block is replaced after the proofs were verified, but before the command is applied.
 #[test]
 fn proofs_of_blocks_replaced_meanwhile_are_refused() {
     let mut shard = Shard::default();
@@ -219,14 +219,14 @@ fn blocks_are_replaced_in_mid_write() {
         placed[index] = block;
     }
     shard.ok(publish(&file, certify(0, &placed), 1000, 1));
-    // The two blocks given up are still known, to be erased one day.
+    // The two replaced blocks are still listed, so that they are erased eventually.
     let left = eden_files(&shard);
     assert_eq!(left.len(), 1);
     assert!(left[0].expired);
     shard.verify();
 }
 
-/// Two replacements chosen on one state: the second may not put two blocks on one service.
+/// Two replacements are chosen on the same state. The second must not put two blocks on one service.
 #[test]
 fn replacements_that_cross_each_other_stay_apart() {
     let mut shard = Shard::default();
@@ -342,7 +342,7 @@ fn spans_that_cannot_be() {
         shard.refused(extend(&file, None, Some(pb::NewSpan { offset: u64::MAX, ..zeros_span(0, 5) }))),
         ShardError::TooLarge
     );
-    // An empty file may be written the long way, too.
+    // An empty file can also be written through an eden file.
     shard.ok(publish(&file, None, 0, 0));
     shard.verify();
 }
@@ -386,7 +386,7 @@ impl Table for Counting<'_> {
     }
 }
 
-/// Purged files stay in the table of files in writing while a disk that has their blocks is away.
+/// Purged files stay in the eden table while a disk that has their blocks is offline.
 #[test]
 fn a_writer_that_is_gone_is_found_among_many_purged_files_in_small_steps() {
     const PURGED: u64 = 5000;

@@ -1,4 +1,4 @@
-//! What janitors report about backups, on its way into the map. None of it is stored.
+//! Relays the janitors' backup reports into the cluster map. The reports are not stored.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,32 +15,34 @@ use crate::machine::Stop;
 use crate::schema;
 use crate::validate::PROBLEM_BYTES_MAX;
 
-/// Janitors that are remembered to know the settings. With more, all are told again.
+/// Maximum number of janitors remembered as knowing the settings. Beyond this, all of them are notified
+/// again.
 const TOLD_MAX: usize = 4096;
 
-/// What the leader has seen of backups.
+/// The leader's in-memory view of backup progress.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// Of the chosen janitor.
+    /// Boot id of the chosen janitor.
     boot: u64,
-    /// The latest instant that it has reported for a disk.
+    /// The latest backup instant that the chosen janitor has reported for any disk.
     newest: Time,
-    /// On the registry's clock: when `newest` last rose, or this janitor could begin.
+    /// When `newest` last advanced, or when this janitor was first able to make backups, on the registry's
+    /// clock.
     advanced_at: Time,
     settings: pb::BackupSettings,
-    /// The janitors that were told of `settings`.
+    /// The janitors that have been notified of `settings`.
     told: BTreeSet<u64>,
-    /// How often the janitors had asked for backups when the chosen one was last told.
+    /// The number of backups that janitors had requested when the chosen janitor was last notified.
     wanted: u64,
 }
 
-/// A problem as the registry keeps it. It is not refused: its text comes from a disk or a bucket, and a
-/// janitor without heartbeats is dead.
+/// Truncates a problem description and reduces it to one line. Bad text is sanitized instead of refused,
+/// because it comes from a disk or a bucket, and a janitor whose heartbeats are refused counts as dead.
 pub(crate) fn one_line(problem: &str) -> String {
     problem[..problem.floor_char_boundary(PROBLEM_BYTES_MAX)].replace(char::is_control, " ")
 }
 
-/// A report as the map has it, `silent` after it has come.
+/// Returns a report as it appears in the map. `silent` is the time since the report arrived.
 pub(crate) fn shown(report: &pb::BackupReport, silent: Duration) -> pb::BackupReport {
     let mut report = report.clone();
     for place in &mut report.places {
@@ -53,7 +55,7 @@ pub(crate) fn shown(report: &pb::BackupReport, silent: Duration) -> pb::BackupRe
 }
 
 impl Health {
-    /// Takes in a heartbeat of the chosen janitor.
+    /// Records a heartbeat from the chosen janitor.
     pub(crate) fn note_backups(
         &mut self,
         view: &dyn Table,
@@ -72,8 +74,8 @@ impl Health {
         Ok(())
     }
 
-    /// Tells each janitor once of new settings, and the chosen one of the backups that others want. The
-    /// answer to a heartbeat comes sooner than the next map.
+    /// Notifies each janitor once of new settings, and the chosen janitor of backups that others have
+    /// requested. This uses the heartbeat reply, which arrives sooner than the next map.
     pub(crate) fn announce_backups(
         &mut self,
         view: &dyn Table,
@@ -110,13 +112,13 @@ impl Health {
             Some(pb::BackupSettings { skipped_blocks: Vec::new(), ..schema::backup_settings(view)? });
         let Some(janitor) = &mut map.janitor else { return Ok(()) };
         let stalled = Time(map.now).since(self.backups.advanced_at);
-        // A janitor of an earlier version makes no backups, and the level does not keep it out.
+        // An older janitor makes no backups, and the cluster level does not stop it from running.
         if stalled >= LATE_AFTER {
             janitor.backups.get_or_insert_default();
         }
         if let Some(report) = &mut janitor.backups {
             report.stalled_ns = u64::try_from(stalled.as_nanos()).unwrap_or(u64::MAX);
-            // The shell has not set it.
+            // The janitor's shell has not set the time.
             if report.now == 0 {
                 report.now = map.now;
             }
@@ -125,8 +127,8 @@ impl Health {
     }
 }
 
-/// Replaces the times that go on in an idle cluster by what follows from them. So the map gets a new version
-/// when backups become late.
+/// Replaces the timestamps that keep advancing in an idle cluster with the lateness flags derived from them,
+/// so that the map gets a new version when backups become late.
 pub(crate) fn without_times(map: &mut pb::ClusterMapReply) {
     let is_overdue = are_overdue(map);
     let places = Backups::of(map).map(|backups| backups.places).unwrap_or_default();

@@ -1,7 +1,8 @@
-//! What a backup has of the registry (RG-38).
+//! The registry rows that go into a backup (RG-38).
 //!
-//! A place writes these rows again whenever their digest changes. So the digest leaves out all that changes
-//! in an idle cluster, and a backup has such values as they were at the last real change.
+//! The rows are rewritten at each backup location whenever their digest changes. The digest therefore leaves
+//! out everything that changes in an idle cluster, and a backup contains such values as of the last real
+//! change.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +15,16 @@ use crate::history::audit::MERGED_WITHIN;
 use crate::janitor::is_done;
 use crate::schema::{self, RowKind, decode};
 
-/// A page ends with the row that fills it.
+/// Target size of a page. The row that reaches this size is the last one in the page.
 const PAGE_BYTES: usize = 1 << 20;
-/// Of the addresses of stores. A restore asks each whether the old cluster still runs.
+/// Maximum number of store addresses in a backup. A restore asks each of them whether the old cluster is
+/// still running.
 const ADDRESSES_MAX: usize = 256;
 
-/// A row as a backup has it.
+/// A row as it is stored in a backup.
 struct Kept {
     value: Bytes,
-    /// The part of it that counts as a change.
+    /// The part of the row that goes into the digest, so that only changes to it trigger a rewrite.
     lasting: Bytes,
 }
 
@@ -36,10 +38,11 @@ impl Kept {
     }
 }
 
-/// Gives what a backup has of a stored row, if anything.
+/// Converts a stored row to its backup form, or returns `None` to leave it out.
 type Keep = fn(&Bytes) -> Result<Option<Kept>, TableError>;
 
-/// `None`: a backup has no row of this kind. There is no wildcard, so a new kind must be named here.
+/// Returns the conversion for rows of `kind`, or `None` if they are not backed up. The match has no wildcard,
+/// so that every new kind must be listed here.
 fn keep_of(kind: RowKind) -> Option<Keep> {
     match kind {
         RowKind::UserGroup | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
@@ -53,14 +56,15 @@ fn keep_of(kind: RowKind) -> Option<Keep> {
         RowKind::Export => Some(export),
         RowKind::Job => Some(job),
         RowKind::Handover => Some(handover),
-        // A restored cluster has other hosts.
+        // A restored cluster has different hosts.
         RowKind::Store | RowKind::Group | RowKind::Invitation => None,
-        // These change in an idle cluster.
+        // These rows change even in an idle cluster.
         RowKind::Sample | RowKind::Event | RowKind::Problem => None,
     }
 }
 
-/// One page of the rows, with the digest of all. Only a leader that the others have confirmed may be asked.
+/// Returns one page of rows, with the digest of all rows. This must only be called on a leader that the other
+/// replicas have confirmed.
 ///
 /// # Errors
 /// If the table fails, or has a row of an unknown kind.
@@ -103,7 +107,8 @@ pub fn read_rows(table: &dyn Table, op: &pb::ReadRegistry) -> Result<pb::Registr
     Ok(reply)
 }
 
-/// The kinds of the table's rows that go into a backup, in key order. Sessions and the clock are left out.
+/// Returns the kinds of rows in the table that go into a backup, in key order. Sessions and the clock are
+/// left out.
 fn kept_kinds(table: &dyn Table) -> Result<Vec<(RowKind, Keep)>, TableError> {
     let mut kinds = Vec::new();
     let mut from = prefix_end(&[RESERVED]);
@@ -138,8 +143,8 @@ fn whole(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::whole(value.clone())))
 }
 
-/// A restore ends all passes, so it needs no list of removed users. Its cluster has other directories and
-/// leaders.
+/// Drops the list of removed users, because a restore invalidates all passes. Also drops the fingerprints and
+/// leader epochs, because the restored cluster has different data directories and leaders.
 fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let row = pb::RegistryMetaRow {
         removed: Vec::new(),
@@ -151,7 +156,7 @@ fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::of(&row, &lasting)))
 }
 
-/// A program that only runs renews its last use.
+/// Leaves the last-use time out of the digest, because any running program keeps updating it.
 fn user(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let row: pb::UserRow = decode(value, "user row")?;
     Ok(Some(Kept::of(&row, &pb::UserRow { used_at: 0, ..row.clone() })))
@@ -176,11 +181,12 @@ fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {
         has_rival_blocks,
         ..Default::default()
     };
-    // The first request for a backup makes the row.
+    // The first request for a backup creates the row, which must not count as a change.
     Ok((row != pb::BackupSettings::default()).then(|| Kept::of(&row, &row)))
 }
 
-/// Without its key: a discarded disk with a backup must not open the other disks.
+/// Drops the disk's key, so that a discarded disk that holds a backup does not give access to the other
+/// disks.
 fn block_service(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let row = pb::BlockServiceRow { key: Bytes::new(), ..decode(value, "block service row")? };
     let lasting = pb::BlockServiceRow {
@@ -195,14 +201,14 @@ fn block_service(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::of(&row, &lasting)))
 }
 
-/// Each round of an export makes a snapshot and removes one.
+/// Leaves out the snapshots of exports, because every export round creates one and removes one.
 fn pin(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let pin: pb::Pin = decode(value, "snapshot row")?;
     Ok((!pin.is_of_export()).then(|| Kept::whole(value.clone())))
 }
 
-/// Without its owner and its progress. Two things stay, because they protect its bucket: that it belongs to
-/// another cluster, and that it has been complete.
+/// Drops the export's owner and progress. Two facts are kept because they protect its bucket: that it belongs
+/// to another cluster, and that it has been complete before.
 fn export(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let stored: pb::Export = decode(value, "export row")?;
     let is_foreign = stored.outcome() == pb::ExportOutcome::Foreign;
@@ -215,7 +221,8 @@ fn export(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::of(&row, &lasting)))
 }
 
-/// A job that is under way begins again, because its progress may be after the cut.
+/// Drops the progress of an unfinished job so that it restarts, because the progress may be newer than the
+/// cut.
 fn job(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let mut job: pb::Job = decode(value, "job row")?;
     if !is_done(&job) {
@@ -224,8 +231,8 @@ fn job(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::of(&job, &job)))
 }
 
-/// The janitor finishes one that is running. One that waits has changed nothing, and nobody reads the result
-/// of one that is done.
+/// Keeps only running handovers, which the janitor will finish. A waiting handover has changed nothing yet,
+/// and the result of a finished one will not be read.
 fn handover(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let handover: pb::Handover = decode(value, "handover row")?;
     let is_running = handover.state() == pb::HandoverState::HandoverRunning;

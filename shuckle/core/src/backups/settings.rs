@@ -1,4 +1,5 @@
-//! What people ask of backups: a bucket as a place, a backup now, and the hold and the result of a drill.
+//! Admin requests about backups: using a bucket as a backup location, requesting a backup now, and holding
+//! backups for a drill and recording its result.
 
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), Stop> {
     Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
 }
 
-/// Answers the new settings.
+/// Applies a change and replies with the new settings.
 pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Result<Reply, Stop> {
     check(tx, &op)?;
     let mut settings = schema::backup_settings(tx)?;
@@ -84,7 +85,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Resul
     Ok(Reply::BackupSettings(settings))
 }
 
-/// Adding the same bucket again changes only the time for which it keeps backups.
+/// Validates a new backup bucket. Adding the same bucket again only changes how long it keeps backups.
 fn added(
     view: &dyn Table,
     known: Option<pb::BackupBucket>,
@@ -109,18 +110,18 @@ fn added(
     Err(conflict(why).into())
 }
 
-/// Whether the request would make the bucket forget backups.
+/// Returns whether the request would cause backups in the bucket to be discarded.
 pub(crate) fn gives_up_backups(view: &dyn Table, op: &pb::ChangeBackups) -> Result<bool, TableError> {
     let known = schema::backup_settings(view)?.bucket;
     Ok(match &op.change {
         Some(Change::AddBucket(new)) => known.is_some_and(|known| new.keep_ns < known.keep_ns),
-        // A later cut than any backup has would let the review give up all of them.
+        // A cut that is later than every backup would let the review discard all backups.
         Some(Change::NoteNewer(_) | Change::DiscardNewer(_)) => true,
         change => matches!(change, Some(Change::RemoveBucket(_))),
     })
 }
 
-/// Refuses to drain or remove the bucket that is a place. So it cannot be forgotten either (RG-20).
+/// Refuses to drain or remove the backup bucket. As a result, the bucket cannot be forgotten either (RG-20).
 pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Stop> {
     let bucket = schema::backup_settings(view)?.bucket.map(|bucket| bucket.block_service);
     match bucket.filter(|id| op.set & flags::DECOMMISSIONED != 0 && op.block_services.contains(id)) {
@@ -132,8 +133,7 @@ pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Sto
     }
 }
 
-/// Notes that an admin has looked at a restored cluster, and gives up the backups that the restore has passed
-/// over.
+/// Records that an admin has reviewed a restored cluster, and discards the backups that the restore skipped.
 pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> {
     let before = schema::backup_settings(tx)?;
     let mut settings = pb::BackupSettings { unreviewed: None, newer: None, ..before.clone() };
@@ -146,8 +146,8 @@ pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> 
     Ok(())
 }
 
-/// At the switch to level 5: a restore that was reviewed earlier needs no second review for the old backups
-/// that a bucket still has.
+/// Carries an earlier review over the switch to level 5, so that old backups still in a bucket do not require
+/// a second review of the restore.
 pub(crate) fn keep_review(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
     let settings = schema::backup_settings(tx)?;
     if settings.restores > 0 && settings.unreviewed.is_none() && settings.superseded_until == 0 {

@@ -1,4 +1,4 @@
-//! How old each backup is, from the map. Findings, metrics, `status` and the dashboard all go by this.
+//! Computes the age of each backup from the map. Findings, metrics, `status` and the dashboard all use this.
 
 use std::time::Duration;
 
@@ -8,26 +8,27 @@ use eggs_proto::{BlockServiceId, Time, flags, pb};
 
 use crate::away;
 
-/// A bucket whose rounds fail is late after three of them. One whose round only takes long gets
-/// [`OVERDUE_AFTER`].
+/// A bucket whose backup rounds fail is late after this time, which is three rounds. If a round is only slow,
+/// [`OVERDUE_AFTER`] applies instead.
 const FAILING_BUCKET_LATE_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// The backups of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backups {
-    /// The disks by host and path, and then the bucket.
+    /// The disks, sorted by host and path, followed by the bucket.
     pub places: Vec<Place>,
     /// Whether a janitor has reported to this leader of the registry. If not, only the bucket is listed, and
     /// no age is known.
     pub is_reported: bool,
-    /// For how long no disk has got a backup, counted from the start of the janitor or the leader at most.
+    /// Time since any disk last received a backup, counted from no earlier than the start of the janitor or
+    /// the leader.
     pub stalled: Duration,
-    /// [`backups::are_overdue`]
+    /// The result of [`backups::are_overdue`].
     pub is_overdue: bool,
-    /// How many disks have files of backups, whether or not they are places now.
+    /// Number of disks that hold backup files, whether or not they are still backup locations.
     pub disks_with_files: u64,
-    /// The last one.
+    /// The most recent drill.
     pub drill: Option<Drill>,
     /// The cluster was restored, and no admin has resumed collection yet.
     pub unreviewed: Option<pb::UnreviewedRestore>,
@@ -43,23 +44,24 @@ pub struct Place {
     pub path: String,
     pub is_bucket: bool,
     pub is_encrypted: bool,
-    /// As in [`pb::BlockServiceInfo`].
+    /// The device number, as in [`pb::BlockServiceInfo`].
     pub device: u64,
-    /// These as in [`pb::BackupPlace`].
+    /// This field and the next four are the same as in [`pb::BackupPlace`].
     pub cut: Time,
     pub complete_at: Time,
     pub oldest_cut: Time,
     pub bytes: u64,
     pub problem: String,
-    /// The changes of this last time may be missing. `None`: it has no backup yet.
+    /// Age of the newest backup here. More recent changes may be missing. `None` if this location has no
+    /// backup yet.
     pub age: Option<Duration>,
-    /// Of the bucket: the same for the contents of files.
+    /// Like `age`, but for file contents. Only set for the bucket.
     pub contents_age: Option<Duration>,
-    /// Of the bucket: for how long it keeps a cut.
+    /// How long a cut is kept. Only set for the bucket.
     pub keep: Option<Duration>,
-    /// For how long the janitor has written there.
+    /// How long the janitor has been writing backups to this location.
     pub tried_for: Duration,
-    /// It should have a newer backup by now.
+    /// Whether this location should have a newer backup by now.
     pub is_late: bool,
 }
 
@@ -69,15 +71,16 @@ pub struct Place {
 pub struct Drill {
     pub ended_at: Time,
     pub age: Duration,
-    /// As [`Place::name`], or the id of a disk that was forgotten.
+    /// The location as formatted by [`Place::name`], or the id of a disk that was forgotten.
     pub place: String,
     pub cut: Time,
-    /// Empty: it has passed.
+    /// Why the drill failed. Empty if it passed.
     pub problem: String,
 }
 
 impl Backups {
-    /// `None`: the cluster's level has no backups, or the map is that of a user with only grants.
+    /// Summarizes the backups in `map`. Returns `None` if the cluster's level does not support backups, or if
+    /// the map was filtered for a user who has only grants.
     pub fn of(map: &pb::ClusterMapReply) -> Option<Backups> {
         let settings = map.backup_settings.as_ref()?;
         let report = backups::report(map);
@@ -111,12 +114,12 @@ impl Backups {
         self.places.iter().find(|place| place.is_bucket)
     }
 
-    /// The age of the newest backup, wherever it is. `None`: none is known.
+    /// Returns the age of the newest backup in any location, or `None` if no backup is known.
     pub fn best_age(&self) -> Option<Duration> {
         self.places.iter().filter_map(|place| place.age).min()
     }
 
-    /// One line, as in `on 3 disks, 4 s old; in s3://b/p, 6 min old`.
+    /// Formats a one-line summary, as in `on 3 disks, 4 s old; in s3://b/p, 6 min old`.
     pub fn line(&self) -> String {
         if !self.is_reported {
             return "not known: no janitor has reported".to_owned();
@@ -145,7 +148,7 @@ impl Backups {
 }
 
 impl Place {
-    /// `None` for a disk that was forgotten, or a bucket that was removed, since the report was made.
+    /// Returns `None` if the disk was forgotten, or the bucket was removed, after the report was made.
     fn of(map: &pb::ClusterMapReply, reported: pb::BackupPlace, now: Time) -> Option<Place> {
         let info = map.block_services.iter().find(|info| info.id == reported.block_service)?;
         let is_bucket = flags::is_bucket(info.flags);
@@ -156,7 +159,8 @@ impl Place {
         let cut = Time(reported.cut);
         let complete_at = Time(reported.complete_at);
         let age = (!cut.is_unset()).then(|| now.since(reported.has_all_until()));
-        // `complete_at` stays while no file changes. The janitor then finds the bucket current after its cut.
+        // `complete_at` does not advance while no file changes. In that case the janitor reports the bucket
+        // as current at a time after its cut.
         let is_idle = reported.problem.is_empty() && reported.current_at > reported.cut;
         let contents_at = if is_idle { Time(reported.current_at) } else { complete_at };
         let mut place = Place {
@@ -192,7 +196,7 @@ impl Place {
         }
     }
 
-    /// `HOST:PATH`, or the address of the bucket.
+    /// Returns `HOST:PATH`, or the address of the bucket.
     pub fn name(&self) -> String {
         if self.is_bucket { self.path.clone() } else { format!("{}:{}", self.host, self.path) }
     }

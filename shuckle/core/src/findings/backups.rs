@@ -1,7 +1,7 @@
 //! Findings about backups.
 //!
-//! Nothing is found before a janitor has reported and has had some minutes. A cluster without a janitor has
-//! its own finding.
+//! These are only raised once a janitor has reported and has been running for a few minutes. A cluster
+//! without a janitor has its own finding.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn words(time: Duration) -> String {
     duration(time.as_secs())
 }
 
-/// The title, and the first problem of these places.
+/// Returns the title, followed by the first problem among these backup locations.
 fn with_problem<'a>(title: &str, mut places: impl Iterator<Item = &'a Place>) -> String {
     match places.find(|place| !place.problem.is_empty()) {
         Some(place) => format!("{title}: {}", place.problem),
@@ -59,7 +59,8 @@ fn none_on_disks(backups: &Backups) -> Option<Finding> {
     Some(finding.with_title(title).with_command(STATUS))
 }
 
-/// Other disks are current. A place that is only slow, as with its first backup, leaves the cluster healthy.
+/// Reports disks whose backups are late while other disks are current. A location that is only slow, for
+/// example during its first backup, leaves the cluster healthy.
 fn late_disks(backups: &Backups) -> Option<Finding> {
     let late = backups.disks().filter(|place| place.is_late).collect::<Vec<_>>();
     if late.is_empty() {
@@ -79,7 +80,7 @@ fn late_disks(backups: &Backups) -> Option<Finding> {
 }
 
 fn too_few_places(map: &pb::ClusterMapReply, backups: &Backups) -> Option<Finding> {
-    // The janitor needs a moment after its start, and to take a new disk.
+    // The janitor needs some time after it starts, and before it uses a new disk.
     let is_settled =
         |info: &&pb::BlockServiceInfo| Time(map.now).since(Time(info.registered_at)) >= LATE_AFTER;
     backups.disks().find(|place| place.tried_for >= LATE_AFTER)?;
@@ -104,7 +105,7 @@ fn bucket(place: &Place) -> Option<Finding> {
         "check that the hosts reach {path}, and that their line is fast enough. `{STATUS}` shows how far it is"
     );
     let is_failing = !place.problem.is_empty();
-    // After a start, the janitor may not have read the bucket yet.
+    // A janitor that has just started may not have read the bucket yet.
     let finding = if place.tried_for < LATE_AFTER {
         return None;
     } else if place.is_late {

@@ -12,7 +12,8 @@ use super::{Finding, NAMED_MAX, Severity};
 use crate::away::{self, is_away};
 use crate::{Capacity, Kind, State};
 
-/// A host with fewer disks is not taken for a replaced one: it may have lost only a disk.
+/// A host with fewer disks than this is not assumed to have been replaced, because it may have lost just one
+/// disk.
 const REPLACED_DISKS_MIN: usize = 2;
 
 /// Local addresses most likely mean `eggsctl up`, but the daemons can listen there, too.
@@ -33,7 +34,7 @@ pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
         }
         found.push(finding);
     };
-    // Disks that were removed are left out: their repair has its own finding.
+    // Removed disks are left out, because their repair has its own finding.
     rule(|info| is_missing_disk(info) && is_lost(info), |disks| missing(Kind::DisksLost, disks, "lost"));
     rule(|info| is_missing_disk(info) && !is_lost(info), |disks| missing(Kind::DisksDown, disks, "down"));
     rule(|info| is_away(info) && flags::is_bucket(info.flags), missing_buckets);
@@ -79,7 +80,7 @@ fn none_usable(map: &ClusterMapReply) -> Option<Finding> {
         let advice = if is_one_machine { &restore } else { "start eggs-blockd on the hosts that have disks" };
         Some(Finding::degraded(Kind::NoDisks, text, advice))
     } else if total.disks == 0 || total.disks_writable > 0 {
-        // Without disks, all contents are in buckets.
+        // A cluster without disks keeps all contents in buckets.
         None
     } else if total.disks_alive == 0 {
         let text = "all disks are down: no data can be read or written";
@@ -101,7 +102,8 @@ fn missing(kind: Kind, disks: &[&BlockServiceInfo], state: &str) -> Finding {
     if disks.iter().all(|info| info.is_of_up) {
         advice.push_str("to replace a drive, start `eggsctl up` with the new one as another `--disk`\n");
     } else if disks.iter().all(|info| is_lost(info) && !is_local(&info.address)) {
-        // `disk replace` changes the services of a running host. A cluster on one machine has none installed.
+        // `disk replace` changes the installed services of a running host, and a single-machine cluster has
+        // none.
         let id = if disks.len() > 1 { "ID" } else { &ids };
         advice.push_str(&format!(
             "to replace a disk, mount the new one in its place, and run this on its host, as root:\n  \
@@ -115,7 +117,8 @@ fn missing(kind: Kind, disks: &[&BlockServiceInfo], state: &str) -> Finding {
     Finding::degraded(kind, text(disks, state), advice).with_title(title(disks, state)).with_command(remove)
 }
 
-/// A running service looks for its lost disks every second.
+/// Returns advice on bringing disks back. A running service looks for its lost disks every second, so it
+/// needs no restart.
 pub(super) fn how_to_bring_back(disks: &[&BlockServiceInfo]) -> &'static str {
     if disks.iter().all(|info| is_lost(info)) {
         "mount them, or restore their directories"
@@ -200,7 +203,7 @@ fn read_only(disks: &[&BlockServiceInfo]) -> Finding {
         .with_title(title(disks, "read-only"))
 }
 
-/// A bucket is read-only for one reason (BL-13).
+/// Reports read-only buckets. A bucket can be read-only for only one reason (BL-13).
 fn shared_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
     let state = "read-only, because another copy of this cluster has used the same bucket";
     let command = "eggsctl fsck --buckets";
@@ -245,13 +248,14 @@ fn bad_blocks(map: &ClusterMapReply) -> Option<Finding> {
     Some(finding.on_disks(&disks).with_title(title).with_next(REBUILDS).with_command(WATCH))
 }
 
-/// Hosts that answer while all of their disks are lost: most likely new machines with the names of old ones.
+/// Finds hosts that respond although all their disks are lost. These are most likely new machines that reuse
+/// old names.
 fn replaced_hosts(map: &ClusterMapReply) -> Vec<Finding> {
     let lost = map.block_services.iter().filter(|info| is_lost(info)).count();
     if lost < REPLACED_DISKS_MIN {
         return Vec::new();
     }
-    // A cluster on one machine needs other commands than the one below.
+    // Skip single-machine clusters, which need different commands from the one advised below.
     let answering = map.stores.iter().filter(|store| store.alive && !is_local(&store.address));
     let names: BTreeSet<&str> = answering.map(|store| store.host.as_str()).collect();
     names.into_iter().filter_map(|name| replaced_host(map, name)).collect()
@@ -272,7 +276,7 @@ fn replaced_host(map: &ClusterMapReply, name: &str) -> Option<Finding> {
     Some(finding.on_disks(&disks).on_hosts([name]).with_command(command))
 }
 
-/// The disks in a failure domain with the host's name, or at an address that no other host has.
+/// Returns the disks whose failure domain is the host's name, or whose address belongs to no other host.
 fn disks_of<'a>(map: &'a ClusterMapReply, name: &str) -> Vec<&'a BlockServiceInfo> {
     let (own, others): (Vec<_>, Vec<_>) = map.stores.iter().partition(|store| store.host == name);
     let mut addresses = own.iter().map(|store| host(&store.address)).collect::<BTreeSet<_>>();
@@ -283,13 +287,13 @@ fn disks_of<'a>(map: &'a ClusterMapReply, name: &str) -> Vec<&'a BlockServiceInf
     disks.filter(|info| info.failure_domain == name || addresses.contains(host(&info.address))).collect()
 }
 
-/// `2 disks down: a:/disks/0, a:/disks/1`.
+/// Formats a description such as `2 disks down: a:/disks/0, a:/disks/1`.
 fn text(disks: &[&BlockServiceInfo], state: &str) -> String {
     format!("{} {state}: {}", count(disks.len() as u64, "disk", "disks"), places(disks))
 }
 
-/// `disk eggs1:/disks/0 is down`, `2 disks are down`. The error that the host reports is only in the long
-/// text.
+/// Formats a title such as `disk eggs1:/disks/0 is down` or `2 disks are down`. The error that the host
+/// reports appears only in the long text.
 pub(super) fn title(disks: &[&BlockServiceInfo], state: &str) -> String {
     let are_buckets = disks.iter().all(|info| flags::is_bucket(info.flags));
     let [disk] = disks else {
@@ -311,7 +315,7 @@ pub(super) fn places(disks: &[&BlockServiceInfo]) -> String {
     text
 }
 
-/// As arguments of a command.
+/// Formats the disks' ids as command arguments.
 pub(super) fn ids(disks: &[&BlockServiceInfo]) -> String {
     disks.iter().map(|info| BlockServiceId(info.id).to_string()).collect::<Vec<_>>().join(" ")
 }

@@ -39,7 +39,8 @@ fn late_locks(map: &pb::ClusterMapReply) -> Option<Finding> {
     )
 }
 
-/// It replaces most other findings of a read-only restore, which has no janitor and can write to no disk.
+/// Reports a read-only restore. This finding replaces most others, because such a cluster has no janitor and
+/// cannot write to any disk.
 pub(super) fn read_only(map: &pb::ClusterMapReply) -> Option<Finding> {
     let settings = map.backup_settings.as_ref().filter(|settings| settings.is_read_only)?;
     let text = format!(
@@ -58,8 +59,8 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
     let command = doubt.command();
     let settling = period(SETTLING.as_secs());
     let finding = match doubt {
-        // A store cannot tell such a leap from a long time without power, unless a time service confirms its
-        // clock.
+        // A store cannot distinguish such a clock jump from a long power-off, unless a time service confirms
+        // its clock.
         Doubt::ClockJump(seconds) if !is_plausible(seconds) && is_possible_gap(seconds) => {
             let advice = format!(
                 "if the clocks are right, run `{command}` now. {AGES}. If they are wrong, correct them. With a time service \
@@ -114,7 +115,8 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
     Some(finding.with_title(doubt.to_string()).with_command(command))
 }
 
-/// People who have chosen an older backup know of the newer one, so their cluster stays healthy.
+/// Reports that a newer backup exists. An admin who chose an older backup on purpose already knows this, so
+/// that cluster stays healthy.
 fn newer_backup(map: &pb::ClusterMapReply, newer: pb::NewerBackup) -> Finding {
     let doubt = Doubt::NewerBackup(newer);
     let command = doubt.command();
@@ -145,7 +147,8 @@ fn unreviewed(doubt: Doubt, restore: pb::UnreviewedRestore) -> Finding {
     Finding::new(Kind::Restored, Severity::Warning, text, advice)
 }
 
-/// The other hosts vouch for the cluster's time, so nothing waits.
+/// Reports clock jumps on individual hosts. The other hosts vouch for the cluster's time, so no work is
+/// suspended.
 fn single_leaps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding> {
     let leapt = map.stores.iter().filter(|store| store.alive && store.clock_leap_seconds != 0);
     let by_host = leapt.map(|store| (&store.host, store.clock_leap_seconds)).collect::<BTreeMap<_, _>>();

@@ -1,4 +1,4 @@
-//! Findings about files that survive less than the cluster should.
+//! Findings about files that have less redundancy than the cluster's target.
 
 use eggs_proto::policy::layout_name;
 use eggs_proto::text::count;
@@ -30,8 +30,8 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
 fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let lacks_disks =
         map.block_services.iter().any(|info| flags::is_intended(info.flags) && !flags::readable(info.flags));
-    // Spans that lack only a failure domain have the finding `Exposed` while they can be spread, and that of
-    // the host while it is away.
+    // Skip spans that lack only a failure domain and are reported elsewhere: as `Exposed` if they can be
+    // spread, or by the host's finding while the host is offline.
     let is_told = |shape: &pb::Shape| {
         let is_away = !hardware.protection(DiskPool::of_shape(shape), 0).survives_domain && lacks_disks;
         shape.spare_drives() >= hardware.goal(DiskPool::of_shape(shape)).parity
@@ -60,7 +60,8 @@ fn can_improve(shape: &pb::Shape, hardware: &Hardware) -> bool {
     hardware.stronger(shape, shape.nominal_size(), 0).is_some()
 }
 
-/// Exact layouts whose parity one drive or host can use up, although a fitted one would survive it.
+/// Reports exact layouts that would not survive the loss of one drive or host, although a fitted layout
+/// would.
 fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let is_fragile = |shape: &pb::Shape| {
         let now = hardware.protection(DiskPool::of_shape(shape), 0);
@@ -81,7 +82,7 @@ fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     Some(Finding::new(Kind::LayoutTooWide, Severity::Warning, text, advice).with_command(command))
 }
 
-/// The loss that files would not survive with `lower`, although they do with `higher`.
+/// Describes the loss that files survive with `higher` but not with `lower`.
 fn shortfall(lower: FaultTolerance, higher: FaultTolerance) -> String {
     if lower.parity < higher.parity {
         count(higher.parity.into(), "drive", "drives")
@@ -90,8 +91,8 @@ fn shortfall(lower: FaultTolerance, higher: FaultTolerance) -> String {
     }
 }
 
-/// Disks that were written off, if the others are too few for the target. Disks that are only down have their
-/// own finding.
+/// Reports written-off disks if the remaining disks are too few for the target. Disks that are only down have
+/// their own finding.
 fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let gone = map.block_services.iter().filter(|info| flags::is_written_off(info.flags)).collect::<Vec<_>>();
     let pool = hardware.default_pool();
@@ -112,8 +113,8 @@ fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding
     Some(finding.with_title(disks::title(&gone, "written off, but needed")))
 }
 
-/// 0.5.0 closed disks for good after they had been away, and lowered the redundancy to what the others
-/// allowed.
+/// Reports disks closed by 0.5.0, which permanently closed disks that had been offline and lowered the
+/// redundancy to what the remaining disks allowed.
 fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let closed = map.block_services.iter().filter(|info| info.was_closed_before_upgrade).collect::<Vec<_>>();
     if closed.is_empty() {

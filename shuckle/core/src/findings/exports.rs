@@ -1,4 +1,4 @@
-//! Findings about exports. Only one that sends nothing degrades the cluster.
+//! Findings about exports. An export degrades the cluster only if it sends nothing.
 
 use eggs_proto::InodeId;
 use eggs_proto::pb::{self, ExportOutcome};
@@ -22,7 +22,8 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
             );
             Finding::degraded(Kind::ExportBehind, text, advice).with_title(title)
         }
-        // People or expiry may have meant that, and any writer can cause it.
+        // This is only a warning: a user or expiry may have emptied the directory on purpose, and any writer
+        // can cause it.
         ExportOutcome::Emptied => {
             let advice = format!("nothing is needed if that was meant. `{LIST}` shows all exports");
             Finding::new(Kind::ExportBehind, Severity::Warning, text, advice).with_title(title)

@@ -15,7 +15,7 @@ use crate::{Kind, State, View, awaits_leader, groups_of};
 /// A slow transaction degrades the cluster after this time.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-/// What to do if most replicas of a group are down.
+/// Advice for when most replicas of a group are down.
 pub const QUORUM_ADVICE: &str = "\
 if hosts are down, start them: the cluster works while more than half of its replicas do. If most hosts are \
 lost permanently, `eggsctl recover` lets the last one continue (docs/operate/hosts-and-disks.md)";
@@ -31,7 +31,7 @@ pub(super) fn find(view: &View<'_>) -> Vec<Finding> {
     found
 }
 
-/// The only finding while the registry has no leader, since its map is then out of date.
+/// Returns the only finding to show while the registry has no leader, since the map is then out of date.
 pub fn without_registry(why: &str) -> Finding {
     Finding::critical(Kind::QuorumLost, State::Unavailable, why, QUORUM_ADVICE)
         .with_next(WITH_QUORUM)
@@ -59,7 +59,8 @@ fn not_created(view: &View<'_>, kind: StoreKind) -> Option<Finding> {
     Some(Finding::critical(Kind::NotCreated, state, format!("{waits}: {effect}"), advice))
 }
 
-/// It degrades the cluster, so that whoever restarts hosts in turn waits for it.
+/// Reports a store that is checking its replicas after a start. This degrades the cluster, so that a rolling
+/// restart waits for the check.
 fn checking(store: &pb::StoreInfo) -> Option<Finding> {
     if !store.alive || store.unchecked == 0 {
         return None;
@@ -81,7 +82,7 @@ fn checking(store: &pb::StoreInfo) -> Option<Finding> {
     )
 }
 
-/// One finding for all groups with the same problem and the same missing hosts.
+/// Returns one finding for all groups that have the same problem and the same missing hosts.
 fn replicas(view: &View<'_>) -> Vec<Finding> {
     let mut lost: BTreeMap<Missing<'_>, Vec<GroupId>> = BTreeMap::new();
     let mut fewer: BTreeMap<Missing<'_>, Vec<GroupId>> = BTreeMap::new();
@@ -94,7 +95,8 @@ fn replicas(view: &View<'_>) -> Vec<Finding> {
             lost.entry(Missing::among(view, voters)).or_default().push(group);
             continue;
         }
-        // A group whose majority is still being checked cannot have a leader yet, and `checking` says so.
+        // A group whose majority is still being checked cannot have a leader yet. `checking` reports that
+        // case.
         let is_checked = |id: u64| view.store(id).is_some_and(|store| store.alive && store.unchecked == 0);
         let checked = voters.iter().filter(|&&id| is_checked(id)).count();
         let is_leaderless = !place.alive && !awaits_leader(view.map, place);
@@ -134,7 +136,7 @@ impl<'a> Missing<'a> {
         missing
     }
 
-    /// `hosts b, c`.
+    /// Formats the missing hosts, as in `hosts b, c`.
     fn text(&self) -> String {
         let mut hosts = self.hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>();
         hosts.extend(self.unknown.iter().map(|&id| format!("of store {}", StoreId(id))));
@@ -196,7 +198,7 @@ fn single_replica(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(Finding::new(Kind::SingleReplica, Severity::Note, text, advice).with_title(title))
 }
 
-/// The oldest of the slow transactions. Its step says what it waits for.
+/// Reports the oldest slow transaction. Its step says what it is waiting for.
 pub(super) fn slow_transaction(map: &pb::ClusterMapReply) -> Option<Finding> {
     let age = |info: &pb::TransactionInfo| Time(map.now).since(Time(info.started_at));
     let oldest = map.slow_transactions.iter().min_by_key(|info| info.started_at)?;
@@ -219,13 +221,14 @@ pub(super) fn slow_transaction(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(finding.degrading_only_if(stuck > 0))
 }
 
-/// Without the shards or the registry nothing works. Without the coordinator most things do.
+/// Returns the cluster's state when these groups are down. The shards and the registry are essential, while
+/// most operations work without the coordinator.
 fn worst(groups: &[GroupId]) -> State {
     let only_crossdir = groups.iter().all(|&group| group == GroupId::CROSSDIR);
     if only_crossdir { State::Degraded } else { State::Unavailable }
 }
 
-/// `shards 0-3, 7, the coordinator`.
+/// Formats a list of groups, as in `shards 0-3, 7, the coordinator`.
 fn name_groups(groups: &[GroupId]) -> String {
     let shards: Vec<u32> =
         groups.iter().filter_map(|group| group.shard()).map(|shard| u32::from(shard.0)).collect();
@@ -245,7 +248,7 @@ fn name_groups(groups: &[GroupId]) -> String {
     parts.join(", ")
 }
 
-/// `0-3, 7, 9-11`. If there are many runs, the number of all.
+/// Formats numbers as ranges, as in `0-3, 7, 9-11`. A long list is truncated and followed by the total count.
 fn ranges(sorted: &[u32]) -> String {
     let runs: Vec<&[u32]> = sorted.chunk_by(|a, b| a + 1 == *b).collect();
     let named = runs.iter().take(NAMED_MAX).map(|run| match run {

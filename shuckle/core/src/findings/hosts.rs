@@ -11,7 +11,8 @@ use super::{Finding, Severity};
 use crate::hosts::clock_off;
 use crate::{HostSummary, Kind, View, kind_name};
 
-/// A clock that is off by this much is not synchronized. That is a warning before its host stops leading.
+/// A clock that is off by this much is not synchronized. This raises a warning before the offset is large
+/// enough to stop the host from leading.
 const CLOCK_WARNING: Duration = Duration::from_millis(100);
 
 const HOST_DOWN: &str = "\
@@ -52,7 +53,7 @@ fn store_problem(info: &pb::StoreInfo) -> Option<Finding> {
     Some(Finding::degraded(Kind::StoreProblem, text, "read the log of that service").on_hosts([&info.host]))
 }
 
-/// All silent stores of a host share one finding.
+/// Returns one finding for all unreachable stores of a host.
 fn unreachable(view: &View<'_>, host: &HostSummary) -> Finding {
     let name = &host.name;
     let stores = view.map.stores.iter().filter(|info| info.host == *name && !view.is_gone(info));
@@ -86,12 +87,12 @@ fn unreachable(view: &View<'_>, host: &HostSummary) -> Finding {
     Finding { reason_kind: Kind::HostDown, ..finding.with_title(title).on_hosts([name]) }
 }
 
-/// Whether a group with too few voters wants one of the stores, which has no vote in it. `eggsctl recover`
-/// leaves the lost hosts like that.
+/// Returns whether one of `stores` is a non-voting member of a group that has too few voters. `eggsctl
+/// recover` leaves lost hosts in this state.
 fn has_lost_votes(map: &pb::ClusterMapReply, stores: &[&pb::StoreInfo]) -> bool {
     let stores = stores.iter().map(|info| info.id).collect::<BTreeSet<_>>();
-    // The members of a group are unknown until its leader reports them. Groups that only move to another host
-    // keep their voters meanwhile.
+    // The members of a group are unknown until its leader reports them. A group that is only moving to
+    // another host keeps its voters in the meantime.
     let lacks_voters =
         |place: &&pb::GroupPlace| !place.voters.is_empty() && place.voters.len() < place.wanted.len();
     map.groups.iter().filter(lacks_voters).any(|place| {
@@ -100,12 +101,12 @@ fn has_lost_votes(map: &pb::ClusterMapReply, stores: &[&pb::StoreInfo]) -> bool 
     })
 }
 
-/// The cluster's time never goes back. So if a clock has pushed it ahead, this is visible until the clocks of
-/// the hosts have caught up.
+/// Reports that a wrong clock has pushed the cluster's time ahead. That time never goes back, so the finding
+/// remains until the hosts' clocks have caught up.
 fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
     let alive = map.stores.iter().filter(|info| info.alive);
     let lead = Duration::from_nanos(alive.map(|info| info.clock_lead).max()?);
-    // A longer lead is a doubt, which has its own finding.
+    // A larger lead raises a doubt, which has its own finding.
     if lead < CLOCK_WARNING || map.doubts.is_some_and(|doubts| doubts.lead_seconds != 0) {
         return None;
     }

@@ -7,13 +7,14 @@ use eggs_proto::{InodeId, balance, pb};
 use super::{Finding, Severity};
 use crate::Kind;
 
-/// One leader answers fewer requests than this without effort, whatever their share.
+/// Minimum request rate of a hot shard. One leader easily handles less than this, whatever its share of all
+/// requests.
 const REQUESTS_PER_SECOND_MIN: u64 = 1000;
-/// A hot shard has at least this share of all requests: 64 times its due.
+/// A hot shard gets at least this percentage of all requests, which is 64 times its fair share.
 const REQUESTS_PERCENT_MIN: u64 = 25;
-/// A heavy shard weighs as much as 8 million files …
+/// Minimum weight of a heavy shard, equivalent to 8 million files.
 const WEIGHT_MIN: u64 = 500_000;
-/// … and this many times the mean.
+/// A heavy shard also weighs at least this many times the mean.
 const WEIGHT_TIMES_MIN: u64 = 8;
 
 const SPREAD: &str = "eggsctl mkdir -p --spread DIR";

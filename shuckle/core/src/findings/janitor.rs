@@ -12,7 +12,7 @@ use crate::{Kind, State};
 pub(super) const WATCH: &str = "eggsctl repairs --watch";
 pub(super) const REBUILDS: &str = "janitors rebuild the missing blocks from the others";
 
-/// The worst first.
+/// Returns the janitor's findings, worst first.
 pub(crate) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let emptying = repairs::emptying(map);
     let mut found = Vec::new();
@@ -21,7 +21,7 @@ pub(crate) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(emptying.iter().map(|(info, state)| match state {
         Emptying::Empty if flags::is_written_off(info.flags) => rebuilt_disk(info),
         Emptying::Empty => empty_disk(info),
-        // Without a janitor there is no progress to report, and `absent` degrades the cluster.
+        // There is no progress to report without a janitor, and `absent` already degrades the cluster.
         _ => leaving_disk(info, state).degrading_only_if(map.janitor.is_some()),
     }));
     found.extend(absent(map, &emptying));
@@ -78,7 +78,7 @@ fn no_redundancy(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(finding.with_command(WATCH))
 }
 
-/// A disk that can be read is drained. Any other is repaired.
+/// Reports a disk that is being emptied. A readable disk is drained, and any other is repaired.
 fn leaving_disk(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> Finding {
     let progress = format!("disk {}: {}", place(info), state.words());
     let watch = format!("`{WATCH}` shows the progress");
@@ -138,7 +138,7 @@ fn undo_command(info: &pb::BlockServiceInfo) -> String {
     format!("eggsctl disk drain --undo {}", BlockServiceId(info.id))
 }
 
-/// A cluster that runs without a janitor is healthy until a disk needs one.
+/// Reports a missing janitor. A cluster that runs without one stays healthy until a disk needs it.
 fn absent(map: &pb::ClusterMapReply, emptying: &[(&pb::BlockServiceInfo, Emptying<'_>)]) -> Option<Finding> {
     let advice = "start eggs-janitor on a host, or `eggsctl up` without --no-janitor";
     let effect = "nothing is repaired, checked or erased";
@@ -183,7 +183,7 @@ fn collection(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(Finding::degraded(Kind::CollectionBehind, text, advice).with_title(behind).with_command(command))
 }
 
-/// Work that the janitor could not do, or that waits for an operator's decision.
+/// Reports work that the janitor could not do, or that is waiting for an operator's decision.
 fn stuck_repair(task: &pb::JanitorTask) -> Option<Finding> {
     if task.about != 0 || task.kind() != JanitorTaskRepair || task.state.is_empty() {
         return None;

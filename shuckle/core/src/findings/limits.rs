@@ -1,7 +1,6 @@
 //! Findings about quotas that are nearly full, and about files without parity.
 //!
-//! Any writer can cause them. So they are notes, which leave the cluster healthy and the exit code of
-//! `doctor` 0.
+//! Any writer can cause these, so they are only notes: the cluster stays healthy, and `doctor` exits with 0.
 
 use eggs_proto::pb;
 use eggs_proto::text::count;

@@ -39,13 +39,14 @@ fn stopped_followers(paths: &pb::CountedPaths) -> Finding {
         .with_title(title)
 }
 
-/// The command takes the inode, because the path may lead to another directory now, or may not be the one
-/// that was removed.
+/// Returns advice on undeleting a directory. The command takes the inode, because the path may now lead to
+/// another directory, or may not be the one that was removed.
 pub(super) fn undelete_advice(inode: impl Display) -> String {
     format!("`eggsctl undelete -r --inode {inode} PATH`, where PATH is its old path or a free one")
 }
 
-/// `list` and `end` are the commands that list and end such settings.
+/// Builds a finding about settings of removed directories. `list` and `end` are the commands that list and
+/// remove such settings.
 fn finding(settings: &str, paths: &pb::CountedPaths, list: &str, end: &str) -> Finding {
     let title = format!("{settings} refer to removed directories");
     let advice = format!(

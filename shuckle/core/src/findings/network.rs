@@ -1,4 +1,4 @@
-//! Findings about hosts that run and may not reach each other.
+//! Findings about hosts that are running but may be unable to reach each other.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +16,18 @@ pub(super) fn cut(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(Finding::degraded(Kind::NetworkCut, text, advice).on_hosts(hosts))
 }
 
-/// RG-30.
+/// Reports that a new leader cannot rule out a network cut yet (RG-30).
 pub(super) fn new_leader(map: &pb::ClusterMapReply, hosts: &[HostSummary]) -> Option<Finding> {
     let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
     let text = "the registry has a new leader, which does not know yet whether all hosts reach each other";
     is_new.then(|| Finding::degraded(Kind::NewLeader, text, "look again in a few seconds"))
 }
 
-/// Daemons with loopback addresses, while others are on several hosts. A cluster on one machine may mix both.
+/// Reports daemons with loopback addresses in a cluster that spans several hosts. A single-machine cluster
+/// may mix both kinds of address.
 ///
-/// A daemon refuses to start like this if shuckle is on another host. A daemon on shuckle's host cannot know
-/// that other hosts will join, but the map shows it.
+/// A daemon refuses to start with a loopback address if shuckle is on another host. A daemon on shuckle's
+/// host cannot know that other hosts will join, but the map shows it.
 pub(super) fn local_addresses(map: &pb::ClusterMapReply) -> Option<Finding> {
     let stores = map.stores.iter().filter(|info| info.alive).map(|info| info.address.as_str());
     let heard = |info: &&pb::BlockServiceInfo| info.flags & (flags::STALE | flags::LOST) == 0;

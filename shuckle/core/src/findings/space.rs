@@ -10,7 +10,7 @@ use eggs_rules::hardware::{Shortage, Storable};
 use super::{Finding, Severity, disks, names};
 use crate::{Capacity, Kind, State, away};
 
-/// A class of disks with less than one part in this many free is nearly full.
+/// A storage class is nearly full if less than `1 / NEARLY_FULL_PARTS` of its space is free.
 const NEARLY_FULL_PARTS: u64 = 10;
 const WRITES_FAIL: &str = "writes fail when the disks are full";
 
@@ -18,7 +18,7 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let classes = Capacity::by_class(map);
     let mut full = classes.iter().filter_map(|(&class, space)| nearly_full(class, space)).collect::<Vec<_>>();
     full.extend(little_storable(map).filter(|found| found.kind == Kind::Full || full.is_empty()));
-    // Disks near their limit report less room, so that finding comes first.
+    // Disks near their block limit report less free space, so that finding comes first.
     block_limit(map).into_iter().chain(full).chain(metadata_full(map)).collect()
 }
 
@@ -48,7 +48,8 @@ fn nearly_full(class: u32, space: &Capacity) -> Option<Finding> {
     Some(lacks_room(Kind::NearlyFull, text).with_next(WRITES_FAIL))
 }
 
-/// Unequal drives may have much room that no layout can use.
+/// Reports that little more can be stored. Drives of unequal size may have a lot of free space that no layout
+/// can use.
 fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
     if map.layouts.is_none() || map.listening || policy::root_spills(map) {
         return None;
@@ -76,13 +77,14 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
     }
 }
 
-/// Whether a disk is full although the cluster's blocks take less than half of it.
+/// Returns whether a disk is full although the cluster's blocks take less than half of it.
 fn is_filled_by_others(info: &pb::BlockServiceInfo) -> bool {
     let is_full = info.available_bytes < info.capacity_bytes / NEARLY_FULL_PARTS;
     flags::writable(info.flags) && !info.read_only && is_full && info.used_bytes < info.capacity_bytes / 2
 }
 
-/// If the missing disks would be enough, their own findings say what to do.
+/// Reports that there are too few disks for large files. Returns `None` if the missing disks would be enough,
+/// because their own findings give the advice.
 fn too_few_disks(map: &pb::ClusterMapReply, needed: u32, alive: u32) -> Option<Finding> {
     let missing = map.block_services.iter().filter(|info| away::is_away(info) || info.read_only).count();
     if Capacity::of_disks(map).disks_writable == 0 || alive as usize + missing >= needed as usize {
@@ -101,7 +103,8 @@ fn lacks_room(kind: Kind, text: String) -> Finding {
     Finding::degraded(kind, text, advice).with_command(command)
 }
 
-/// A full store also reports a problem of its own, and that degrades the cluster.
+/// Reports full metadata disks. A full store also reports its own problem, which is what degrades the
+/// cluster.
 fn metadata_full(map: &pb::ClusterMapReply) -> Option<Finding> {
     let hosts = map
         .stores

@@ -1,4 +1,4 @@
-//! Findings about files that depend on one host. They say why no host should be stopped.
+//! Findings about files that depend on a single host. They explain why no host should be stopped.
 
 use eggs_proto::pb;
 

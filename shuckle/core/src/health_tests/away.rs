@@ -1,4 +1,4 @@
-//! Tests what is said of disks that are away: their host, their repair, and the space that they use.
+//! Tests what is reported about offline disks: their host, their repair, and the space that they use.
 
 use eggs_proto::flags;
 use eggs_proto::limits::NOTHING_AT_RISK;
@@ -6,7 +6,7 @@ use eggs_proto::limits::NOTHING_AT_RISK;
 use super::*;
 
 impl Registry {
-    /// Host `eggs1` has disks 1 and 2, with 400 bytes on each.
+    /// Creates a registry in which host `eggs1` has disks 1 and 2, with 400 bytes used on each.
     fn with_two_disks(level: u32) -> Registry {
         let mut registry = Registry::new(Duration::ZERO);
         apply(&mut registry.table, 2, Command::RaiseLevel(pb::RaiseLevel { level }));
@@ -45,7 +45,7 @@ impl Registry {
     }
 }
 
-/// Disk 2, from a process that could not open it.
+/// Returns a report for disk 2 from a process that could not open it.
 fn uncounted(problem: &str) -> pb::BlockServiceReport {
     let (problem, opening) = (problem.to_owned(), problem.is_empty());
     pb::BlockServiceReport {
@@ -136,7 +136,7 @@ fn a_lost_disk_is_named_with_its_host_and_the_beginning_of_its_repair() {
     ] {
         let outlook = pb::RepairOutlook { block_service: 2, seconds_left: 890, hold: hold.into() };
         registry.janitor(1, vec![outlook], Vec::new());
-        // Another janitor, which is not chosen.
+        // A heartbeat from another janitor, which is not the chosen one.
         registry.janitor(2, Vec::new(), Vec::new());
         assert_eq!(registry.about_disks(), lost(&rest));
     }

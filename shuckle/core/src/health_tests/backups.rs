@@ -1,4 +1,4 @@
-//! Tests what a backup has of the registry, what people ask of backups, and what the map says about them.
+//! Tests which registry rows go into a backup, admin requests about backups, and how the map reports them.
 
 use bytes::Bytes;
 use eggs_machine::Batch;
@@ -23,7 +23,7 @@ pub(super) fn bucket_report(id: u64) -> pb::BlockServiceReport {
     pb::BlockServiceReport { storage_class: CLASS_CLOUD.into(), path, is_encrypted: true, ..report(id) }
 }
 
-/// A closed cluster of one host at level 4, with the disks 1 to 8 and a bucket.
+/// Creates a closed single-host cluster at level 4, with disks 1 to 8 and a bucket.
 pub(super) fn cluster() -> Registry {
     let mut registry = Registry::new(Duration::ZERO);
     registry.whole();
@@ -50,7 +50,7 @@ impl Registry {
         reply
     }
 
-    /// All pages of the rows for a backup, and their number.
+    /// Reads all pages of backup rows. Returns the rows and the number of pages.
     pub(super) fn backup(&self) -> (MemoryTable, usize) {
         let mut backup = MemoryTable::default();
         let mut op = pb::ReadRegistry::default();
@@ -78,8 +78,8 @@ impl Registry {
         map.version
     }
 
-    /// A heartbeat of the janitor `boot`, whose three disks are current up to `current_at`. Returns whether
-    /// it should refresh its map.
+    /// Sends a heartbeat from the janitor `boot`, whose three disks are current up to `current_at`. Returns
+    /// whether the janitor should refresh its map.
     fn beat_janitor(&mut self, boot: u64, current_at: u64) -> bool {
         let place = |block_service| pb::BackupPlace {
             block_service,
@@ -303,7 +303,7 @@ fn a_lock_keeps_logins_from_giving_up_backups() {
         assert_eq!(refusal.is_some(), is_refused, "{op:?}");
     }
 
-    // A new leader in `eggsctl up` takes all disks for down until it hears of them.
+    // A new leader in `eggsctl up` treats all disks as down until it receives their heartbeats.
     registry.restart(Duration::ZERO);
     for is_refused in [true, false] {
         let op = set_flags(&[1], flags::NO_READ);
@@ -346,7 +346,7 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
     assert_eq!(routes(&map), routes(&before));
     assert_eq!(limited::map(&map), limited::map(&before));
 
-    // From here on only the janitor speaks, so nothing else changes.
+    // Only the janitor sends heartbeats after this point, so nothing else changes.
     registry.pass(LATE_AFTER);
     registry.beat_janitor(1, registry.now);
     let version = registry.version();
@@ -355,7 +355,7 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
     let last = registry.now;
     registry.beat_janitor(1, last);
     assert_eq!((registry.version(), registry.logged), (version, logged));
-    // A janitor that keeps its map must learn that its backups are overdue.
+    // A janitor that caches its map must still learn that its backups are overdue.
     let mut versions = BTreeSet::from([version]);
     for (pause, is_overdue) in [(LATE_AFTER, false), (OVERDUE_AFTER, true)] {
         registry.pass(pause);
@@ -378,7 +378,7 @@ fn a_janitor_gets_some_minutes_after_each_start() {
     let mut registry = cluster();
     registry.pass(OVERDUE_AFTER);
     assert_eq!(found(&registry), [], "without a janitor");
-    // The first one is of an earlier version, and the second has found no disk.
+    // The first janitor is an older version, and the second has found no disk.
     for (boot, report) in [(1, None), (2, Some(pb::BackupReport::default()))] {
         let beat = janitor(boot, report);
         for (pause, expected) in [
@@ -391,7 +391,7 @@ fn a_janitor_gets_some_minutes_after_each_start() {
             assert_eq!(found(&registry), expected, "{boot} after {pause:?}");
         }
     }
-    // A new leader of the registry soon believes the places that their backups are old.
+    // A new registry leader soon trusts reports that the backups are old.
     registry.restart(Duration::ZERO);
     registry.beat_janitor(3, START);
     assert!(!are_overdue(&registry.map()));

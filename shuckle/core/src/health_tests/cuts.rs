@@ -1,12 +1,13 @@
-//! RG-30.
+//! Tests the detection of network cuts (RG-30).
 
 use eggs_proto::limits::HEARTBEAT_INTERVAL;
 
 use super::*;
 
 impl Registry {
-    /// Heartbeats of the three hosts for a while. The coordinator's store on b says that it does not hear
-    /// `unheard`, and the hosts that are `away` say nothing. Returns all cuts that the map has had meanwhile.
+    /// Sends `beats` rounds of heartbeats from the three hosts. The coordinator's store on b reports that it
+    /// cannot reach `unheard`, and the hosts in `away` send nothing. Returns all cuts that appeared in the
+    /// map meanwhile.
     fn cuts_during(&mut self, beats: u32, unheard: &[u64], away: &[&str]) -> BTreeSet<String> {
         let mut cuts = BTreeSet::new();
         for _ in 0..beats {
@@ -60,7 +61,7 @@ fn a_host_that_is_away_for_any_time_is_in_no_cut() {
         let mut registry = Registry::three(STALE_AFTER);
         let mut cuts = registry.cuts_during(9, &[], &[]);
         cuts.extend(registry.cuts_during(beats, &[23], &["c"]));
-        // The registry hears it again before its peer does.
+        // The registry sees the host return before its peer does.
         cuts.extend(registry.cuts_during(2, &[23], &[]));
         assert!(cuts.is_empty(), "{beats}: {cuts:?}");
     }

@@ -1,4 +1,4 @@
-//! What the cluster says that it can lose, if disks and metadata share physical devices (RG-28).
+//! Tests the reported fault tolerance when disks and metadata share physical devices (RG-28).
 
 use eggs_proto::flags::{BUCKET, LOST};
 
@@ -10,8 +10,9 @@ const SECOND: u64 = 1_000_000_000;
 const NOW: u64 = 1000 * SECOND;
 const EVERYTHING: &str = "disks and the metadata are on one device";
 
-/// A cluster whose replicas and disks are on these devices, with spans of RS(4,2). Disk `n` has the id
-/// `n + 1`. With one replica, each disk is a failure domain; else the disks are dealt out to the hosts.
+/// Builds a cluster whose replicas and disks are on these devices, with RS(4,2) spans. Disk `n` has the id
+/// `n + 1`. If there is one replica, each disk is a failure domain. Otherwise the disks are assigned to the
+/// hosts round-robin.
 fn cluster(replicas: &[u64], disks: &[u64]) -> pb::ClusterMapReply {
     let hosts = replicas.len() as u64;
     let store = |(n, &device): (u64, &u64)| pb::StoreInfo {
@@ -41,7 +42,7 @@ fn cluster(replicas: &[u64], disks: &[u64]) -> pb::ClusterMapReply {
     }
 }
 
-/// The same with a backup in one place.
+/// Adds a backup in one location to `map`.
 fn backed_up(mut map: pb::ClusterMapReply, block_service: u64, seconds_ago: u64) -> pb::ClusterMapReply {
     let cut = NOW - seconds_ago * SECOND;
     let places = vec![pb::BackupPlace { block_service, cut, complete_at: cut, ..Default::default() }];
@@ -123,7 +124,7 @@ fn a_backup_counts_if_it_and_the_blocks_outlive_the_device_of_the_metadata() {
 #[test]
 fn disks_keep_their_drives_while_some_are_missing_after_a_restart() {
     let mut registry = Registry::counting();
-    // Returns the drives of disks 1 to 3. Device 0 is that of a disk that is missing.
+    // Returns the drives of disks 1 to 3. Device 0 means that the disk is missing.
     let mut start = |boot: u64, devices: [u64; 3]| {
         let disk = |(id, device): (u64, u64)| {
             let device = if device == 0 { 0 } else { boot << 32 | device };

@@ -17,7 +17,7 @@ fn heartbeats_that_say_nothing_new_are_not_logged() {
     for _ in 0..10 {
         registry.pass(Duration::from_secs(1));
         registry.beat();
-        // Fuller every second, and on a file system that is shared.
+        // The disk gets fuller every second, and is on a shared filesystem.
         let fuller =
             pb::BlockServiceReport { available_bytes: 100, capacity_bytes: 990, blocks: 9, ..report(1) };
         registry.ok(&disks("b:1", vec![fuller]));
@@ -127,13 +127,14 @@ fn used_disks_of_a_replaced_machine_are_refused() {
     registry.ok(&of_host_a("other:1", pb::BlockServiceReport { blocks: 0, ..report(4) }));
 }
 
-/// The block services that are to blame, and where the registry says that block service 1 is then.
+/// Asserts that `op` is refused as a copy. Returns the block services blamed, and the address that the
+/// registry then has for block service 1.
 fn conflict(registry: &mut Registry, op: &Op) -> (Vec<u64>, String) {
     registry.refused(op, RegistryError::Conflict, "two copies of one disk?");
     blamed(registry, op)
 }
 
-/// The same while a disk may have moved.
+/// Like `conflict`, but for the period in which the disk may have moved.
 fn waits(registry: &mut Registry, op: &Op) -> (Vec<u64>, String) {
     registry.refused(op, RegistryError::MayStillRun, "was seen at");
     blamed(registry, op)
@@ -150,22 +151,23 @@ fn a_copy_of_a_disk_is_refused_while_the_disk_is_heard_of() {
     registry.ok(&disks_of(1, "a:1", vec![report(1), report(2)]));
     let copy = pb::BlockServiceReport { path: "/copy".into(), ..report(1) };
     let logged = registry.logged;
-    // Of three disks one is a copy, and it alone is to blame.
+    // One of the three disks is a copy, and only that one is blamed.
     let host = |boot| disks_of(boot, "b:1", vec![report(3), copy.clone(), report(4)]);
     assert_eq!(waits(&mut registry, &host(2)), (vec![1], "a:1".to_owned()), "RG-3");
     registry.pass(Duration::from_secs(1));
     registry.ok(&disks_of(1, "a:1", vec![report(1)]));
     assert_eq!(conflict(&mut registry, &host(2)), (vec![1], "a:1".to_owned()), "RG-3");
     assert_eq!((registry.logged, registry.map().block_services.len()), (logged, 2), "RG-2");
-    // The same process elsewhere, and another at the same place: the one before is gone.
+    // A process that moves to a new address is accepted. A new process at the same address is accepted too,
+    // and the previous one is assumed to be gone.
     registry.ok(&disks_of(1, "a:2", vec![report(1)]));
     registry.ok(&disks_of(3, "a:2", vec![report(1)]));
     assert_eq!(conflict(&mut registry, &disks_of(1, "a:2", vec![report(1)])).0, [1], "it is not gone");
-    // One that does not say which start it is.
+    // A process that reports no boot id.
     registry.ok(&disks("a:3", vec![report(1)]));
     registry.ok(&disks_of(4, "a:3", vec![report(1)]));
 
-    // Restarted elsewhere.
+    // The disk is restarted at another address.
     registry.pass(STALE_AFTER / 2);
     registry.refused(&host(2), RegistryError::Conflict, "two copies");
     registry.pass(STALE_AFTER / 2);

@@ -1,4 +1,4 @@
-//! Plants each fault in the map of a healthy cluster, and tests what is found.
+//! Injects each fault into the map of a healthy cluster, and checks the findings.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ type Map = pb::ClusterMapReply;
 
 const MINUTE: u64 = 60 * SECOND;
 
-/// Hosts a, b and c with a janitor. Disks 1 to 8 are on b.
+/// Returns the map of hosts a, b and c with a janitor. Disks 1 to 8 are on b.
 fn healthy() -> Map {
     let janitor = Some(pb::JanitorInfo { alive: true, ..Default::default() });
     Map { janitor, ..Registry::three(Duration::ZERO).map() }
@@ -65,7 +65,7 @@ fn spread_disks(map: &mut Map) -> &mut pb::ClusterSpans {
     map.spans.insert(pb::ClusterSpans::default())
 }
 
-/// The same at level 5.
+/// Like `spread_disks`, but at level 5.
 fn fitted(map: &mut Map) -> &mut pb::SpanCounts {
     map.layouts = Some(pb::Layouts::default());
     spread_disks(map).counts.get_or_insert_default()
@@ -89,7 +89,7 @@ fn expose(map: &mut Map) {
     counts.needed[0].files = 5;
 }
 
-/// Gives the disks 1 to 3 current backups, for which the janitor has had two hours.
+/// Gives disks 1 to 3 current backups, from a janitor that has been running for two hours.
 fn backups(map: &mut Map) -> &mut pb::BackupReport {
     let now = map.now + 120 * MINUTE;
     let since = map.now;
@@ -99,7 +99,8 @@ fn backups(map: &mut Map) -> &mut pb::BackupReport {
     map.janitor.as_mut().unwrap().backups.insert(report)
 }
 
-/// Makes the disk 4 the bucket of the backups. Its last cut, and its contents, are this many minutes old.
+/// Makes disk 4 the backup bucket. `cut` and `contents` are the ages of its last cut and its contents, in
+/// minutes.
 fn backup_bucket(map: &mut Map, cut: u64, contents: Option<u64>, problem: &str) {
     let report = backups(map);
     let ago = |minutes: u64| report.now - minutes * MINUTE;
@@ -119,7 +120,7 @@ fn late_disk(map: &mut Map, problem: &str) {
     place.problem = problem.into();
 }
 
-/// The kind, the state and a part of the text that a fault must cause, and how to plant it.
+/// The kind, state and text fragment that a fault must produce, and a function that injects the fault.
 type Fault = (Kind, State, &'static str, fn(&mut Map));
 
 const FAULTS: &[Fault] = &[
@@ -129,7 +130,7 @@ const FAULTS: &[Fault] = &[
         stop(map, "c");
         map.groups[0].voters = vec![11, 12];
     }),
-    // A group that moves to a host keeps its voters meanwhile.
+    // A group that is moving to another host keeps its voters in the meantime.
     (Kind::HostDown, Degraded, "host c unreachable", |map| {
         stop(map, "c");
         map.groups[0].voters = vec![11, 12, 14];
@@ -353,8 +354,7 @@ const FAULTS: &[Fault] = &[
         (map.block_services[0].io_errors, map.block_services[0].io_errors_overcome) = (2, 2);
     }),
     (Kind::SlowDisk, Healthy, "1 disk slow, with up to 80 ms for a write: b:/disks/01", |map| {
-        // The second is on a device that another disk shows to be quick, and the fourth is alone in its
-        // class.
+        // The second disk shares its device with a fast disk, and the fourth is alone in its class.
         let disks = [(80, 1, 3), (90, 2, 3), (9, 2, 3), (99, 3, 2), (10, 4, 3), (40, 5, 3), (8, 6, 3)];
         for (disk, (millis, device, class)) in map.block_services.iter_mut().zip(disks) {
             (disk.write_micros, disk.device, disk.storage_class) = (millis * 1000, device, class);
@@ -412,7 +412,7 @@ fn backups_that_keep_up_are_no_finding() {
         (findings::of(&map), line(&map)),
         (vec![], "on 3 disks, 0 s old; in s3://b, 12 min old".to_owned())
     );
-    // In an idle cluster the cuts stay.
+    // The cuts do not advance in an idle cluster.
     backup_bucket(&mut map, 90, Some(100), "");
     let report = map.janitor.as_mut().unwrap().backups.as_mut().unwrap();
     report.places[3].current_at = report.now;

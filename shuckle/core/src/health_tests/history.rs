@@ -1,4 +1,4 @@
-//! Samples, events and the audit log (RG-33, RG-34).
+//! Tests samples, events and the audit log (RG-33, RG-34).
 
 use eggs_proto::limits::{LEVEL_HISTORY, LEVEL_NEEDS, NOTHING_AT_RISK};
 use eggs_proto::{Message, flags};
@@ -15,9 +15,9 @@ struct Watched {
     hosts: Vec<&'static str>,
     /// The heartbeat of the disks, which are on host b.
     disks: pb::RegisterBlockServices,
-    /// What the disks write each second.
+    /// Bytes that the disks write each second.
     rate: u64,
-    /// Commands of the history.
+    /// Number of history commands logged.
     logged: usize,
 }
 
@@ -66,7 +66,7 @@ impl Watched {
         reply.samples
     }
 
-    /// The oldest first, without that of the upgrade.
+    /// Returns the event texts, oldest first, without the upgrade event.
     fn events(&mut self) -> Vec<String> {
         let list = Op::ListEvents(pb::ListEvents { before: 0, limit: 500 });
         let Reply::Events(page) = self.registry.request(&list) else { panic!() };
@@ -108,7 +108,7 @@ fn restarts_and_silence_make_no_spikes() {
     let mut watched = Watched::new();
     watched.rate = 100;
     watched.run(30);
-    // The daemon goes on working, unheard.
+    // The daemon keeps working, but its heartbeats do not arrive.
     watched.hosts = vec!["a", "c"];
     watched.run(30);
     watched.hosts = vec!["a", "b", "c"];
@@ -198,7 +198,7 @@ fn a_lost_disk_is_followed_to_its_repair() {
         pb::RegisterJanitor { boot: 1, host: "a".into(), address: "a:1".into(), tasks, ..Default::default() };
     watched.registry.request(&Op::RegisterJanitor(janitor));
     watched.run(4);
-    // This leader hears of no janitor, and so not that the disk is empty.
+    // The new leader gets no janitor heartbeat, so it does not learn that the disk is empty.
     watched.registry.restart(STALE_AFTER);
     watched.run(20);
     let mut events = watched.events();

@@ -1,4 +1,4 @@
-//! Sends requests with any contents at any time, and checks that the registry stays sound.
+//! Sends requests with arbitrary contents and timing, and checks that the registry keeps its invariants.
 
 use eggs_proto::flags;
 use proptest::prelude::*;
@@ -150,7 +150,7 @@ fn hostile() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    /// RG-3, RG-4, RG-6, RG-9: whatever comes, at whatever time.
+    /// RG-3, RG-4, RG-6 and RG-9 hold for any requests at any time.
     #[test]
     #[ignore = "in the full suite"]
     fn whatever_comes_in_the_registry_stays_sound(
@@ -163,7 +163,8 @@ proptest! {
             let step = registry.health.request(&registry.table, &op, Time(registry.now)).unwrap();
             if let Step::Log(command) = step {
                 let reply = apply(&mut registry.table, registry.now, command.command.unwrap());
-                // What is worth logging has been checked: nothing else came between.
+                // The command was validated before it was logged, and nothing ran in between, so it must
+                // succeed.
                 prop_assert!(matches!(reply, Reply::Registered(_) | Reply::Job(_)), "{:?}", reply);
             }
             registry.plan();
@@ -181,7 +182,7 @@ proptest! {
         }
     }
 
-    /// RG-9: bytes that are no command.
+    /// RG-9: the state machine tolerates bytes that are not a valid command.
     #[test]
     fn no_bytes_stop_the_machine(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         use eggs_machine::{Machine, Tx};

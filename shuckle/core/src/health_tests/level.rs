@@ -1,5 +1,5 @@
-//! Tests when the cluster switches to a new level (RG-21) and can be closed, while some of its programs are
-//! older.
+//! Tests when the cluster switches to a new level (RG-21) and when it can be closed, while some of its
+//! daemons run an older version.
 
 use super::*;
 
@@ -10,8 +10,8 @@ fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
     registry.level = LEVEL;
     registry.beat_three(&["a", "b", "c"]);
     assert_eq!(registry.map().level, 0);
-    // The others have closed their directories; the stores of b are stopped before they do, and return with
-    // the older version.
+    // The other hosts have closed their directories to older versions. The stores of b stop before doing so,
+    // and return with the older version.
     registry.closed_below = LEVEL;
     registry.beat_three(&["a", "c"]);
     (registry.level, registry.closed_below) = (0, 0);
@@ -26,10 +26,10 @@ fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
         let old = Beat::new(12, StoreShard, "b").op();
         registry.refused(&old, RegistryError::UnsupportedVersion, "install the current version");
         registry.refused(&new.clone().op(), RegistryError::UnsupportedVersion, "shard service of host d");
-        // Also by the next leader.
+        // The next leader refuses them too.
         registry.restart(STALE_AFTER);
     }
-    // Of the new version, and an older one could take its place.
+    // This store runs the new version, but could still be replaced by an older one.
     new.0.level = LEVEL;
     registry.refused(&new.clone().op(), RegistryError::MayStillRun, "upgraded");
     new.0.closed_below = LEVEL;
@@ -41,7 +41,7 @@ fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
 #[test]
 fn a_store_that_is_away_holds_the_level_back_while_it_has_replicas() {
     let mut registry = Registry::three(STALE_AFTER);
-    // Of a host that was removed.
+    // A store of a host that was removed.
     registry.ok(&Beat::new(14, StoreShard, "d").op());
     registry.restart(STALE_AFTER);
     (registry.level, registry.closed_below) = (LEVEL, LEVEL);
@@ -74,7 +74,7 @@ fn a_cluster_is_not_closed_while_a_block_service_would_answer_everybody() {
     registry.ok(&old("c:1", 2));
     registry.refused(&close, RegistryError::UnsupportedVersion, "c:1");
 
-    // It was upgraded, or it is away.
+    // One block service was upgraded, and the other goes offline.
     registry.ok(&disks("c:1", vec![report(2)]));
     registry.ok(&old("d:1", 3));
     registry.pass(STALE_AFTER);

@@ -1,4 +1,4 @@
-//! Tests that callers share one map, and that each gets what it needs of it (RG-32).
+//! Tests that callers share one map, and that each gets the part that it needs (RG-32).
 
 use eggs_proto::{Message, flags};
 
@@ -7,7 +7,7 @@ use super::*;
 /// How often a client renews its routes, in seconds.
 const RENEWS_EVERY: usize = 5;
 
-/// In bytes, as it is sent.
+/// Returns the encoded size of the map reply in bytes.
 fn length(map: pb::ClusterMapReply) -> usize {
     pb::RegistryReply { header: None, result: Some(Reply::Map(map)) }.encoded_len()
 }
@@ -24,7 +24,7 @@ impl Registry {
         self.ask(pb::ClusterMap { known_version, routes_only: true, ..Default::default() })
     }
 
-    /// The heartbeats of one host with everything, whose figures all depend on `n`.
+    /// Sends the heartbeats of one host that runs all services. All reported figures depend on `n`.
     fn busy(&mut self, n: u64) {
         self.beat();
         let mut shards = Beat::new(10, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), 1, &[10]);
@@ -51,7 +51,7 @@ impl Registry {
         }));
     }
 
-    /// With a leader that is not new.
+    /// Creates a registry whose leader is no longer new.
     fn settled() -> Registry {
         let mut registry = Registry::new(Duration::ZERO);
         registry.whole();

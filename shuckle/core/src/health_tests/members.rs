@@ -1,4 +1,4 @@
-//! Tests which members of groups people can ask for, and which only with force (RG-14).
+//! Tests which group memberships an admin can request, and which require force (RG-14).
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn what_would_leave_too_few_replicas_needs_force() {
     registry.refused(&ask(leader), Malformed, "is not to be a voter of shard 3");
     registry.ok(&ask(pb::SetReplicas { preferred: 12, ..replicas(3, &[]) }));
     assert_eq!(registry.place(3).preferred, 12);
-    // Host d falls silent, e is drained.
+    // Host d stops reporting, and host e is drained.
     registry.pass(STALE_AFTER);
     registry.beat_three(&["a", "b", "c"]);
     registry.ok(&Beat::new(15, StoreShard, "e").op());
@@ -43,11 +43,11 @@ fn what_would_leave_too_few_replicas_needs_force() {
     assert_eq!(registry.place(3).wanted, [11, 12, 15]);
     registry.ok(&ask(replicas(3, &[11, 12, 13, 15])));
     registry.ok(&force(replicas(3, &[11, 12])));
-    // Two on one host: the old store of a host whose disk was replaced.
+    // Two stores on one host, as happens when the host's disk was replaced.
     registry.ok(&Beat::new(16, StoreShard, "b").op());
     registry.refused(&ask(replicas(4, &[12, 13, 16])), TooFewReplicas, "both on host b");
     registry.ok(&force(replicas(4, &[12, 13, 16])));
-    // Hosts b and c fall silent: nothing can change.
+    // Hosts b and c stop reporting, so no change is possible.
     registry.pass(STALE_AFTER);
     registry.beat_three(&["a"]);
     registry.ok(&Beat::new(15, StoreShard, "e").op());
@@ -58,7 +58,7 @@ fn what_would_leave_too_few_replicas_needs_force() {
         "shard 5 has no quorum: not alive on b, c",
     );
     registry.refused(&ask(replicas(5, &[11, 12, 13, 14])), TooFewReplicas, "would have no quorum");
-    // A new leader does not know better until all had the time to speak.
+    // A new leader cannot tell which stores are down until all have had time to report.
     registry.restart(Duration::ZERO);
     let to_b = pb::SetReplicas { preferred: 12, ..replicas(6, &[]) };
     registry.beat_three(&["a"]);

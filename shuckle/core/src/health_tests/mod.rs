@@ -1,5 +1,5 @@
-//! Tests [`Health`]. Here are a registry that applies at once what it logs, and the heartbeats that it gets.
-//! The files beside this one have the tests, by subject.
+//! Tests [`Health`]. This module provides a registry that applies logged commands immediately, and helpers
+//! that build its heartbeats. The sibling files contain the tests, by subject.
 
 mod away;
 mod backups;
@@ -30,7 +30,7 @@ use crate::plan;
 const SECOND: u64 = 1_000_000_000;
 const START: u64 = 1_000 * SECOND;
 
-/// A registry that applies at once what it logs.
+/// A registry that applies logged commands immediately.
 pub(crate) struct Registry {
     pub table: MemoryTable,
     pub health: Health,
@@ -77,7 +77,7 @@ impl Registry {
         crate::machine::tests::code(&self.request(op))
     }
 
-    /// It is refused with these words.
+    /// Asserts that `op` is refused with `error` and a one-line message that contains `words`.
     pub fn refused(&mut self, op: &Op, error: RegistryError, words: &str) {
         match self.request(op) {
             Reply::Error(refusal) => {
@@ -122,7 +122,7 @@ impl Registry {
         self.summary().reasons.into_iter().map(|reason| reason.text).collect()
     }
 
-    /// One host with everything.
+    /// Registers one host that runs all services.
     fn whole(&mut self) {
         self.ok(&Beat::new(10, StoreShard, "a").op());
         self.ok(&Beat::new(20, StoreCrossdir, "a").op());
@@ -133,7 +133,7 @@ impl Registry {
         self.ok(&disks("b:1", (1..=8).map(report).collect()));
     }
 
-    /// All stores of the single host lead their groups.
+    /// Sends heartbeats in which all stores of the single host lead their groups.
     fn beat(&mut self) {
         let shards: Vec<u32> = (0..256).collect();
         self.ok(&Beat::new(10, StoreShard, "a").led(&shards, 1, &[10]).op());
@@ -141,8 +141,8 @@ impl Registry {
         self.ok(&Beat::new(30, StoreShuckle, "a").led(&[257], 1, &[30]).op());
     }
 
-    /// Hosts a, b, c with shard stores 11, 12, 13, coordinators 21, 22, 23, registries 31, 32, 33; the ones
-    /// on a lead everything.
+    /// Creates hosts a, b and c, with shard stores 11, 12, 13, coordinators 21, 22, 23 and registries 31,
+    /// 32, 33. The stores on a lead all groups.
     fn three(patience: Duration) -> Registry {
         let mut registry = Registry::with_replicas(patience, 3);
         registry.beat_three(&["a", "b", "c"]);
@@ -225,7 +225,7 @@ pub(crate) fn set_flags(ids: &[u64], set: u32) -> Op {
     Op::SetFlags(pb::SetFlags { block_services: ids.to_vec(), set, clear: 0, ..Default::default() })
 }
 
-/// As the start `boot` of a daemon says it.
+/// Builds a disk heartbeat from the daemon with the boot id `boot`.
 fn disks_of(boot: u64, address: &str, block_services: Vec<pb::BlockServiceReport>) -> Op {
     let address = address.into();
     let failure_domain = "rack".into();

@@ -1,4 +1,4 @@
-//! Tests the registry of a restored cluster, and its way back to several hosts.
+//! Tests the registry of a restored cluster, and growing that cluster back to several hosts.
 
 use eggs_machine::group;
 use eggs_proto::backups::{KEEP_DEFAULT, awaits_review};
@@ -14,7 +14,7 @@ use crate::{Kind, State, findings, get_pass, hello, skip_command};
 
 const STORES: [(u64, StoreKind); 3] = [(41, StoreShard), (42, StoreCrossdir), (43, StoreShuckle)];
 
-/// The old cluster, with the user ann and her grant.
+/// Creates the original cluster, with the user ann and her grant.
 fn old_cluster() -> Registry {
     let mut old = cluster();
     old.change(&add_user("ann"));
@@ -53,7 +53,7 @@ fn new_cluster(cut: u64, restores: u32) -> Restored {
     }
 }
 
-/// A registry that has just started from the rows, with patience for others.
+/// Creates a registry that has just started from the backup rows, and is still waiting for heartbeats.
 fn start(backup: &MemoryTable, restored: &Restored) -> Registry {
     let mut registry = Registry::new(Duration::ZERO);
     registry.table = rows(backup, restored).unwrap();
@@ -62,8 +62,8 @@ fn start(backup: &MemoryTable, restored: &Restored) -> Registry {
     registry
 }
 
-/// The heartbeats of a host. The stores of the host `n` lead all groups, and the others get ids from `first`
-/// on.
+/// Sends the heartbeats of a host. The stores of host `n` lead all groups. The store ids of other hosts are
+/// offset by `first`.
 fn beat_host(registry: &mut Registry, host: &str, first: u64) {
     for (id, kind) in STORES {
         let groups = crate::groups_of(kind).map(|group| u32::from(group.0)).collect::<Vec<_>>();
@@ -132,7 +132,7 @@ fn a_restored_disk_gets_its_key_from_its_first_working_report() {
         vec![pb::BlockServiceReport { problem: "gone".to_owned(), ..other_key.clone() }],
     ));
     assert!(key(&new, 1).is_empty());
-    // The second one is where it was, so its key is its only news.
+    // The second disk has not moved, so its key is the only change.
     new.ok(&disks_of(1, "c:1", vec![report(1)]));
     new.ok(&disks_of(2, "b:1", vec![report(2)]));
     assert_eq!((key(&new, 1), key(&new, 2)), (report(1).key, report(2).key));
@@ -146,7 +146,7 @@ fn no_number_is_given_twice_and_no_old_pass_is_good() {
     let mut old = old_cluster();
     let (backup, _) = old.backup();
     let cut = old.now;
-    // The backup lacks the epochs of an idle year.
+    // The backup misses an idle year's worth of epochs.
     old.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 35_000, ..Default::default() }));
     let mut recovered = old_cluster();
     assert_eq!(code(&apply_bytes(&mut recovered.table, cut, &skip_command(0))), 0);

@@ -1,4 +1,4 @@
-//! What the cluster says that it can lose (RG-28).
+//! Tests the fault tolerance that the cluster reports (RG-28).
 
 use eggs_proto::flags::{DECOMMISSIONED, NO_READ, NO_WRITE};
 use eggs_proto::spread::{disks_hash, domain_id};
@@ -6,7 +6,7 @@ use eggs_proto::spread::{disks_hash, domain_id};
 use super::*;
 use crate::safety::{Safety, is_current};
 
-/// Spans of RS(4,2), by their blocks in each domain.
+/// Returns counts of RS(4,2) spans with the given number of blocks in each domain.
 pub(super) fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
     let in_domains = in_domains.to_vec();
     let shape = Some(pb::Shape {
@@ -28,7 +28,7 @@ pub(super) fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
 }
 
 impl Registry {
-    /// Three hosts of today's version, with three disks each.
+    /// Creates three hosts of the current version, with three disks each.
     pub(super) fn counting() -> Registry {
         let mut registry = Registry::with_replicas(Duration::ZERO, 3);
         (registry.level, registry.closed_below) = (LEVEL, LEVEL);
@@ -52,7 +52,7 @@ impl Registry {
         }
     }
 
-    /// The leader of all shards reports by the disks of now. Only shard 0 has spans.
+    /// Sends span counts from the leader of all shards, based on the current disks. Only shard 0 has spans.
     pub(super) fn count(&mut self, term: u64, counts: Option<pb::SpanCounts>) {
         let mut beat = Beat::new(11, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), term, &[11, 12, 13]);
         let hash = disks_hash(&self.map().block_services);

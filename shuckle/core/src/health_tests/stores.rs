@@ -11,12 +11,12 @@ fn a_store_that_starts_again_at_its_address_is_taken_at_once() {
     registry.ok(&beat().boot(100).op());
     registry.ok(&beat().boot(100).op());
     assert_eq!(registry.logged, 0);
-    // The process before it speaks again: somebody copied the directory, and the address.
+    // The previous process reports again, so both the directory and the address were copied.
     registry.refused(&beat().op(), RegistryError::Conflict, "two copies of one data directory?");
     registry.ok(&beat().boot(100).op());
 }
 
-/// The map has the new address at once, since a live store cannot be reached at its old one.
+/// The map shows the new address immediately, since a live store cannot be reached at its old one.
 #[test]
 fn who_has_moved_is_there_before_it_is_logged() {
     let mut registry = Registry::three(Duration::ZERO);
@@ -41,7 +41,7 @@ fn two_copies_of_a_store_are_refused_while_one_is_alive() {
     registry.refused(&elsewhere, RegistryError::MayStillRun, "was seen at b:5001, and asks from other:5001");
     registry.pass(Duration::from_secs(1));
     registry.refused(&elsewhere, RegistryError::MayStillRun, "ask again");
-    // The first one speaks again: there are two.
+    // The first process reports again, which proves that there are two.
     registry.ok(&Beat::new(12, StoreShard, "b").op());
     registry.refused(&elsewhere, RegistryError::Conflict, "two copies of one data directory?");
     let renamed = Beat::new(12, StoreShard, "z").at("other:5001").boot(9).op();
@@ -62,7 +62,7 @@ fn a_host_has_one_live_store_of_a_kind() {
     registry.pass(Duration::from_secs(1));
     registry.ok(&Beat::new(12, StoreShard, "b").op());
     registry.refused(&second, RegistryError::Conflict, "give each host its own --host");
-    // At the very address of the other: an empty disk in its place.
+    // A store at the same address as the old one, as when an empty disk replaces the old disk.
     registry.ok(&Beat::new(99, StoreShard, "b").op());
     let alive =
         |registry: &Registry, id| registry.map().stores.iter().any(|info| info.id == id && info.alive);
@@ -85,7 +85,7 @@ fn of_two_leaders_the_later_term_wins() {
     registry.ok(&Beat::new(11, StoreShard, "a").led(&all, 4, &members).op());
     assert_eq!(registry.place(7).leader, 12, "RG-13");
     assert_eq!(registry.place(8).leader, 11);
-    // It steps down: nobody leads until somebody says so.
+    // The leader steps down. The group has no leader until another store reports that it leads.
     registry.ok(&Beat::new(12, StoreShard, "b").op());
     assert_eq!((registry.place(7).leader, registry.place(7).alive), (0, false));
     registry.ok(&Beat::new(13, StoreShard, "c").led(&[7], 6, &members).op());

@@ -1,5 +1,4 @@
-//! Tests what the map and the summary say about a healthy cluster, and about everything that can be wrong
-//! with one.
+//! Tests what the map and the summary report for a healthy cluster, and for each kind of problem.
 
 use eggs_proto::flags;
 use eggs_proto::limits::{SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
@@ -96,7 +95,7 @@ fn transactions_that_take_long_are_told() {
         texts.len() == 1 && texts[0].contains("under way for 31 s: waits for shard 7; 1 more"),
         "{texts:?}"
     );
-    // Another that leads has none.
+    // A new leader reports no slow transactions.
     registry.ok(&beat(vec![]));
     assert_eq!((registry.map().slow_transactions, registry.texts()), (vec![], vec![]));
 

@@ -96,7 +96,7 @@ fn a_disk_that_was_written_off_keeps_the_target_and_is_used_again() {
     let disk = registry.first_disk();
     assert_eq!((disk.flags, disk.scrub.unwrap().reason()), (0, pb::ScrubReason::Returned));
 
-    // An admin's drain outlasts both a write-off and a return.
+    // An admin's drain survives both a write-off and a return.
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, false));
     registry.ok(&disks_of(2, "b:1", vec![lost(1), drive(2)]));
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, true));

@@ -1,8 +1,9 @@
-//! The audit log: who has changed the cluster. An entry is part of the command that makes the change, so both
-//! are stored or neither is (RG-34). What admins do on shards is reported by those afterwards (ADR 0078).
+//! The audit log, which records who changed the cluster. An entry is part of the command that makes the
+//! change, so either both are stored or neither is (RG-34). Admin operations on shards are reported
+//! afterwards by the shards (ADR 0078).
 //!
-//! The entries are in two rings, each with numbers of its own. The id of an entry is the sum of the newest
-//! numbers of both.
+//! Entries are kept in several rings, each with its own numbering. The id of an entry is the sum of the
+//! newest numbers of all rings.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -19,22 +20,24 @@ use crate::machine::Stop;
 use crate::{level, schema, validate};
 
 const ENTRIES: Ring = Ring { tag: schema::AUDIT, rows_max: 10_000 };
-/// Of users who are no admins of the cluster. However much they do, the other entries stay.
+/// Entries by users who are not cluster admins. They have a separate ring so that they cannot push out other
+/// entries.
 const OF_GRANTS: Ring = Ring { tag: schema::AUDIT_OF_GRANTS, rows_max: 10_000 };
-/// Of their share links, which any reader can make.
+/// Entries about those users' share links, which any reader can create.
 const OF_LINKS: Ring = Ring { tag: schema::AUDIT_OF_LINKS, rows_max: 10_000 };
 const RINGS: [&Ring; 3] = [&ENTRIES, &OF_GRANTS, &OF_LINKS];
-/// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges of the last
-/// [`PURGE_BURST`] among this many newest entries, further ones are merged into the last of them.
+/// Number of recent entries searched when merging purges. Purging a tree takes one request per directory.
+/// Once a user has [`PURGES_APART`] purges from the last [`PURGE_BURST`] among these entries, further purges
+/// are merged into the latest one.
 pub(crate) const MERGED_WITHIN: u32 = 64;
 const PURGES_APART: usize = 8;
 const PURGE_BURST: Duration = Duration::from_secs(60);
 const OPERATION_BYTES_MAX: usize = 32;
-/// Disks that an entry names; more are counted.
+/// Maximum number of disks named in an entry. Further disks are only counted.
 const NAMED_MAX: usize = 4;
 
-/// The command with its entry, if the cluster keeps an audit log. Disks and snapshots get the names that
-/// people know them by.
+/// Attaches an audit entry to the command, if the cluster keeps an audit log. Disks and snapshots are given
+/// human-readable names.
 ///
 /// # Errors
 /// If the table fails.
@@ -82,7 +85,7 @@ fn disks(view: &dyn Table, ids: &[u64]) -> Result<String, TableError> {
     Ok(names.join(", "))
 }
 
-/// Checks a client's own entry.
+/// Validates an entry that a client reports itself.
 pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Stop> {
     level::reached(view, LEVEL_HISTORY, "the audit log is")?;
     let is_word = op.operation.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
@@ -91,11 +94,11 @@ pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Stop> 
         return Err(RegistryError::Malformed.with(what).into());
     }
     validate::text("object", &op.object, MOUNT_TEXT_BYTES_MAX)?;
-    // The entry has all that is stored.
+    // The command can be empty, because everything to be stored is in its audit entry.
     Ok(log(Command::NoteChange(pb::NoteChange::default())))
 }
 
-/// The ring of an entry, and the level that has it.
+/// Returns the ring for an entry, and the level that introduced that ring.
 fn ring_of(entry: &pb::AuditEntry) -> (&'static Ring, u32) {
     if !entry.is_by_grant {
         (&ENTRIES, LEVEL_HISTORY)
@@ -122,7 +125,7 @@ pub(crate) fn store(tx: &mut Tx<'_>, time: Time, entry: pb::AuditEntry) -> Resul
     ring.push(tx, |number| pb::AuditEntry { id: number + others, at: time.0, ..entry })
 }
 
-/// The entry into which this one is merged, with its number in the ring.
+/// Returns the existing entry that `entry` should be merged into, with its number in the ring.
 fn purge_to_extend(
     view: &dyn Table,
     ring: &Ring,
@@ -142,8 +145,8 @@ fn purge_to_extend(
     Ok(purges.into_iter().next())
 }
 
-/// The longest path that both are at or below. A directory without a path, such as the anchor of a file with
-/// hard links, changes nothing.
+/// Returns the longest common ancestor of two paths. A directory without a path, such as the anchor of a file
+/// with hard links, is ignored.
 fn common_path(one: &str, other: &str) -> String {
     if !one.starts_with('/') || !other.starts_with('/') {
         return if other.starts_with('/') { other } else { one }.to_owned();
@@ -173,8 +176,8 @@ pub(crate) fn list(view: &dyn Table, op: pb::ListAudit) -> Result<pb::AuditEntri
     Ok(pb::AuditEntries { entries, next })
 }
 
-/// The lowest number in a ring whose entry has this id or a higher one. If all ids are lower, the next free
-/// number.
+/// Returns the lowest number in the ring whose entry has an id of at least `id`, or the next free number if
+/// there is none.
 fn first_number_from(view: &dyn Table, ring: &Ring, id: u64) -> Result<u64, TableError> {
     let mut numbers = 1..ring.newest(view)? + 1;
     while !numbers.is_empty() {
@@ -196,7 +199,7 @@ mod tests {
 
     use super::*;
 
-    /// All entries, read in pages.
+    /// Reads all entries, page by page.
     fn listed(view: &dyn Table, limit: u32) -> Vec<pb::AuditEntry> {
         let mut all = Vec::new();
         let mut before = 0;

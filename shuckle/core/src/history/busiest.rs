@@ -1,5 +1,5 @@
-//! The sums of each client's reports over about the last hour. Like the reports themselves, they are bounded
-//! and never stored.
+//! Per-client sums of activity reports over roughly the last hour. Like the reports themselves, they are
+//! bounded and never stored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -7,22 +7,23 @@ use std::time::Duration;
 
 use eggs_proto::{Time, pb};
 
-/// Sums leave the hour in parts of this length.
+/// Length of one part of the hour. Sums expire one part at a time.
 const PART: Duration = Duration::from_secs(600);
 const HOUR: Duration = Duration::from_secs(3600);
-/// A part that has twice as many clients keeps only this many, the busiest.
+/// When a part reaches twice this many clients, only this many of the busiest are kept.
 const CLIENTS_KEPT: usize = 256;
 
-/// User, host, name, and whether it is a mount. Processes come and go under one name.
+/// User, host, program name, and whether the client is a mount. Successive processes with the same name count
+/// as one client.
 type Client = (String, String, String, bool);
 type Sums = BTreeMap<Client, pb::Activity>;
 
-/// The parts with their beginnings, the oldest first.
+/// The parts with their start times, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Busiest(VecDeque<(Time, Sums)>);
 
 impl Busiest {
-    /// Takes in a valid report.
+    /// Adds a validated report.
     pub(crate) fn add(&mut self, report: &pb::Activity, now: Time) {
         if self.0.back().is_none_or(|(began, _)| now.since(*began) >= PART) {
             self.0.retain(|(began, _)| now.since(*began) < HOUR);
@@ -35,7 +36,7 @@ impl Busiest {
         }
     }
 
-    /// The busiest first.
+    /// Returns the sums of the last hour, busiest first.
     pub(crate) fn list(&self, now: Time) -> pb::Activities {
         let mut all = Sums::new();
         let parts = self.0.iter().filter(|(began, _)| now.since(*began) < HOUR);

@@ -1,8 +1,8 @@
 //! Events: when problems begin and end, and what was added to the cluster.
 //!
-//! A problem has a row while it lasts, so a new leader repeats no event and knows since when the problem has
-//! lasted. A problem begins when two looks in a row have found it, and ends when it has been gone for a
-//! while. That while doubles with each return, so a disk that comes and goes makes a few events and then
+//! A problem has a row while it lasts, so a new leader repeats no event and knows when the problem began. A
+//! problem begins once two consecutive checks have found it, and ends once it has been absent for a quiet
+//! period. That period doubles each time the problem returns, so a flapping disk causes a few events and then
 //! counts as one long problem.
 
 use std::collections::BTreeMap;
@@ -16,24 +16,24 @@ use super::ring::Ring;
 use crate::schema;
 
 const EVENTS: Ring = Ring { tag: schema::EVENTS, rows_max: 5000 };
-/// Problems that have rows. Further ones wait for room.
+/// Maximum number of stored problems. Further problems wait until a row is free.
 const PROBLEMS_MAX: usize = 4096;
-/// The most events of one command. The others follow with the next look.
+/// Maximum number of events in one command. The rest follow with the next check.
 const EVENTS_PER_LOOK_MAX: usize = 256;
-/// A problem that has come once ends after it was gone for this long, …
+/// How long a problem must be absent before it ends for the first time.
 const CALM_MIN: Duration = Duration::from_secs(2);
-/// … and one that keeps coming back after this long.
+/// Upper limit of the quiet period for a problem that keeps returning.
 const CALM_MAX: Duration = Duration::from_secs(30 * 60);
 /// A problem that comes back later than this counts as a new one.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60 * 60);
 
-/// What the leader has seen of one problem.
+/// The leader's observations of one problem.
 #[derive(Debug)]
 struct Seen {
     is_present: bool,
-    /// When `is_present` last changed: on the even clock, and in the cluster.
+    /// When `is_present` last changed, on the monotonic clock and in cluster time.
     changed: (Time, Time),
-    /// How often it has ended.
+    /// How many times the problem has ended.
     ends: u32,
 }
 
@@ -41,7 +41,7 @@ struct Seen {
 pub(crate) struct Watcher(BTreeMap<Key, Seen>);
 
 impl Watcher {
-    /// The beginnings and ends that must be stored.
+    /// Checks the map, and returns the begin and end events that must be stored.
     pub(super) fn look(
         &mut self,
         view: &dyn Table,
@@ -91,7 +91,7 @@ impl Watcher {
         Ok(events)
     }
 
-    /// The stored problems, without those that were gone at the last look. The oldest comes first.
+    /// Returns the stored problems, oldest first, except those that were absent at the last check.
     pub(crate) fn problems(&self, view: &dyn Table) -> Result<pb::ClusterEvents, TableError> {
         let mut events = schema::problems(view)?;
         events.retain(|row| self.0.get(&problems::key(row)).is_none_or(|seen| seen.is_present));
@@ -105,8 +105,8 @@ pub(crate) fn list(view: &dyn Table, op: pb::ListEvents) -> Result<pb::ClusterEv
     Ok(pb::ClusterEvents { events, next })
 }
 
-/// Begins or ends a problem. A second beginning or end changes nothing, because a leader may log one again
-/// before it is applied.
+/// Begins or ends a problem. A duplicate changes nothing, because a leader may log an event again before the
+/// first copy is applied.
 pub(super) fn store(tx: &mut Tx<'_>, event: pb::ClusterEvent) -> Result<(), TableError> {
     let key = schema::problem_key(&event);
     match (event.ended, tx.get(&key)?.is_some()) {

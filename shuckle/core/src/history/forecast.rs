@@ -1,27 +1,29 @@
-//! When the disks will be full, if they go on filling as they have.
+//! Predicts when the disks will be full if they keep filling at the current rate.
 //!
-//! The growth is the slope of a least-squares line through the used bytes. It counts only if both halves of
-//! the time show it, so one large copy is not taken for a trend. All disks count as one pool, although one
-//! class of them may fill earlier.
+//! The growth rate is the slope of a least-squares line through the used bytes. It only counts if both halves
+//! of the time window show it, so that one large copy is not mistaken for a trend. All disks count as one
+//! pool, although one class may fill up earlier.
 
 use eggs_proto::{flags, pb, policy};
 use eggs_rules::hardware::{DiskPool, Hardware, Shortage};
 
 const DAY_SECONDS: f64 = 86_400.0;
-/// Two weeks see what is written once a week, and two days see a new habit. The faster growth counts.
+/// Lengths of the time windows. Two weeks capture weekly writes, and two days capture a recent change in
+/// usage. The faster growth rate is used.
 const WINDOW_DAYS: [f64; 2] = [14.0, 2.0];
-/// There is no forecast from a shorter history.
+/// Minimum length of history needed for a forecast.
 const HISTORY_DAYS_MIN: f64 = 1.0;
-/// Each half must grow at least this fast, as a part of the growth of the whole.
+/// Each half of a window must grow at least this fast, as a fraction of the whole window's growth rate.
 const HALF_GROWTH_MIN: f64 = 0.25;
-/// Disks are replaced before that.
+/// Forecasts beyond this horizon count as steady, because disks are replaced sooner.
 const FULL_IN_DAYS_MAX: f64 = 3650.0;
 
 /// Days before the last sample, as a negative number, and used bytes.
 type Point = (f64, f64);
 
-/// How far the used bytes can grow: what the policies of `/` can store, with its present redundancy, and the
-/// room of other classes. `None` if large files go to a bucket, or too few drives are alive for them.
+/// Returns how much the used bytes can grow: what the policies of `/` can store, including its current
+/// redundancy, plus the free space of other classes. Returns `None` if large files go to a bucket, or if too
+/// few drives are alive for them.
 pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
     let policies = policy::of_root(map);
     let storable = Hardware::of(map).storable(&policies)?;
@@ -40,8 +42,8 @@ pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
     Some(others.map(|info| info.available_bytes).fold(in_pool, u64::saturating_add))
 }
 
-/// `samples` are in the order of time. `None` if they are too few. Available space beyond `usable_bytes` does
-/// not count.
+/// Computes a forecast from `samples`, which must be sorted by time. Returns `None` if there are too few.
+/// Available space beyond `usable_bytes` is ignored.
 pub(super) fn forecast(samples: &[pb::Sample], usable_bytes: Option<u64>) -> Option<pb::Forecast> {
     let usages = || samples.iter().filter_map(|sample| Some((sample.start, sample.usage?)));
     let (end, last) = usages().next_back()?;
@@ -51,7 +53,7 @@ pub(super) fn forecast(samples: &[pb::Sample], usable_bytes: Option<u64>) -> Opt
     let points: Vec<Point> = usages().map(point).collect();
     let windows =
         WINDOW_DAYS.iter().filter_map(|days| growth(&points[points.partition_point(|p| p.0 < -days)..]));
-    // Of equal ones, the longer window.
+    // On a tie, prefer the longer window.
     let (per_day, days) = windows.reduce(|best, other| if other.0 > best.0 { other } else { best })?;
     let steady = pb::Forecast { based_on_seconds: (days * DAY_SECONDS) as u64, ..Default::default() };
     let full_in_days = last.available_bytes.min(usable_bytes.unwrap_or(u64::MAX)) as f64 / per_day;
@@ -62,7 +64,8 @@ pub(super) fn forecast(samples: &[pb::Sample], usable_bytes: Option<u64>) -> Opt
     Some(pb::Forecast { bytes_per_day: per_day.round() as u64, full_in_seconds, ..steady })
 }
 
-/// The growth in bytes per day, which is 0 without a trend, and the days that the points span.
+/// Returns the growth in bytes per day, which is 0 if there is no trend, and the number of days that the
+/// points span.
 fn growth(points: &[Point]) -> Option<(f64, f64)> {
     let days = Some(-points.first()?.0).filter(|days| *days >= HISTORY_DAYS_MIN)?;
     let (early, late) = points.split_at(points.partition_point(|point| point.0 < -days / 2.0));
@@ -71,7 +74,7 @@ fn growth(points: &[Point]) -> Option<(f64, f64)> {
     Some((if whole > 0.0 && slower_half >= whole * HALF_GROWTH_MIN { whole } else { 0.0 }, days))
 }
 
-/// `None` with fewer than two points.
+/// Returns the least-squares slope, or `None` if there are fewer than two points.
 fn slope(points: &[Point]) -> Option<f64> {
     let mean = |of: fn(&Point) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
     let mean_x = mean(|point| point.0);
@@ -87,7 +90,8 @@ mod tests {
 
     const GB: u64 = 1_000_000_000;
 
-    /// The days until 984 usable GB are used up, from hourly samples of GB. `None` within: steady.
+    /// Returns the days until 984 usable GB are used up, given hourly samples in GB. `Some(None)` means that
+    /// usage is steady.
     fn days_left(hours: impl Iterator<Item = u64>, used: fn(u64) -> u64) -> Option<Option<u64>> {
         let sample = |hour: u64| {
             let usage =

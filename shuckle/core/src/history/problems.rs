@@ -1,6 +1,7 @@
-//! Turns findings into the problems that events follow, with the words for their beginnings and ends.
+//! Turns findings into the problems that events track, with the texts for their begin and end events.
 //!
-//! Hosts and disks have a problem each. Every other kind of [`Finding`] has one for the whole cluster.
+//! Each affected host and disk has its own problem. Every other kind of [`Finding`] has one problem for the
+//! whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,14 +21,14 @@ const UNAVAILABLE: &str = "unavailable";
 
 /// Kind, host and disk.
 pub(super) type Key = (String, String, u64);
-/// Each problem with the event of its beginning.
+/// The problems, each with the event that began it.
 pub(super) type Problems = BTreeMap<Key, pb::ClusterEvent>;
 
 pub(super) fn key(event: &pb::ClusterEvent) -> Key {
     (event.kind.clone(), event.host.clone(), event.disk)
 }
 
-/// Whether it follows from rows, and so cannot flicker.
+/// Returns whether the problem is derived from stored rows, and therefore cannot flap.
 pub(super) fn is_certain(problem: &pb::ClusterEvent) -> bool {
     [Kind::DrainingHost, Kind::DrainingDisk, Kind::RepairingDisk].map(name).contains(&problem.kind)
 }
@@ -36,7 +37,7 @@ pub(super) fn is_certain(problem: &pb::ClusterEvent) -> bool {
 struct Found(Problems);
 
 impl Found {
-    /// The first text for a key stays.
+    /// Adds a problem. If the key already exists, the first text is kept.
     fn add(&mut self, kind: String, (host, disk): (&str, u64), severity: pb::Severity, text: &str) {
         let host = host.to_owned();
         let text = mount_text(text.as_bytes());
@@ -49,7 +50,8 @@ impl Found {
         self.add(name(kind), (away::host(info), info.id), severity, &format!("{} {what}", disk(info)));
     }
 
-    /// The disks of a host that is silent share one problem, since they may be hundreds.
+    /// Adds problems for missing disks. The disks of an unreachable host share one problem, since there may
+    /// be hundreds.
     fn of_missing_disks(&mut self, kind: Kind, disks: &[&pb::BlockServiceInfo]) {
         let mut silent = BTreeMap::<&str, u64>::new();
         for info in disks {
@@ -104,7 +106,7 @@ impl Found {
     }
 }
 
-/// The problems of the map. `open` are those that are stored.
+/// Returns the problems in the map. `open` contains the problems that are already stored.
 pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
     let by_id = map.block_services.iter().map(|info| (info.id, info)).collect::<BTreeMap<_, _>>();
     let still_empty = still_empty(map, open);
@@ -122,7 +124,7 @@ pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
                     found.of_leaving_disk(kind, info);
                 }
             }
-            // The event about the host says it.
+            // The text is empty because the host's event already covers this.
             Kind::UnderReplicated => found.of_cluster(&finding, ""),
             Kind::DirectoryLost => found.of_cluster(&finding, &finding.text),
             Kind::SlowDisk => found.of_cluster(&finding, &finding.title),
@@ -134,20 +136,20 @@ pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
     found.0
 }
 
-/// The disks that were empty before, which a janitor that has just started does not know yet.
+/// Returns the disks that were already empty, which a newly started janitor does not know yet.
 fn still_empty(map: &pb::ClusterMapReply, open: &Problems) -> BTreeSet<u64> {
     let waiting = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Waiting);
     let keys = waiting.map(|(info, _)| (name(Kind::DrainedDisk), away::host(info).to_owned(), info.id));
     keys.filter(|key| open.contains_key(key)).map(|(.., disk)| disk).collect()
 }
 
-/// Whether the problem is a state of the cluster, which follows from the others.
+/// Returns whether the problem is a state of the whole cluster, which is derived from the other problems.
 pub(super) fn is_state(event: &pb::ClusterEvent) -> bool {
     [DEGRADED, UNAVAILABLE].contains(&&event.kind[..])
 }
 
-/// The words for the end of a problem that the map does not show any more. They are empty if another event
-/// says what happened instead.
+/// Returns the text for the end of a problem that is no longer in the map. The text is empty if another event
+/// describes what happened.
 pub(super) fn ending(problem: &pb::ClusterEvent, map: &pb::ClusterMapReply, present: &Problems) -> String {
     let is = |kinds: &[Kind]| kinds.iter().any(|&kind| name(kind) == problem.kind);
     let pb::ClusterEvent { host, text, .. } = problem;

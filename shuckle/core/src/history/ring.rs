@@ -1,6 +1,7 @@
-//! A list of rows that keeps only its newest ones.
+//! A list of rows that keeps only the newest ones.
 //!
-//! Tables are read only forwards, so a key has the complement of its id: the first row is the newest.
+//! Tables can only be scanned forwards, so each key holds the complement of its id, which makes the first row
+//! the newest.
 
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Table, TableError, Tx};
@@ -25,7 +26,7 @@ impl Ring {
         Ok(!u64::from_be_bytes(*id))
     }
 
-    /// The id of the newest row, or 0.
+    /// Returns the id of the newest row, or 0.
     pub(super) fn newest(&self, view: &dyn Table) -> Result<u64, TableError> {
         let newest = view.page(self.tag, &prefix_end(self.tag), 1)?;
         newest.first().map_or(Ok(0), |(key, _)| Ring::id(key))
@@ -35,7 +36,7 @@ impl Ring {
         tx.put(self.key(id), row.encode_to_vec())
     }
 
-    /// Adds the row that `row` makes of the next id, and drops the oldest one if the list is full.
+    /// Adds the row that `row` builds from the next id, and drops the oldest row if the list is full.
     pub(super) fn push<R: Message>(
         &self,
         tx: &mut Tx<'_>,
@@ -49,8 +50,8 @@ impl Ring {
         Ok(())
     }
 
-    /// The newest rows with ids below `before`, or of all if that is 0. Also returns `before` for the next
-    /// page, or 0 on the last page.
+    /// Returns the newest rows with ids below `before`, where 0 means no limit. Also returns `before` for the
+    /// next page, or 0 on the last page.
     pub(super) fn page<R: Message>(
         &self,
         view: &dyn Table,

@@ -1,11 +1,11 @@
-//! Traffic and space by steps of time: the last hour in the leader's memory, and the last month in rows.
+//! Traffic and space per time step. The last hour is kept in the leader's memory, and the last month in rows.
 //!
-//! A heartbeat has the counts since its daemon started. The leader adds only the difference to the previous
-//! heartbeat of the same start. So a restart of either side, a repeated heartbeat and a long silence make no
-//! spike.
+//! A heartbeat carries cumulative counts since its daemon started. The leader adds only the difference from
+//! that process's previous heartbeat, so a restart of either side, a repeated heartbeat or a long silence
+//! causes no spike.
 //!
-//! Each sample says how much of its step a leader has watched, and rates go by that. So what a dying leader
-//! had not stored is missing from the counts and from the time alike.
+//! Each sample records how much of its step a leader observed, and rates are based on that. Whatever a failed
+//! leader had not stored is therefore missing from both the counts and the time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,23 +18,24 @@ use eggs_proto::{Message, Time, flags, pb};
 use super::forecast::{forecast, usable_bytes};
 use crate::{Summary, schema, validate};
 
-/// Steps of equal length that end with the present one.
+/// A series of equally long steps that ends with the current one.
 struct Range {
     step_seconds: u32,
     steps: u32,
 }
 
-/// A step is ten heartbeats long, so a steady load gives a level line.
+/// A step is ten heartbeats long, so that a steady load gives a flat line.
 const HOUR: Range = Range { step_seconds: 15, steps: 240 };
 const MONTH: Range = Range { step_seconds: 3600, steps: 31 * 24 };
-/// The present step is shown once it is this old, because all daemons and clients have reported in it by
-/// then.
+/// The current step is shown once it is this old, because all daemons and clients have reported by then.
 const SHOWN_AFTER: Duration = ACTIVITY_PERIOD.saturating_add(Duration::from_secs(1));
-/// How much of the month a leader's end can lose while data flows, …
+/// Interval for storing monthly samples while data is flowing. This bounds what is lost when a leader fails.
 const BUSY_STORED_EVERY: Duration = Duration::from_secs(60);
-/// … and otherwise. A closed cluster logs its epochs as often.
+/// Interval for storing monthly samples in an idle cluster. A closed cluster logs its epochs at the same
+/// rate.
 const IDLE_STORED_EVERY: Duration = EPOCH;
-/// Daemons whose traffic is counted: the stores, and as many processes with disks.
+/// Maximum number of daemons whose traffic is counted: all stores, plus the same number of processes with
+/// disks.
 const DAEMONS_MAX: usize = 2 * validate::STORES_MAX;
 
 impl Range {
@@ -42,12 +43,12 @@ impl Range {
         u64::from(self.step_seconds) * 1_000_000_000
     }
 
-    /// The start of the step that has `time`.
+    /// Returns the start of the step that contains `time`.
     fn step_of(&self, time: u64) -> u64 {
         time - time % self.step_ns()
     }
 
-    /// The start of the range whose last step has `time`.
+    /// Returns the start of the window whose last step contains `time`.
     fn start(&self, time: u64) -> u64 {
         self.step_of(time).saturating_sub(u64::from(self.steps - 1) * self.step_ns())
     }
@@ -55,29 +56,29 @@ impl Range {
 
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    /// The highest counts of each daemon, by its `boot`, and when it was last heard.
+    /// The highest counts of each daemon and the time of its last heartbeat, by its `boot`.
     daemons: BTreeMap<u64, (pb::Traffic, Time)>,
-    /// What has come in since the last advance.
+    /// Traffic reported since the last advance.
     traffic: pb::Traffic,
     usage: Option<pb::Usage>,
     /// The part of the available space that layouts can use. Only the forecast needs it, so it is not stored.
     usable_bytes: Option<u64>,
-    /// The time of the last advance, on the even clock and in the cluster.
+    /// The time of the last advance, on the monotonic clock and in cluster time.
     advanced: Option<(Time, Time)>,
     hour: VecDeque<pb::Sample>,
-    /// The part of the month's present step that is not stored yet.
+    /// The part of the month's current step that is not stored yet.
     unstored: Option<pb::Sample>,
-    /// Whether blocks have moved or a client has reported in that part.
+    /// Whether blocks were transferred or a client reported during the unstored part.
     is_busy: bool,
 }
 
 impl Recorder {
-    /// Takes in the counts that a request has.
+    /// Records the traffic counts in a request.
     pub(crate) fn note(&mut self, op: &Op, now: Time) {
         match op {
             Op::RegisterStore(op) => self.heard(op.boot, op.traffic.as_ref(), now),
             Op::RegisterBlockServices(op) => self.heard(op.boot, op.traffic.as_ref(), now),
-            // Only clients know what their caches have answered.
+            // Only clients know how many requests their caches served.
             Op::ReportActivity(pb::ReportActivity { activity: Some(activity), .. }) => {
                 self.is_busy = true;
                 self.traffic.add(&pb::Traffic { cache: activity.cache, ..Default::default() });
@@ -102,7 +103,7 @@ impl Recorder {
         *heard_at = now;
     }
 
-    /// Takes in the space of the disks and buckets.
+    /// Records the space usage of the disks and buckets.
     pub(super) fn saw(&mut self, map: &pb::ClusterMapReply, summary: &Summary) {
         let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
         self.usable_bytes = usable_bytes(map);
@@ -114,13 +115,13 @@ impl Recorder {
         });
     }
 
-    /// Puts what has come in into the present steps. Returns a part of the month if one must be stored now,
-    /// or if `store` asks for it.
+    /// Adds the new traffic to the current steps. Returns a partial monthly sample if one is due to be
+    /// stored, or if `store` is set.
     pub(super) fn advance(&mut self, now: Time, time: Time, store: bool) -> Option<pb::Sample> {
         let traffic = Some(std::mem::take(&mut self.traffic));
         self.daemons.retain(|_, (_, heard_at)| now.since(*heard_at) < STALE_AFTER);
         let (before, _) = self.advanced.replace((now, time))?;
-        // A leader that was stopped for long has not watched that time.
+        // A leader that was paused for a long time did not observe that time.
         let covered = Some(now.since(before)).filter(|covered| *covered < STALE_AFTER)?;
         let part =
             pb::Sample { start: 0, covered_us: covered.as_micros() as u64, traffic, usage: self.usage };
@@ -128,7 +129,7 @@ impl Recorder {
 
         if self.hour.back().is_none_or(|last| last.start < HOUR.step_of(time.0)) {
             self.hour.push_back(empty(HOUR));
-            // The present step may not be shown yet.
+            // Keep one extra step, because the current one may not be shown yet.
             self.hour.drain(..self.hour.len().saturating_sub(HOUR.steps as usize + 1));
         }
         self.hour.back_mut()?.add(&part);
@@ -144,7 +145,7 @@ impl Recorder {
         self.unstored.take()
     }
 
-    /// Answers the request.
+    /// Answers a `ReadSamples` request.
     pub(crate) fn read(
         &self,
         view: &dyn Table,
@@ -173,7 +174,7 @@ impl Recorder {
     }
 }
 
-/// Adds a part to the row of its step, and drops the rows that are out of the month.
+/// Adds a partial sample to the row of its step, and drops rows older than a month.
 pub(super) fn store(tx: &mut Tx<'_>, part: &pb::Sample) -> Result<(), TableError> {
     let start = MONTH.step_of(part.start);
     let mut row = schema::sample(tx, start)?.unwrap_or(pb::Sample { start, ..Default::default() });

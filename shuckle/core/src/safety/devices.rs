@@ -1,7 +1,7 @@
-//! What is lost together with a physical device: several disks may be folders on one, and the metadata may be
-//! there, too.
+//! Determines what is lost together with a physical device. Several disks may be directories on one device,
+//! and the metadata may be there too.
 //!
-//! A disk or store that reports no device counts as one of its own.
+//! A disk or store that reports no device counts as a separate device.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,15 +16,16 @@ use crate::backups::{Backups, Place};
 /// The physical devices of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Devices {
-    /// How many devices with blocks may fail at once. `None`: no file has blocks.
+    /// Number of devices with blocks that may fail at the same time. `None` if no file has blocks.
     pub spare: Option<u32>,
-    /// How many the metadata can lose without a restore.
+    /// Number of devices that the metadata can lose without needing a restore.
     pub metadata_spare: u32,
-    /// The most disks that share one.
+    /// The largest number of disks that share one device.
     pub disks_max: usize,
-    /// One has all disks and all metadata.
+    /// Whether one device holds all disks and all metadata.
     pub has_everything: bool,
-    /// The way back for metadata that is lost with one device. `None` also if it has replicas on others.
+    /// The backup to restore from if the metadata is lost with one device. `None` if there is no such backup,
+    /// or if the metadata has replicas on other devices.
     pub restore: Option<Restore>,
     /// The metadata has only one replica.
     pub(super) is_single: bool,
@@ -32,11 +33,11 @@ pub struct Devices {
     unfinished_bucket: Option<String>,
 }
 
-/// A backup that outlives the metadata's device, as do the blocks that it names.
+/// A backup that survives the loss of the metadata's device, along with the blocks that it references.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restore {
     pub age: Duration,
-    /// `None`: it is on a disk.
+    /// The bucket that holds the backup, or `None` if it is on a disk.
     pub bucket: Option<String>,
 }
 
@@ -44,8 +45,8 @@ pub struct Restore {
 type Device<'a> = Vec<&'a pb::BlockServiceInfo>;
 
 impl Devices {
-    /// `disks`: those that may have blocks, and are not missing. `shapes`: with the parity that the missing
-    /// ones have left.
+    /// Groups the disks by device. `disks` are the disks that may have blocks and are not missing. `shapes`
+    /// have their parity reduced by the missing disks.
     pub(super) fn of(
         map: &pb::ClusterMapReply,
         disks: &[&pb::BlockServiceInfo],
@@ -93,8 +94,8 @@ impl Devices {
         }
     }
 
-    /// For people: what the loss of the metadata's device means, if it takes everything or there is a way
-    /// back.
+    /// Returns a human-readable description of what losing the metadata's device means, if everything would
+    /// be lost or a backup could be restored.
     pub fn outcome(&self) -> Option<String> {
         let restore = self.restore.as_ref().map(|Restore { age, bucket }| {
             let place = bucket.as_ref().map(|bucket| format!(" in {bucket}")).unwrap_or_default();
@@ -120,7 +121,8 @@ impl Devices {
     }
 }
 
-/// How many of these devices a span of this shape can lose, whichever they are. `None`: all of them.
+/// Returns how many arbitrary devices among `devices` a span of this shape can lose, or `None` if it survives
+/// the loss of all of them.
 fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>>) -> Option<u32> {
     let [mut domains, mut drives, mut disks] = [const { Vec::new() }; 3];
     for device in devices {
@@ -141,7 +143,7 @@ fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>
     None
 }
 
-/// How many devices can fail so that every group keeps a majority of its voters.
+/// Returns how many devices can fail while every group keeps a majority of its voters.
 fn metadata_spare(map: &pb::ClusterMapReply) -> u32 {
     let alive = map.stores.iter().filter(|store| store.alive && store.unchecked == 0);
     let devices: BTreeMap<u64, Result<u64, u64>> = alive

@@ -1,6 +1,6 @@
-//! One file of 1 GiB by `eggsctl put` and `eggsctl get`, beside the client library. The library has the file
-//! in memory, and forgets what it reads; so the ratio of their CPU includes what it costs to read and write a
-//! file of this host.
+//! Transfers a 1 GiB file with `eggsctl put` and `eggsctl get`, and compares that with the client library.
+//! The library writes from memory and discards what it reads, so the CPU ratio includes the cost of reading
+//! and writing a local file.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -18,7 +18,7 @@ use crate::report::{Report, Sample};
 
 pub const ROWS: [&str; 4] =
     ["eggsctl_put_1gib", "eggsctl_put_1gib_cpu_ratio", "eggsctl_get_1gib", "eggsctl_get_1gib_cpu_ratio"];
-/// More than the page cache grows by in one run.
+/// Amount of memory touched before each run. It exceeds the growth of the page cache in one run.
 const WARM_BYTES: usize = 2 << 30;
 
 pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
@@ -27,7 +27,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     for chunk in raw::chunks(GIB, random) {
         file.write_all(&chunk)?;
     }
-    // What is still to be written would slow down the first run.
+    // Pending writeback would slow down the first run.
     file.sync_all()?;
     let cluster = setup.cluster()?;
     setup.settle(&cluster).await;
@@ -53,7 +53,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         let [ours, theirs] = paths(run);
         let cluster = &cluster;
         let client = &client;
-        // Both are read from the page cache, whatever it has lost since they were written.
+        // Read each file once beforehand, so that both are fully in the page cache when measured.
         large::get(client, &ours).await?;
         let library = costed_warm(cluster, async || large::get(client, &ours).await).await?;
         large::get(client, &theirs).await?;
@@ -74,9 +74,9 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     Ok(())
 }
 
-/// A virtual machine may give free memory back to its host after a few seconds. The page cache then grows at
-/// a quarter of the speed, and a build differs from itself by a factor of two. So every run begins with
-/// memory that was just in use.
+/// Measures `work` after touching a large amount of memory. A virtual machine may return free memory to its
+/// host after a few seconds. The page cache then grows at a quarter of the speed, and results for the same
+/// build vary by a factor of two.
 async fn costed_warm(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
     rustix::fs::sync();
     drop(std::hint::black_box(vec![1_u8; WARM_BYTES]));

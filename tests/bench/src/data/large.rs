@@ -1,4 +1,5 @@
-//! One file of 1 GiB: in, out, and out again with as many disks gone as its code allows.
+//! Writes a 1 GiB file, reads it, and reads it again with as many disks missing as its erasure code
+//! tolerates.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use crate::report::Report;
 pub const GIB: u64 = 1 << 30;
 const SPAN_BYTES: u32 = 64 << 20;
 
-/// The codes, and what the names of their rows have for them.
+/// The erasure codes to measure, each with the suffix for its row names.
 const CODES: [(Code, &str); 2] = [(Code { data: 4, parity: 2 }, ""), (Code { data: 10, parity: 4 }, "_10_4")];
 
 pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {

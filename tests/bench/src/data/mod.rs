@@ -1,15 +1,19 @@
-//! Suite `data`: contents in and out, beside what the disk, the loopback and the code alone can do.
+//! Suite `data`: write and read throughput, compared with the raw speed of the disk, the loopback interface
+//! and the erasure code.
 //!
-//! The contents are random and come from memory, so that neither the reading of a source nor zeros that cost
-//! nothing flatter a figure. What comes out is compared by CRC with what went in, and then forgotten. Reads
-//! are of files just written: the page cache of the disks' host is warm.
+//! File contents are random and come from memory, so that neither reading a source nor cheap zeros distort
+//! the results. Data that is read is verified by CRC and then discarded. Reads use files that were just
+//! written, so the page cache of the disks' host is warm.
 //!
-//! Builds take turns after a whole run, of writing and reading. A disk is slow for a while after much was
-//! written to it, so a build that wrote right after another one would be behind.
+//! Builds take turns after a complete run of writing and reading. A disk is slow for a while after heavy
+//! writes, so a build that wrote right after another would be at a disadvantage.
 //!
-//! `raw`: those limits. `large`: one file of 1 GiB in two codes, whole and with as many disks gone as the
-//! code allows. `command`: such a file by `eggsctl`. `small`: many files of 1 KiB, 64 KiB and 1 MiB. `slow`:
-//! reads of 4 KiB while one disk is slow. `repair`: a lost disk's blocks made anew.
+//! - `raw`: the raw limits of the machine.
+//! - `large`: a 1 GiB file in two codes, both intact and with as many disks missing as the code tolerates.
+//! - `command`: a 1 GiB file transferred with `eggsctl`.
+//! - `small`: many files of 1 KiB, 64 KiB and 1 MiB.
+//! - `slow`: 4 KiB reads while one disk is slow.
+//! - `repair`: rebuilding the blocks of a lost disk.
 
 mod command;
 pub mod large;
@@ -33,17 +37,18 @@ use super::cluster::Cluster;
 use super::measure;
 use super::report::{Report, Sample};
 
-/// Random bytes to go round in: longer than any cache, shorter than memory.
+/// Size of the random buffer that file contents cycle through. It is larger than any cache but fits in
+/// memory.
 const RANDOM_BYTES: usize = 64 << 20;
-/// fsyncs of the process, of disks and of logs.
+/// The process's fsync counters, for disks and for logs.
 const FSYNCS: [&str; 2] = ["eggs_disk_syncs_total", "eggs_consensus_fsyncs_total"];
 
-/// Disks tell of their fsyncs once a second.
+/// How long to wait for up-to-date counters. Disks report their fsyncs once a second.
 const TOLD_AFTER: Duration = Duration::from_millis(1500);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let random = random_bytes();
-    // These rows are read beside what the machine itself can do, which is the same for all builds.
+    // The machine's raw limits are the reference for these rows, and are the same for all builds.
     if !setup.takes_turns && setup.wants_any(&["put_1gib", "get_1gib"]) {
         raw::rows(setup, report, &random)?;
     }
@@ -68,7 +73,7 @@ struct Code {
     parity: u32,
 }
 
-/// Makes a directory whose files are cut into spans of at most `span_bytes` of this code, and nothing else.
+/// Creates a directory whose only span rule is this code, with spans of at most `span_bytes`.
 async fn coded_directory(client: &Client, path: &str, code: Code, span_bytes: u32) -> Result<()> {
     client.make(path).directory().await?;
     let rule = pb::SpanRule { max_size: span_bytes, data: code.data, parity: code.parity };
@@ -78,19 +83,19 @@ async fn coded_directory(client: &Client, path: &str, code: Code, span_bytes: u3
     Ok(())
 }
 
-/// What a transfer cost, beside its time.
+/// Duration and resource usage of a transfer.
 struct Cost {
     seconds: f64,
     /// CPU of server and client.
     cpu: f64,
-    /// Bytes the server's host was made to write.
+    /// Bytes written to disk by the server.
     written: f64,
     fsyncs: f64,
 }
 
-/// Times something the cluster does, and counts what it costs.
+/// Runs `work` and measures its duration and resource usage.
 async fn costed(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
-    // What was done before, and is still to be written, would count.
+    // Flush pending writes from earlier work, so that they are not counted.
     rustix::fs::sync();
     let cpu = cluster.cpu()?;
     let written = written(cluster)?;
@@ -117,7 +122,7 @@ fn fsyncs(cluster: &Cluster) -> Result<f64> {
 }
 
 impl Cost {
-    /// Units per second, and CPU for each.
+    /// Returns units per second, and CPU time per unit.
     fn rate(&self, units: f64) -> Sample {
         Sample { value: units / self.seconds, cpu_per_unit: Some(self.cpu / units) }
     }
@@ -128,19 +133,19 @@ impl Cost {
     }
 }
 
-/// The same bytes on every machine.
+/// Returns pseudo-random bytes that are the same on every machine.
 pub fn random_bytes() -> Bytes {
     let mut bytes = vec![0; RANDOM_BYTES];
     ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut bytes);
     bytes.into()
 }
 
-/// The disks' folders of a cluster of ours.
+/// Returns the folder of a disk in a cluster that the benchmark started.
 fn disk_folder(setup: &Setup, disk: u32) -> std::path::PathBuf {
     setup.scratch.path().join("cluster/disks").join(format!("{disk:02}"))
 }
 
-/// Takes disks away, and waits until the registry has heard of it.
+/// Removes disks and waits until the registry has noticed.
 async fn take_disks(setup: &Setup, client: &Client, disks: std::ops::Range<u32>) -> Result<()> {
     for disk in disks.clone() {
         let folder = disk_folder(setup, disk);
@@ -155,7 +160,7 @@ async fn take_disks(setup: &Setup, client: &Client, disks: std::ops::Range<u32>)
     .context("lost disks were not noticed")
 }
 
-/// Waits until something is so.
+/// Polls until a condition holds.
 async fn until<So: Future<Output = Result<bool>>>(so: impl Fn() -> So) -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(600);
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! A slow disk: what a block service answers comes later by some time. Everything else is as it is.
+//! A proxy that simulates a slow disk by delaying a block service's replies. Nothing else is changed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 const CHUNK: usize = 64 << 10;
-/// Chunks on their way: more than a block service sends in the time of the delay.
+/// Maximum number of chunks in flight. This is more than a block service sends during the delay.
 const CHUNKS: usize = 4096;
 
-/// Passes connections on until it is dropped.
+/// Forwards connections until it is dropped.
 pub struct Proxy {
     pub address: SocketAddr,
     delay_ns: Arc<AtomicU64>,
@@ -24,7 +24,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Its address is known before that of the one behind it.
+    /// Binds the proxy, so that its address is known before the upstream's address.
     pub async fn bind() -> Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         Ok(Proxy {
@@ -35,7 +35,7 @@ impl Proxy {
         })
     }
 
-    /// Passes on to `behind`.
+    /// Starts forwarding connections to `behind`.
     pub fn pass(&mut self, behind: SocketAddr) {
         let Some(listener) = self.listener.take() else { return };
         let delay_ns = Arc::clone(&self.delay_ns);
@@ -44,7 +44,7 @@ impl Proxy {
             while let Ok((near, _)) = listener.accept().await {
                 let delay_ns = Arc::clone(&delay_ns);
                 connections.spawn(async move {
-                    // Either end may go at any time.
+                    // Either end may disconnect at any time.
                     let _ = connection(near, behind, &delay_ns).await;
                 });
             }
@@ -52,7 +52,7 @@ impl Proxy {
         self.task = Some(AbortOnDropHandle::new(tokio::spawn(accept)));
     }
 
-    /// From now on answers come later by this.
+    /// Delays all further replies by `delay`.
     pub fn set_delay(&self, delay: Duration) {
         self.delay_ns.store(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! What the machine can do without us: the limits that the figures of suite `data` are read against.
+//! The raw limits of the machine without EggsFS, as a reference for the results of the `data` suite.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ const CHUNK: usize = 1 << 20;
 const GIB: u64 = 1 << 30;
 const CELL_BYTES: u32 = 256 << 10;
 
-/// The limits: the disk, the loopback, and the code with all its CRCs, on one thread.
+/// Measures the single-threaded speed of the disk, the loopback interface, and erasure coding including CRCs.
 pub fn rows(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
     let [mut disk, mut network, mut code, mut wide_code, mut crc]: [Vec<Sample>; 5] = Default::default();
     for _ in 0..setup.runs {
@@ -43,7 +43,7 @@ pub fn rows(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// What a client does to the bytes of spans before it sends them: parity, and a CRC of everything.
+/// Measures a client's processing of spans before it sends them: computing the parity and all CRCs.
 fn coded(total: u64, random: &Bytes, data: u32, parity: u32) -> Result<Sample> {
     let size = random.len() as u32;
     let layout = Layout::choose(size, data, parity, CELL_BYTES)?;
@@ -61,7 +61,7 @@ fn coded(total: u64, random: &Bytes, data: u32, parity: u32) -> Result<Sample> {
     })
 }
 
-/// One file written from front to back, then made durable.
+/// Measures writing one file sequentially and then syncing it.
 fn write_fsync(directory: &Path, total: u64, random: &Bytes) -> Result<Sample> {
     let path = directory.join("raw");
     let sample = timed(total, || {
@@ -75,7 +75,7 @@ fn write_fsync(directory: &Path, total: u64, random: &Bytes) -> Result<Sample> {
     sample
 }
 
-/// The same bytes through one loopback connection, from one thread to another.
+/// Measures sending `total` bytes from one thread to another over a loopback connection.
 fn loopback(total: u64, random: &Bytes) -> Result<Sample> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let addr = listener.local_addr()?;
@@ -118,7 +118,7 @@ pub fn sample(total: u64, seconds: f64, cpu: f64) -> Sample {
     Sample { value: total as f64 / 1e6 / seconds, cpu_per_unit: Some(cpu / gib) }
 }
 
-/// `total` bytes, in pieces, going round in `random`.
+/// Yields `total` bytes in chunks, cycling through `random`.
 pub fn chunks(total: u64, random: &Bytes) -> impl Iterator<Item = Bytes> {
     let random = random.clone();
     let mut at = 0_u64;

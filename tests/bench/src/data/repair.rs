@@ -1,4 +1,4 @@
-//! A disk is lost and given up; the janitor makes its blocks anew, as fast as it can.
+//! Measures how fast the janitor rebuilds the blocks of a disk that is lost and written off.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::report::{Report, Sample};
 const CODE: Code = Code { data: 4, parity: 2 };
 const SPAN_BYTES: u32 = 64 << 20;
 const FILE_BYTES: u64 = 3 << 30;
-/// A disk is slow for a while after much was written to it, by this build or by another.
+/// Pause before the measurement. A disk is slow for a while after heavy writes by any build.
 const DISK_REST: Duration = Duration::from_secs(3);
 
 pub const ROWS: [&str; 2] = ["repair", "repair_begins"];

@@ -1,9 +1,7 @@
-//! Reads of 4 KiB at random places of one file, while one of its disks answers 100 ms late: with hedges and
-//! without.
+//! Random 4 KiB reads of one file while one of its disks replies 100 ms late, with and without hedging.
 //!
-//! The slow disk is a block service of its own behind a proxy that holds its answers back. The code is
-//! RS(4,2) over exactly six disks, so that the slow one holds a block of every span: of data in two thirds of
-//! them.
+//! The slow disk is a separate block service behind a proxy that delays its replies. The code is RS(4,2) over
+//! exactly six disks, so the slow disk holds a block of every span, and a data block of two thirds of them.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,7 +27,7 @@ const FILE_BYTES: u64 = 256 << 20;
 const READ_BYTES: usize = 4096;
 const READS: usize = 2000;
 
-/// With hedges and without.
+/// Row names with and without hedging.
 pub const ROWS: [[&str; 2]; 2] =
     [["read_4k_slow_hedged_p50", "read_4k_slow_hedged_p99"], ["read_4k_slow_p50", "read_4k_slow_p99"]];
 

@@ -1,5 +1,5 @@
-//! Many files of one size, in and out, many to a request: 10,000 of 1 KiB, 2,000 of 64 KiB, 1,000 of 1 MiB,
-//! again and again until the time of a run has passed.
+//! Batched writes and reads of many equally sized files: 10,000 of 1 KiB, 2,000 of 64 KiB or 1,000 of 1 MiB,
+//! repeated for the duration of a run.
 
 use std::time::Instant;
 
@@ -13,13 +13,13 @@ use crate::Setup;
 use crate::load::{new_directory, put_many};
 use crate::report::{Report, Sample};
 
-/// Files given to the library at once.
+/// Number of files passed to the library in one call.
 const CALL: usize = 1000;
 
 struct Rows {
     files: usize,
     bytes: usize,
-    /// The size in the names of the rows.
+    /// The size as it appears in row names.
     size: &'static str,
 }
 

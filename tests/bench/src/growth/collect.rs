@@ -1,4 +1,4 @@
-//! Whether the collector keeps up with one program that replaces files without a pause.
+//! Measures whether the collector keeps up with a program that replaces files continuously.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! One directory with very many names. By default they come in no order, which is the worst case for a sorted
-//! store.
+//! Measures one directory with very many names. By default the names are inserted in random order, which is
+//! the worst case for a sorted store.
 
 use std::time::Instant;
 
@@ -74,8 +74,8 @@ fn naming(run: &Run<'_>) -> fn(u64) -> String {
     if run.setup.growth.numbered { |number| format!("{number:016}") } else { scattered_name }
 }
 
-/// Each number has another name, since the factor is odd. Neighbouring numbers are far apart in the order of
-/// names.
+/// Maps a number to a name so that consecutive numbers sort far apart. The names are unique because the
+/// factor is odd.
 fn scattered_name(number: u64) -> String {
     format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -1,4 +1,4 @@
-//! Fills a cluster from memory, which costs the client least, and counts what the cluster uses for it.
+//! Fills a cluster from memory, which is cheapest for the client, and measures the cluster's resource usage.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,10 +19,10 @@ pub const DIRECTORIES_IN_TREE: u64 = 200;
 pub const FILES_IN_TREE: u64 = FILES_IN_DIRECTORY * DIRECTORIES_IN_TREE;
 const TREES_IN_MILLION: u64 = 1_000_000 / FILES_IN_TREE;
 const DIRECTORIES_AT_ONCE: usize = 8;
-/// Threads that take less of the cluster's CPU get no row.
+/// Threads that use less than this share of the cluster's CPU get no row.
 const THREAD_SHARE_MIN: f64 = 0.005;
 
-/// What a cluster has used up to an instant.
+/// A cluster's cumulative resource usage at one point in time.
 pub struct Used {
     at: Instant,
     cpu_seconds: f64,
@@ -32,7 +32,7 @@ pub struct Used {
     threads: BTreeMap<String, f64>,
 }
 
-/// The costs of one file between two instants.
+/// Per-file costs between two usage samples.
 pub struct Costs {
     pub files_per_second: f64,
     pub cpu_microseconds: f64,
@@ -61,7 +61,7 @@ impl Used {
         }
     }
 
-    /// Prints how far the filling is, and what the last `files` of `all` have cost.
+    /// Prints the progress of the import, and the cost of the last `files` out of `all` files.
     pub fn say(&self, before: &Used, files: u64, all: u64, data: &Path) -> Result<()> {
         let Costs { files_per_second, cpu_microseconds, written_bytes } = self.since(before, files);
         let [log, snapshots, state] = STORED.map(|part| stored_mib(data, part));
@@ -131,24 +131,25 @@ async fn put_tree(client: &Client, tree: u64) -> Result<()> {
 /// The directories of a store.
 const STORED: [&str; 3] = ["log", "snapshots", "state"];
 
-/// The space of one of [`STORED`] on disk, in all stores of shards together.
+/// Returns the disk usage of one of the [`STORED`] directories, summed over all shard stores.
 fn stored_mib(data: &Path, part: &str) -> f64 {
     let bytes: u64 = shard_stores(data).map(|store| bytes_below(&store.join(part))).sum();
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// The first host has its stores in the cluster's directory or in one below, as the others have.
+/// Returns the possible paths of shard stores. The first host keeps its stores either in the cluster's
+/// directory or, like the other hosts, in a subdirectory.
 fn shard_stores(data: &Path) -> impl Iterator<Item = PathBuf> {
     hosts(data).map(|host| host.join("shard"))
 }
 
-/// The directories that may be those of hosts.
+/// Returns all directories that might belong to a host.
 pub fn hosts(data: &Path) -> impl Iterator<Item = PathBuf> {
     let below = std::fs::read_dir(data).into_iter().flatten().flatten();
     below.map(|entry| entry.path()).chain([data.to_owned()])
 }
 
-/// Files that are removed meanwhile do not count.
+/// Returns the disk usage of a directory tree, ignoring files that are removed during the scan.
 fn bytes_below(directory: &Path) -> u64 {
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_below(&entry.path()),

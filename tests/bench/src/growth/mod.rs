@@ -1,8 +1,8 @@
-//! Suite `growth`: what a cluster costs as it grows to many millions of small files, and what one user's bulk
-//! work does to another.
+//! Suite `growth`: the resource usage of a cluster as it grows to many millions of small files, and the
+//! effect of one user's bulk work on another user.
 //!
-//! It runs for long, so every figure is taken once. The parts `import`, `neighbour`, `du` and `start` share a
-//! cluster, which `import` fills. `directory` and `collect` have their own.
+//! The suite takes a long time, so each figure is measured only once. The parts `import`, `neighbour`, `du`
+//! and `start` share a cluster, which `import` fills. `directory` and `collect` have their own clusters.
 
 mod collect;
 mod directory;
@@ -27,7 +27,7 @@ use super::cluster::Cluster;
 use super::report::Report;
 
 const FILE_BYTES: usize = 100;
-/// No check or rebuild of a shard takes this long.
+/// A timeout longer than any check or rebuild of a shard.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, Args)]
@@ -35,24 +35,24 @@ pub struct GrowthOptions {
     /// How many millions of files are imported, in steps of 0.1 (growth)
     #[arg(long, value_name = "N", default_value_t = 1.0)]
     millions: f64,
-    /// The replicas of each shard; each number gets clusters of its own (growth)
+    /// Replicas per shard; each number is measured on separate clusters (growth)
     #[arg(long, value_name = "N,…", default_value = "1,3", value_delimiter = ',', value_parser = value_parser!(u16).range(1..=5))]
     replicas: Vec<u16>,
-    /// The cluster's memory for metadata (growth) [default: its own choice]
+    /// The cluster's memory for metadata (growth) [default: chosen by the cluster]
     #[arg(long, value_name = "MIB")]
     metadata_memory: Option<u64>,
     /// How many names the large directory has (growth)
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..=1 << 32))]
     names: u64,
-    /// Its names count up, as those of numbered files do (growth) [default: they come in no order]
+    /// Use sequentially numbered names in the large directory (growth) [default: random order]
     #[arg(long)]
     numbered: bool,
-    /// How long files are replaced beside the collector; the last fifth counts (growth)
+    /// How long to replace files while the collector runs; the last fifth is reported (growth)
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = value_parser!(u64).range(10..=86_400))]
     collect_seconds: u64,
 }
 
-/// The measurements with one number of replicas.
+/// State of the measurements for one replica count.
 struct Run<'a> {
     setup: &'a Setup,
     report: &'a mut Report,
@@ -95,7 +95,7 @@ async fn many_directories(run: &mut Run<'_>) -> Result<()> {
 }
 
 impl Run<'_> {
-    /// Whether a part, or one of its rows, was asked for.
+    /// Returns whether a part, or one of its rows, was requested.
     fn wants(&self, part: &str) -> bool {
         self.setup.wants(part) || self.setup.rows.iter().any(|row| row.starts_with(part))
     }
@@ -104,7 +104,7 @@ impl Run<'_> {
         self.report.row(format!("{name}_x{}", self.replicas), 0, unit, &[value.into()]);
     }
 
-    /// Starts an empty cluster. The files of the one before are removed.
+    /// Starts an empty cluster, removing the files of the previous one.
     async fn new_cluster(&mut self, change: impl FnOnce(&mut Command)) -> Result<(Cluster, Client)> {
         self.data = self.setup.scratch.fresh("growth")?;
         let cluster = self.start(change)?;
@@ -140,7 +140,7 @@ impl Run<'_> {
     }
 }
 
-/// For a client that waits for a start, however long it takes.
+/// Raises the timeout so that the client waits for even a very slow start.
 fn patient(options: Options) -> Options {
     Options { timeout: TIMEOUT, ..options }
 }
@@ -149,8 +149,7 @@ fn plain_name(number: u64) -> String {
     format!("file-{number}")
 }
 
-/// Files with the numbers from `first` on. Their contents are random, so that compression gains nothing from
-/// them.
+/// Generates `count` files, numbered from `first`. Their contents are random, so they do not compress.
 fn small_files(first: u64, count: u64, name: fn(u64) -> String) -> impl Iterator<Item = SmallFile> {
     let mut random = vec![0; count as usize * FILE_BYTES];
     ChaCha8Rng::seed_from_u64(first).fill(&mut random[..]);

@@ -13,12 +13,12 @@ use crate::cluster::Cluster;
 use crate::load::new_directory;
 use crate::measure;
 
-/// Between two requests of the neighbour.
+/// Pause between the neighbour's requests.
 const PAUSE: Duration = Duration::from_millis(20);
-/// For what the filling has left to do.
+/// Time for the cluster to finish background work left by the import.
 const SETTLE: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(5);
-/// How often the tree is imported, one after the other, so that there are enough waits for a 99th percentile.
+/// Number of consecutive imports of the tree, chosen to give enough samples for a 99th percentile.
 const IMPORTS: u64 = 3;
 
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +36,7 @@ struct Neighbour {
 
 pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster) -> Result<()> {
     let tree = run.local_tree(DIRECTORIES_IN_TREE, FILES_IN_DIRECTORY)?;
-    // Else the first syncs of the cluster would wait for the local tree.
+    // Flush the local tree now, or the cluster's first syncs would have to wait for it.
     rustix::fs::syncfs(std::fs::File::open(&tree)?)?;
     let client = cluster.client().await?;
     let home = new_directory(&client, "/neighbour").await?;
@@ -65,7 +65,7 @@ pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster) -> Result<()> {
 }
 
 impl Neighbour {
-    /// Reads and writes while `work` blocks this thread, and reports the waits.
+    /// Reads and writes while `work` blocks this thread, and reports the latencies.
     async fn beside(
         &self,
         run: &mut Run<'_>,

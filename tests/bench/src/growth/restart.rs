@@ -1,4 +1,5 @@
-//! How soon a large cluster answers again, and what it costs until all shards do.
+//! Measures how soon a large cluster responds after a restart, and the resources it uses until all shards are
+//! serving.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -13,12 +14,12 @@ use crate::cluster::Cluster;
 use crate::load::{new_directory, put_many};
 use crate::measure;
 
-/// How a cluster ends.
+/// How a cluster is shut down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     Stop,
     Kill,
-    /// A kill, after which the stores do not find the mark that lets them believe what they had not synced.
+    /// A kill, followed by removing the marker that allows the stores to trust their unsynced data.
     PowerCut,
 }
 
@@ -33,8 +34,8 @@ pub(super) async fn run(run: &mut Run<'_>, mut cluster: Cluster) -> Result<Clust
     Ok(cluster)
 }
 
-/// Ends a cluster and starts it again. The first answer is the `stat` of `path`. The names of the rows begin
-/// with `row`.
+/// Shuts down a cluster and restarts it. The first response is measured with a `stat` of `path`. `row` is the
+/// prefix of the row names.
 pub(super) async fn again(
     run: &mut Run<'_>,
     cluster: Cluster,
@@ -55,7 +56,7 @@ pub(super) async fn again(
     }
     let began = Instant::now();
     let mut asking = None;
-    // A client does not wait for the program to say that it is ready.
+    // Start the client right away, without waiting for the program to report that it is ready.
     let cluster = run.start(|command| {
         asking =
             listens_at(command).map(|address| tokio::spawn(first_answer(address, path.to_owned(), began)));
@@ -88,7 +89,7 @@ async fn first_answer(address: String, path: String, began: Instant) -> Result<D
 pub async fn until_all_serve(cluster: &Cluster) -> Result<()> {
     let client = cluster.client_with(patient).await?;
     for shard in ShardId::all() {
-        // That there is no such file is an answer.
+        // A "not found" error also shows that the shard is serving.
         if let Err(error) = client.stat_inode(InodeId::new(InodeType::File, shard, 1 << 39)).await
             && error.refusal() != Some(eggs_client::Refusal::NotFound)
         {

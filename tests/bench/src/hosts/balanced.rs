@@ -16,9 +16,9 @@ use eggs_tests::{Hosts, HostsConfig, Layout, Network, Purpose};
 use super::HOSTS;
 use crate::cluster::{Cluster, secret};
 
-/// The registry evens out what the hosts lead until they differ by less.
+/// The registry rebalances until the hosts' leader counts differ by less than this.
 const UNEVEN_LEADERS: usize = 3;
-/// A start that takes longer has failed.
+/// Timeout for starting the cluster.
 const START_MAX: Duration = Duration::from_secs(120);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -62,8 +62,8 @@ async fn wait_until_whole(cluster: &Cluster) -> Result<()> {
     whole.with_context(|| format!("three hosts are no whole cluster after {} s", START_MAX.as_secs()))
 }
 
-/// Whether every group has all its replicas, every host leads a third of the shards, and every disk takes
-/// blocks.
+/// Returns whether every group has all its replicas, every host leads a third of the shards, and every disk
+/// is writable.
 fn is_whole(map: &pb::ClusterMapReply) -> bool {
     let mut led = BTreeMap::<u64, usize>::new();
     for shard in map.groups.iter().filter(|place| place.group < u32::from(SHARDS)) {

@@ -1,12 +1,12 @@
-//! Suite `hosts`: three hosts as they are in reality, each with its own daemons, address and network.
+//! Suite `hosts`: three realistic hosts, each with its own daemons, address and network.
 //!
-//! Every host runs eggs-shuckle, eggs-shard, eggs-crossdir and eggs-blockd as separate processes, and the
-//! clients are threads of this process in a fourth network. Packets between them take no time, 0.1 ms or 0.5
-//! ms one way; `slow` says what that costs. The CPU of a row is that of all daemons together, without the
-//! clients.
+//! Every host runs eggs-shuckle, eggs-shard, eggs-crossdir and eggs-blockd as separate processes. The clients
+//! are threads of this process in a fourth network. The one-way delay between them is 0, 0.1 or 0.5 ms; see
+//! the `slow` module for the overhead of adding it. A row's CPU time is the total of all daemons and excludes
+//! the clients.
 //!
-//! All hosts still share the processor cores of this machine. So the rates of 16 clients say how much work an
-//! operation is, and only those of one client how long it takes on machines of their own.
+//! All hosts still share this machine's cores. The rates with 16 clients therefore show how much work an
+//! operation takes, and only the single-client rates show its latency on separate machines.
 
 mod balanced;
 mod slow;
@@ -32,16 +32,16 @@ use super::report::{Report, Sample};
 pub use slow::{DEVICE, SlowCable};
 
 pub const HOSTS: usize = 3;
-/// One way, and as the names of rows have it.
+/// One-way delays, each with its label in row names.
 const DELAYS: [(Duration, &str); 3] =
     [(Duration::ZERO, "0ms"), (Duration::from_micros(100), "0.1ms"), (Duration::from_micros(500), "0.5ms")];
 const CLIENTS: [u32; 2] = [1, 16];
-/// Connections for one figure of `round_trip`.
+/// Number of connections opened for one `round_trip` sample.
 const CONNECTS: usize = 100;
-/// Files of each client that are read again and again.
+/// Number of files that each client reads repeatedly.
 const FILES: u64 = 8;
-/// Files that all clients together write in a run of `put_1mib` at most, because the disk keeps them until
-/// the next delay.
+/// Maximum number of files written by all clients in one run of `put_1mib`. The files stay on disk until the
+/// suite moves on to the next delay.
 const PUTS_MAX: u64 = 256;
 const MIB: usize = 1 << 20;
 
@@ -63,7 +63,7 @@ const OPERATIONS: [(Operation, &str); 5] = [
 ];
 
 impl Operation {
-    /// What makes the files that it needs.
+    /// Returns the operation that creates the files this one needs.
     fn before(self) -> Option<Operation> {
         match self {
             Operation::Stat => Some(Operation::Create),
@@ -101,19 +101,20 @@ impl Operation {
 pub async fn run(setup: &Arc<Setup>, report: &mut Report) -> Result<()> {
     let setup = Arc::clone(setup);
     let mut rows = report.without_rows();
-    // Each build has a network of its own, and a thread that waits for it.
+    // Each build has its own network, and a thread that blocks until its measurement ends.
     let (_wanted, unwanted) = oneshot::channel();
     let measured = spawn_blocking(move || run_in_network(&setup, &mut rows, unwanted).map(|()| rows));
     report.add(measured.await??);
     Ok(())
 }
 
-/// Ends early if the sender of `unwanted` is dropped, as when another build has failed.
+/// Runs the suite in new network namespaces. Returns early if the sender of `unwanted` is dropped, for
+/// example because another build failed.
 fn run_in_network(setup: &Setup, report: &mut Report, unwanted: oneshot::Receiver<()>) -> Result<()> {
     let network = Network::without_filters(HOSTS).map_err(anyhow::Error::msg);
     let network = Arc::new(network.context("no network namespaces: they need root and iproute2")?);
     network.on_client(|| {
-        // Its threads are in the namespace of the thread that makes it.
+        // The runtime's threads inherit the namespace of the thread that creates it.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
             tokio::select! {
@@ -125,8 +126,8 @@ fn run_in_network(setup: &Setup, report: &mut Report, unwanted: oneshot::Receive
     })
 }
 
-/// Waits for SIGINT or SIGTERM, and returns an error. By default they end the process at once, and nobody
-/// removes the namespaces.
+/// Waits for SIGINT or SIGTERM and returns an error. The default handlers would end the process immediately,
+/// leaving the namespaces behind.
 async fn interrupted() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -168,7 +169,7 @@ async fn measure(setup: &Setup, report: &mut Report, network: &Arc<Network>) -> 
     Ok(())
 }
 
-/// Milliseconds until a connection to a host is open: one packet goes there, and one comes back.
+/// Returns the milliseconds needed to open a connection to a host, which is one round trip.
 fn round_trip(cluster: &Cluster) -> Result<f64> {
     let mut times = Vec::new();
     for _ in 0..CONNECTS {

@@ -1,18 +1,19 @@
-//! A slow cable between network namespaces, for kernels without `netem`.
+//! Adds latency between network namespaces, for kernels without `netem`.
 //!
-//! Each namespace has a TUN device. One thread reads the packets that are sent there, holds each for the
-//! delay, and writes it to the device of its receiver. All packets wait equally long in one queue, so none
-//! overtakes another. A large segment passes as one packet of up to 64 KiB without a checksum, as between
+//! Each namespace has a TUN device. One thread reads the packets sent to these devices, delays each packet,
+//! and writes it to the receiver's device. All packets wait equally long in one queue, so they are never
+//! reordered. A large segment passes as one packet of up to 64 KiB without a checksum, as it does between
 //! veth devices.
 //!
-//! What this costs:
-//! - Two system calls and two copies for each packet, and a wake-up for each packet that comes alone. The
-//!   thread belongs to this process, so this CPU is not in the figures. But the daemons cannot use it, and a
-//!   machine with two cores notices that.
-//! - The kernel handles what a daemon receives in this thread. Between veth devices, the sender pays for
-//!   that. So daemons seem to use less CPU with a delay than without: compare rows of the same delay only.
-//! - The thread wakes up late, above all while all cores are busy. That adds to the delay. The rows
-//!   `round_trip` show how much it is on idle cores.
+//! Overheads:
+//! - Each packet costs two system calls and two copies, plus a wake-up if it arrives alone. The thread
+//!   belongs to this process, so its CPU time is not included in the results. However, that time is
+//!   unavailable to the daemons, which is noticeable on a two-core machine.
+//! - The kernel processes a daemon's incoming packets in this thread, whereas with veth devices the sender
+//!   pays for that. Daemons therefore appear to use less CPU with a delay than without. Only compare rows
+//!   with the same delay.
+//! - The thread wakes up late, especially when all cores are busy, which adds to the delay. The `round_trip`
+//!   rows show the resulting delay on idle cores.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -32,42 +33,42 @@ use eggs_tests::{Network, TOO_LONG, run};
 use rustix::process::setpriority_process;
 use rustix::thread::set_current_timer_slack;
 
-/// Packets that wait in a device while the thread is busy. More are lost.
+/// Number of packets a device queues while the thread is busy. Further packets are dropped.
 const QUEUE: usize = 4096;
-/// What the device is called in every namespace.
+/// Name of the device in every namespace.
 pub const DEVICE: &str = "slow";
-/// Where `struct ifreq` has the flags: after the name.
+/// Offset of the flags in `struct ifreq`, right after the name.
 const IFREQ_FLAGS: usize = 16;
-/// `struct virtio_net_hdr`, which is before each packet. It says how a large segment is to be cut. The
-/// receiving device needs the same.
+/// Size of the `struct virtio_net_hdr` that precedes each packet. It describes how to split a large segment,
+/// and must be passed on to the receiving device.
 const HEADER_BYTES: usize = 10;
 const PACKET_BYTES_MAX: usize = HEADER_BYTES + (1 << 16);
-/// Where a packet of IPv4 has the address of its receiver.
+/// Offset of the destination address in an IPv4 packet.
 const DESTINATION: usize = 16;
-/// Packets read from one device before the next has its turn.
+/// Maximum number of packets read from one device before moving on to the next.
 const BATCH: usize = 64;
-/// Packets on their way. If there are more, they wait in the devices.
+/// Maximum number of packets in flight. Further packets wait in the devices.
 const HELD_MAX: usize = 4096;
-/// The thread runs before all daemons, because a real cable does not wait for a processor.
+/// The thread has a higher priority than all daemons, because a real cable does not wait for a CPU.
 const PRIORITY: i32 = -20;
-/// How often the end is noticed when nothing passes.
+/// How often the stop flag is checked when there is no traffic.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Carries packets until it is dropped. The devices go with it.
+/// Forwards packets until it is dropped, which also removes the devices.
 pub struct SlowCable {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// A packet on its way.
+/// A packet in flight.
 struct Packet {
     due: Instant,
-    /// The number of the device.
+    /// Index of the destination device.
     to: usize,
     bytes: Box<[u8]>,
 }
 
-/// Makes the device in the namespace of this thread. It exists as long as the file is open.
+/// Creates the device in this thread's namespace. The device exists as long as the file is open.
 fn open_device() -> io::Result<File> {
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
@@ -75,7 +76,7 @@ fn open_device() -> io::Result<File> {
     request[..DEVICE.len()].copy_from_slice(DEVICE.as_bytes());
     let flags = (libc::IFF_TUN | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as u16;
     request[IFREQ_FLAGS..IFREQ_FLAGS + 2].copy_from_slice(&flags.to_ne_bytes());
-    // SAFETY: the kernel reads and writes one `struct ifreq`, and `request` is as long.
+    // SAFETY: the kernel reads and writes one `struct ifreq`, and `request` has that size.
     let named = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) };
     check(named)?;
     let offload = libc::c_ulong::from(libc::TUN_F_CSUM | libc::TUN_F_TSO4);
@@ -85,13 +86,13 @@ fn open_device() -> io::Result<File> {
     Ok(file)
 }
 
-/// Sends what the namespace of this thread has for the others through a new device. The routes go with the
-/// device.
+/// Routes traffic from this thread's namespace to the other namespaces through a new device. The routes are
+/// removed with the device.
 fn divert(own: Ipv4Addr, all: &[Ipv4Addr]) -> Result<File> {
     let device = open_device().context("cannot make a TUN device")?;
     let ip = |words: String| run(Command::new("ip").args(words.split(' ')), b"", TOO_LONG).ok();
     ip(format!("link set {DEVICE} txqueuelen {QUEUE} up"));
-    // The kernel prefers the route to one address over that of the bridge.
+    // The kernel prefers a host route over the bridge's route.
     for other in all.iter().filter(|&&other| other != own) {
         ip(format!("route add {other} dev {DEVICE} src {own}"));
     }
@@ -104,7 +105,8 @@ impl SlowCable {
         SlowCable::lay(network, delay, None)
     }
 
-    /// The same, but packets reach their receivers through the bridge, where [`Network::limit`] applies.
+    /// Delays every packet like `connect`, but delivers packets through the bridge, where [`Network::limit`]
+    /// applies.
     pub fn through_bridge(network: &Network, delay: Duration) -> Result<SlowCable> {
         let router = network.on_hub(|| {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
@@ -194,7 +196,7 @@ fn wait(devices: &mut [libc::pollfd], limit: Duration) -> io::Result<()> {
     }
 }
 
-/// `None`: there is no packet.
+/// Reads one packet. Returns `None` if none is waiting.
 fn read(mut device: &File, buffer: &mut [u8]) -> io::Result<Option<usize>> {
     match device.read(buffer) {
         Ok(length) => Ok(Some(length)),
@@ -203,7 +205,8 @@ fn read(mut device: &File, buffer: &mut [u8]) -> io::Result<Option<usize>> {
     }
 }
 
-/// The number of the host that a packet is for. `None`: it is not a packet of IPv4 to a host.
+/// Returns the index of a packet's destination host, or `None` if it is not an IPv4 packet addressed to a
+/// host.
 fn receiver(packet: &[u8], addresses: &[Ipv4Addr]) -> Option<usize> {
     let packet = packet.get(HEADER_BYTES..)?;
     let address: [u8; 4] = packet.get(DESTINATION..)?.first_chunk().copied()?;
@@ -211,7 +214,7 @@ fn receiver(packet: &[u8], addresses: &[Ipv4Addr]) -> Option<usize> {
     (packet[0] >> 4 == 4).then_some(host)
 }
 
-/// What a call of the system has returned, as a result.
+/// Converts a system call's return value into a result.
 fn check(returned: libc::c_int) -> io::Result<()> {
     if returned < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! The rows `data_sets`: four processes write files of one size, and read them with cold caches.
+//! The `data_sets` rows: four processes write files of one size, and read them with cold caches.
 
 use std::fs::File;
 use std::io::{Read as _, copy};
@@ -32,7 +32,7 @@ const fn job(row: &'static str, script: &'static str, files: u64) -> Job {
     Job { row, script, unit: Unit::Steps(files) }
 }
 
-/// What writes each set, and what reads it.
+/// The write job and the read job of each data set.
 pub const SETS: [[Job; 2]; 4] = [
     [job("write_100k", split!(50, "100K"), 2048), job("read_100k", READ, 2048)],
     [job("write_3m", split!(129, "3M"), 172), job("read_3m", READ, 172)],
@@ -55,7 +55,7 @@ pub fn measure(places: &mut [&mut Place], input: &Input, rounds: u32) -> Result<
                 eprintln!("round {} of {rounds}: {}{}", round + 1, write.row, place.suffix);
                 let directory = format!("eggsfs-bench-{}-{round}-{}", std::process::id(), write.row);
                 place.within(&directory, |path| Ok(std::fs::create_dir(path)?))?;
-                // The source comes from memory.
+                // Load the source into the page cache.
                 copy(&mut File::open(&source)?, &mut std::io::sink())?;
                 place.run(write, &directory, input)?;
                 if let Kind::Own(mounted, _) = &mut place.kind {

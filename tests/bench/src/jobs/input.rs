@@ -1,4 +1,4 @@
-//! What the jobs read: a tree of real files, and an archive of it.
+//! The input of the jobs: a tree of real files, and an archive of it.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 
 use super::list::{PROGRAMS, Unit};
 
-/// Left out of the tree: a repository, and what installations add to Python's library.
+/// Paths excluded from the tree: the git repository, and files that installations add to Python's library.
 const LEFT_OUT: [&str; 4] = ["./.git", "./config-*", "./site-packages", "./sitecustomize.py"];
 
-/// A local directory that has `tree` and `tree.tar`.
+/// A local directory that contains `tree` and `tree.tar`.
 #[derive(Debug)]
 pub struct Input {
     pub directory: PathBuf,
@@ -46,7 +46,7 @@ impl Input {
         Ok(Input { directory, files })
     }
 
-    /// How many units a job has.
+    /// Returns the number of units in a job.
     pub fn count(&self, unit: Unit) -> f64 {
         match unit {
             Unit::File => self.files as f64,
@@ -61,7 +61,7 @@ fn standard_library() -> Result<PathBuf> {
     Ok(output(&mut python)?.trim_end().into())
 }
 
-/// Runs a program to its end, and returns what it has printed. A failure is an error with its complaint.
+/// Runs a program to completion and returns its stdout. If it fails, the error includes its stderr.
 pub fn output(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output();
     let output = output.with_context(|| format!("cannot run {}", command.get_program().display()))?;

@@ -1,6 +1,6 @@
 //! The jobs, as a person would type them.
 
-/// A script that runs in a directory of the place that is measured. `$IN` has its input.
+/// A script that runs in a directory of the filesystem being measured. Its input is in `$IN`.
 #[derive(Debug, Clone, Copy)]
 pub struct Job {
     pub row: &'static str,
@@ -8,7 +8,7 @@ pub struct Job {
     pub unit: Unit,
 }
 
-/// What the requests of a job are divided by.
+/// The unit by which a job's request counts are divided.
 #[derive(Debug, Clone, Copy)]
 pub enum Unit {
     /// The files of the tree, however often the job visits each.
@@ -21,7 +21,7 @@ const fn of_tree(row: &'static str, script: &'static str) -> Job {
     Job { row, script, unit: Unit::File }
 }
 
-/// Each job works on what those before it have left.
+/// The jobs in order. Each job works on the files left by the previous ones.
 pub const JOBS: [Job; 12] = [
     of_tree("untar", r#"mkdir tree; tar xf "$IN/tree.tar" -C tree"#),
     of_tree("list", "ls -lR tree"),
@@ -55,5 +55,5 @@ pub const JOBS: [Job; 12] = [
     of_tree("remove", "rm -rf tree copy synced clone database log"),
 ];
 
-/// The scripts run these, and coreutils.
+/// Programs that the scripts need, in addition to coreutils.
 pub const PROGRAMS: [&str; 7] = ["tar", "grep", "python3", "rsync", "git", "sqlite3", "xargs"];

@@ -1,11 +1,11 @@
-//! Suite `jobs`: everyday programs on a real tree, in a mount and beside it.
+//! Suite `jobs`: everyday programs on a real tree, in a mount and on other filesystems for comparison.
 //!
-//! The places are those of the suite `mount`, without the library. They take turns within each round, each
-//! with all jobs in a row, and ratios are those of one round. Caches stay as the job before has left them, as
-//! they do for a person.
+//! The filesystems are the same as in the `mount` suite, without the client library. Within a round they take
+//! turns, each running all jobs in sequence, and ratios are computed per round. Caches are not dropped
+//! between jobs, as in real use.
 //!
-//! `list` has the jobs, `input` their tree, `place` runs and counts them, and `reads` and `data_sets` have
-//! their rows.
+//! `list` defines the jobs, `input` prepares their tree, and `place` runs them and counts their requests.
+//! `reads` and `data_sets` implement their own rows.
 
 mod data_sets;
 mod input;
@@ -34,28 +34,27 @@ use place::{Kind, Place};
 /// The row of the geometric mean.
 const MEAN: &str = "jobs";
 const RATIO: &str = "of best beside";
-/// What the rows of the mount with `--durable fsync` end with.
+/// Row suffix for the mount with `--durable fsync`.
 pub const FSYNC: &str = "_fsync";
-/// One way.
+/// One-way network delay.
 const DELAY: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Clone, Args)]
 pub struct JobOptions {
-    /// The tree that the jobs work on; with it, no row has a bound (jobs)
-    /// [default: the standard library of python3]
+    /// The tree that the jobs work on; disables all bounds (jobs) [default: the standard library of python3]
     #[arg(long, value_name = "DIR")]
     pub tree: Option<PathBuf>,
     /// How many files of 100 KiB are read in random order (jobs)
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u64).range(8..=1_000_000))]
     read_files: u64,
-    /// Put a round trip of 1 ms between the mounts and the cluster (jobs). Others would not have it, so none
-    /// can be beside them
+    /// Add a 1 ms round trip between the mounts and the cluster (jobs). Cannot be combined with --beside, as
+    /// other filesystems would not be delayed
     #[arg(long, conflicts_with = "beside")]
     round_trip: bool,
 }
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
-    // First, because only root can do it, and otherwise it would fail after minutes.
+    // Do this first: it needs root, and would otherwise only fail after minutes.
     drop_caches()?;
     let input =
         Input::prepare(setup.jobs.tree.as_deref(), std::path::absolute(setup.scratch.fresh("input")?)?)?;
@@ -94,7 +93,7 @@ fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input)
         }
     }
     if setup.wants(reads::ROW) {
-        // Both mounts read alike.
+        // Both mounts behave the same for reads, so only one is measured.
         let mut readers = places.iter_mut().filter(|place| place.suffix != FSYNC).collect::<Vec<_>>();
         reads::measure(&mut readers, input, setup.jobs.read_files, setup.runs)?;
         rows(report, &places, reads::ROW, reads::PROCESSES);
@@ -123,8 +122,8 @@ fn places(setup: &Setup, cluster: &Cluster) -> Result<Vec<Place>> {
     Ok(places)
 }
 
-/// Each round begins with another place, because what one leaves to be done in the background slows down the
-/// next.
+/// Runs all jobs on every filesystem. Each round starts with a different filesystem, because background work
+/// left by one slows down the next.
 fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
     for round in 0..rounds as usize {
         for turn in 0..places.len() {
@@ -142,7 +141,7 @@ fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
     Ok(())
 }
 
-/// The times of a job in all places, and the ratios and counts of the mounts.
+/// Reports a job's times on all filesystems, and the ratios and request counts of the mounts.
 fn rows(report: &mut Report, places: &[Place], row: &str, clients: u32) {
     for place in places.iter().filter(|place| !place.runs(row).is_empty()) {
         let runs = place.runs(row);
@@ -175,8 +174,8 @@ fn mean_rows(report: &mut Report, places: &[Place]) {
     }
 }
 
-/// How many times as fast as the better peer a mount was, in each round. `None`: it is no mount of the
-/// cluster, or there is no peer.
+/// Returns a mount's speed relative to the fastest peer, for each round. Returns `None` if `own` is not a
+/// mount of the cluster, or if there are no peers.
 fn ratios(own: &Place, places: &[Place], row: &str) -> Option<Vec<f64>> {
     if !matches!(own.kind, Kind::Own(..)) {
         return None;
@@ -189,7 +188,7 @@ fn ratios(own: &Place, places: &[Place], row: &str) -> Option<Vec<f64>> {
     peers.map(against).min_by(|one, other| median(one).total_cmp(&median(other)))
 }
 
-/// For each round, the geometric mean of the jobs' ratios in it.
+/// Returns the geometric mean of the jobs' ratios for each round.
 fn geometric_means(of_jobs: &[Vec<f64>]) -> Vec<f64> {
     let rounds = of_jobs.iter().map(Vec::len).min().unwrap_or(0);
     let mean = |round: usize| {

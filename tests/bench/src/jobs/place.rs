@@ -1,4 +1,4 @@
-//! A directory in which jobs run, and what they have cost there.
+//! A directory in which jobs run, and the costs measured there.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,15 +18,15 @@ use crate::mount::mount_command;
 use crate::mount::mounted::{Mounted, guarded};
 use crate::report::Sample;
 
-/// A mount is cut off when one step takes longer. The longest step writes 100,000 files.
+/// A mount is aborted if one step takes longer than this. The longest step writes 100,000 files.
 const STEP_MAX: Duration = Duration::from_secs(3600);
-/// The requests of a mount that are counted, as the names of rows have them.
+/// The kinds of mount requests that are counted, as they appear in row names.
 pub const COUNTS: [&str; 4] = ["shard_reads", "shard_writes", "block_calls", "fuse_requests"];
 
-/// Whose files a place has.
+/// The kind of filesystem that jobs run on.
 #[derive(Debug)]
 pub enum Kind {
-    /// A mount of the cluster, and where it serves its metrics.
+    /// A mount of the cluster, and the address of its metrics.
     Own(Box<Mounted>, SocketAddr),
     Disk,
     Peer,
@@ -34,20 +34,20 @@ pub enum Kind {
 
 #[derive(Debug)]
 pub struct Place {
-    /// What the names of its rows end with.
+    /// Suffix of this filesystem's row names.
     pub suffix: String,
     pub kind: Kind,
     root: PathBuf,
-    /// By the row of the job, one for each round.
+    /// Results by job row, with one entry per round.
     runs: BTreeMap<&'static str, Vec<Run>>,
 }
 
-/// What a job has cost once.
+/// The cost of one run of a job.
 #[derive(Debug, Clone, Copy)]
 pub struct Run {
     /// Seconds, and CPU seconds of the whole machine.
     pub time: Sample,
-    /// The [`COUNTS`] for each unit of the job. Only mounts of the cluster count.
+    /// The [`COUNTS`] per unit of the job. Only available for mounts of the cluster.
     pub counts: Option<[f64; 4]>,
 }
 
@@ -73,14 +73,14 @@ impl Place {
         self.runs.get(row).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Does something with the path of `directory`, under a watchdog.
+    /// Calls `work` with the path of `directory`, under a watchdog.
     pub fn within<T>(&self, directory: &str, work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let path = self.root.join(directory);
         guarded(&self.root, STEP_MAX, || work(&path)).with_context(|| path.display().to_string())
     }
 
-    /// Runs a job in `directory`, and records its costs. It ends with an fsync of the directory, so what was
-    /// put off counts.
+    /// Runs a job in `directory` and records its costs. The job ends with an fsync of the directory, so
+    /// deferred work is included.
     pub fn run(&mut self, job: Job, directory: &str, input: &Input) -> Result<()> {
         let mut shell = Command::new("bash");
         shell.arg("-ec").arg(format!("({}); sync .", job.script)).stdout(Stdio::null());
@@ -111,7 +111,8 @@ impl Place {
     }
 }
 
-/// Gives the mounts of our own cluster a login. Without one, they would not encrypt.
+/// Creates a login for the mounts, if the benchmark started the cluster. Without a login they would not
+/// encrypt.
 pub fn log_in(setup: &Setup, cluster: &Cluster) -> Result<()> {
     if cluster.pid().is_none() {
         return Ok(());
@@ -125,14 +126,14 @@ pub fn log_in(setup: &Setup, cluster: &Cluster) -> Result<()> {
     output(&mut shell).map(drop)
 }
 
-/// Keeps that login apart from those of the user.
+/// Returns environment variables that keep the benchmark's login separate from the user's logins.
 fn home(setup: &Setup) -> [(&'static str, &Path); 2] {
     ["HOME", "XDG_CONFIG_HOME"].map(|name| (name, setup.scratch.path()))
 }
 
-/// The [`COUNTS`] in a page of metrics.
+/// Extracts the [`COUNTS`] from a metrics page.
 fn counts_of(page: &str) -> Result<[f64; 4]> {
-    // A counter that is missing is an error, since 0 would keep every bound.
+    // A missing counter is an error, since 0 would satisfy every bound.
     let counter = |name: &str| sum(page, name).with_context(|| format!("the mount has no counter {name}"));
     let requests = |kind: &str| counter(&format!("eggs_client_requests_total{{kind=\"{kind}\"}}"));
     Ok([

@@ -1,5 +1,5 @@
-//! The row `random_reads`: eight processes read many small files in random order, twice, as the training of a
-//! model does.
+//! The `random_reads` row: eight processes read many small files twice in random order, as model training
+//! does.
 
 use std::fs::File;
 use std::path::Path;
@@ -21,12 +21,12 @@ pub const PROCESSES: u32 = 8;
 const FILE_BYTES: usize = 100 << 10;
 const FILES_PER_DIRECTORY: u64 = 1000;
 const PASSES: [&str; 2] = ["order-1", "order-2"];
-/// A line of an order has the files of one `cat`. So that all processes work until the end, it has at most
-/// this many.
+/// Each line of an order file lists the files for one `cat`. Lines are limited to this many files, so that
+/// all processes stay busy until the end.
 const FILES_PER_LINE_MAX: usize = 250;
 const SCRIPT: &str = r#"for order in "$IN"/order-*; do xargs -a "$order" -P 8 -L 1 cat; done"#;
 
-/// Writes the files once in every place. In each round, the places read them in turn.
+/// Writes the files once to every filesystem, then reads them from each in turn in every round.
 pub fn measure(places: &mut [&mut Place], input: &Input, files: u64, rounds: u32) -> Result<()> {
     let mut random = ChaCha8Rng::seed_from_u64(1);
     for pass in PASSES {
@@ -49,7 +49,7 @@ pub fn measure(places: &mut [&mut Place], input: &Input, files: u64, rounds: u32
             place.run(job, &directory, input)?;
         }
     }
-    // The others go with the scratch directory.
+    // Only peers need cleaning up. The other files are removed with the scratch directory.
     for place in places.iter().filter(|place| matches!(place.kind, Kind::Peer)) {
         place.within(&directory, |path| Ok(std::fs::remove_dir_all(path)?))?;
     }
@@ -60,7 +60,7 @@ fn name(number: u64) -> String {
     format!("{}/{number}", number / FILES_PER_DIRECTORY)
 }
 
-/// All names, shuffled, in lines.
+/// Returns all names, shuffled and split into lines.
 fn order(files: u64, random: &mut ChaCha8Rng) -> String {
     let mut names = (0..files).map(name).collect::<Vec<_>>();
     names.shuffle(random);
@@ -68,7 +68,7 @@ fn order(files: u64, random: &mut ChaCha8Rng) -> String {
     names.chunks(per_line).map(|line| line.join(" ") + "\n").collect()
 }
 
-/// No two files are equal, so no system can store fewer of them.
+/// Writes the files. They all differ, so that no system can deduplicate them.
 fn write(top: &Path, files: u64) -> Result<()> {
     for directory in 0..files.div_ceil(FILES_PER_DIRECTORY) {
         std::fs::create_dir_all(top.join(directory.to_string()))?;

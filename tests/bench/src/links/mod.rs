@@ -1,7 +1,7 @@
-//! Suite `links`: how much of its hosts' links a cluster uses.
+//! Suite `links`: how well a cluster utilises its hosts' network links.
 //!
-//! The links are so slow that they are the limit, and not this machine's cores. The clients' own link has no
-//! limit. Every client is a process that knows nothing of the others, and every byte that is read is checked.
+//! The links are slow enough that they, rather than this machine's cores, are the bottleneck. The clients'
+//! own link is unlimited. Every client is an independent process, and every byte read is verified.
 
 mod systems;
 
@@ -23,13 +23,13 @@ use crate::measure::{machine_cpu_seconds, median};
 use crate::report::Report;
 
 const PART_BYTES: usize = 16 << 20;
-/// Files of [`PART_BYTES`], and the bytes of the one long file, for each host.
+/// Per host, the number of files of [`PART_BYTES`] and (below) the size of the single long file.
 const PARTS: usize = 4;
 const LONG_BYTES: usize = 64 << 20;
-/// RS(4,2).
+/// Storage overhead of RS(4,2).
 const STORED_PER_BYTE: f64 = 1.5;
 const READ_PER_REBUILT_BYTE: f64 = 4.0;
-/// As a multiple of the usual link.
+/// The rate of an effectively unlimited link, as a multiple of the normal rate.
 const UNLIMITED: f64 = 100.0;
 const IDLE: Duration = Duration::from_secs(20);
 
@@ -75,7 +75,7 @@ impl Input {
     }
 }
 
-/// Runs a command that must succeed.
+/// Runs a command that must succeed, and returns the CRC of its stdout.
 fn crc_of_output(command: &mut Command) -> Result<u32> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let mut output = child.stdout.take().context("no output")?;
@@ -88,7 +88,7 @@ fn crc_of_output(command: &mut Command) -> Result<u32> {
     Ok(crc.finalize())
 }
 
-/// Does `count` jobs, `workers` at a time.
+/// Runs `count` jobs, `workers` at a time.
 fn in_parallel(workers: usize, count: usize, job: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicUsize::new(0);
     let work = || {
@@ -129,7 +129,7 @@ struct Lab<'a> {
     part: Input,
 }
 
-/// What some work has cost.
+/// The duration and resource usage of some work.
 struct Cost {
     seconds: f64,
     wire_bytes: f64,
@@ -164,7 +164,7 @@ impl Lab<'_> {
         report.row(name, self.network.hosts() as u32, unit, &[value.into()]);
     }
 
-    /// Measures work that must move `bytes` through so many `links`.
+    /// Measures work that must move `bytes` over the given number of `links`.
     fn row(
         &self,
         report: &mut Report,
@@ -204,7 +204,7 @@ impl Lab<'_> {
         Ok(())
     }
 
-    /// The links have no limit until the replicas are spread.
+    /// Starts the cluster. The links are unlimited until the replicas are spread.
     fn start(&self) -> Result<(Eggs, Vec<Vec<Process>>)> {
         let programs = self.setup.eggsctl.parent().context("eggsctl is in no folder")?;
         self.limit_all(UNLIMITED);
@@ -219,8 +219,8 @@ impl Lab<'_> {
         self.repair_row(report, "repair_slow_host", 1)
     }
 
-    /// Janitors divide spans by a hash. A real disk has a million, so this cluster gets many short ones
-    /// instead of a few long ones.
+    /// Measures repair after losing a host. Janitors divide spans among themselves by hash. A real disk has a
+    /// million spans, so this cluster gets many short spans instead of a few long ones.
     fn repair_row(&self, report: &mut Report, name: &str, slow_hosts: usize) -> Result<()> {
         const DIRECTORIES_PER_HOST: usize = 3;
         const FILES: usize = 32;
@@ -264,7 +264,7 @@ impl Lab<'_> {
         self.wait_until_quiet()?;
         self.idle(report, "minio_")?;
         self.many(report, &minio, "minio_")?;
-        // All of it passes one host, so a longer file would only take longer.
+        // All data passes through one host, so a longer file would only take more time.
         self.one(report, &minio, "minio_", &self.part)?;
         if let Err(error) = self.slow(report, &minio, "minio_") {
             eprintln!("MinIO has failed with a slow host: {error:#}");
@@ -279,7 +279,7 @@ impl Lab<'_> {
         })
     }
 
-    /// Replicas still move to the later hosts for a while.
+    /// Waits until traffic dies down. Replicas keep moving to the later hosts for a while after the start.
     fn wait_until_quiet(&self) -> Result<()> {
         const LOOK: Duration = Duration::from_secs(5);
         const QUIET_BYTES_PER_HOST: f64 = 100e3;
@@ -313,7 +313,7 @@ impl Lab<'_> {
         in_parallel(hosts, PARTS * hosts, |n| self.part.is_printed_by(system.cat(&format!("part{n}"), n)))
     }
 
-    /// The milliseconds that a small read takes, while `goes_on`.
+    /// Returns the median latency of a small read in milliseconds, sampling while `goes_on` returns true.
     fn neighbour(&self, system: &dyn System, goes_on: impl Fn(usize) -> bool) -> Result<f64> {
         let mut times = Vec::new();
         while times.is_empty() || goes_on(times.len()) {

@@ -12,14 +12,15 @@ const DISKS: usize = 3;
 const START_MAX: Duration = Duration::from_secs(600);
 const MINIO_KEY: &str = "benchmark";
 
-/// Commands that must run where the clients are. `turn` spreads them over the hosts, if clients choose one.
+/// Builds client commands, which must run in the clients' namespace. If the client chooses a host, `turn`
+/// spreads the commands over the hosts.
 pub trait System: Sync {
     fn put(&self, file: &Path, name: &str, turn: usize) -> Command;
-    /// Prints the file.
+    /// Returns a command that prints the file.
     fn cat(&self, name: &str, turn: usize) -> Command;
 }
 
-/// A closed cluster, so with TLS.
+/// A closed EggsFS cluster, which therefore uses TLS.
 pub struct Eggs {
     programs: PathBuf,
     folder: PathBuf,
@@ -27,7 +28,7 @@ pub struct Eggs {
 }
 
 impl Eggs {
-    /// Also returns the daemons of each host.
+    /// Starts the cluster, and also returns the daemons of each host.
     pub fn start(network: &Network, programs: &Path, folder: PathBuf) -> Result<(Eggs, Vec<Vec<Process>>)> {
         let registry =
             (0..3).map(|host| format!("{}:5000", network.address(host))).collect::<Vec<_>>().join(",");
@@ -83,7 +84,7 @@ impl Eggs {
         command
     }
 
-    /// The room that the blocks of a host take.
+    /// Returns the disk space used by a host's blocks.
     pub fn stored_bytes(&self, host: usize) -> Result<u64> {
         use std::os::unix::fs::MetadataExt as _;
         let mut bytes = 0;
@@ -118,12 +119,13 @@ pub struct Minio {
 }
 
 impl Minio {
-    /// Also returns its servers. `None`: it is not installed.
+    /// Starts MinIO, and also returns its server processes. Returns `None` if MinIO is not installed.
     pub fn start(network: &Network, folder: &Path) -> Option<(Minio, Vec<Process>)> {
         Command::new("minio").arg("--version").output().ok()?;
         let hosts = network.hosts();
         let addresses = (0..hosts).map(|host| format!("{}:9000", network.address(host))).collect::<Vec<_>>();
-        // Its disks must be a multiple of six. All hosts name the same paths, so each gets its own there.
+        // The total number of disks must be a multiple of six. All hosts use the same paths, so each
+        // bind-mounts its own directory there.
         let disks = if hosts.is_multiple_of(2) { DISKS } else { 2 };
         let pool = format!("http://10.77.0.{{1...{hosts}}}:9000{}/own/disk{{1...{disks}}}", folder.display());
         let spawn = |host: usize| {

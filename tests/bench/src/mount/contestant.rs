@@ -1,4 +1,4 @@
-//! A place that has files, and its turns.
+//! A filesystem under test, and the code that runs its turns.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,40 +11,41 @@ use super::phases::{Operation, Phase, Rival, Turn, directories};
 use crate::measure::machine_cpu_seconds;
 use crate::report::Sample;
 
-/// What an operation may take beyond the time of a run, before the mount it waits for is cut off.
+/// How long an operation may exceed the run time before the mount it is waiting for is aborted.
 const PATIENCE: Duration = Duration::from_secs(300);
 const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
 
-/// Does operations for several threads at a time.
+/// Executes operations, possibly for several threads concurrently.
 pub trait Files: Sync {
     fn operate(&self, operation: &Operation) -> Result<()>;
 
-    /// Ends a phase in a directory. What was put off until now counts as part of the phase.
+    /// Ends a phase in a directory. Work deferred until now counts as part of the phase.
     fn sync(&self, _directory: &str) -> Result<()> {
         Ok(())
     }
 }
 
-/// Somewhere that files can be, and how fast it has been.
+/// A filesystem under test, and its results so far.
 pub struct Contestant {
-    /// What the names of its rows end with. Those of the mount have nothing there.
+    /// Suffix of this filesystem's row names. Empty for the main mount.
     pub suffix: String,
-    /// The directory of this host or, for the client library, of the cluster that everything is below.
+    /// The directory that contains all test files. This is a local path or, for the client library, a path in
+    /// the cluster.
     pub root: String,
     files: Box<dyn Files>,
-    /// What it is to the mount, if the mount is compared with it.
+    /// This filesystem's role as a baseline, if the mount is compared with it.
     pub rival: Option<Rival>,
-    /// A mount that begins again before cold phases, because its process remembers files.
+    /// The mount, if any. It is remounted before cold phases, because its process caches files.
     pub mounted: Option<Mounted>,
     samples: BTreeMap<(&'static str, u32), Vec<Sample>>,
 }
 
-/// What the threads did in a phase.
+/// The work done by the threads in one phase.
 struct Work {
-    /// Operations of each thread.
+    /// Number of operations completed by each thread.
     done: Vec<u32>,
     seconds: f64,
-    /// Of the whole machine, in seconds: programs that others have started do their part of the work.
+    /// CPU seconds of the whole machine, because processes started by others do part of the work.
     cpu: f64,
 }
 
@@ -55,7 +56,7 @@ impl Contestant {
         Contestant { suffix, root, files, rival: None, mounted: None, samples: BTreeMap::new() }
     }
 
-    /// The figures of a phase, one for each round.
+    /// Returns the samples of a phase, one per round.
     pub fn samples(&self, row: &'static str, threads: u32) -> &[Sample] {
         self.samples.get(&(row, threads)).map(Vec::as_slice).unwrap_or_default()
     }
@@ -64,7 +65,7 @@ impl Contestant {
         self.rival != Some(Rival::Library)
     }
 
-    /// Does all phases of a turn in the new directory `name`. None of them takes much longer than `time`.
+    /// Runs all phases of a turn in the new directory `name`. No phase takes much longer than `time`.
     pub fn take(&mut self, turn: &Turn, name: &str, time: Duration) -> Result<()> {
         let at = format!("{}/{name}", self.root);
         self.guarded(time, || {
@@ -94,8 +95,8 @@ impl Contestant {
         Ok(())
     }
 
-    /// Makes the next phase cold: the mount begins again, and the kernel drops its caches, also those of
-    /// servers.
+    /// Makes the next phase cold by remounting and dropping the kernel's caches, including the servers' page
+    /// cache.
     fn forget(&mut self) -> Result<()> {
         if let Some(mounted) = &mut self.mounted {
             mounted.again()?;
@@ -108,15 +109,15 @@ impl Contestant {
     }
 }
 
-/// Makes the kernel forget what is in files, and which there are.
+/// Drops the kernel's cached file contents and directory entries.
 pub fn drop_caches() -> Result<()> {
-    // What is not on the disk yet cannot be dropped.
+    // Dirty pages cannot be dropped, so write them out first.
     rustix::fs::sync();
     std::fs::write(DROP_CACHES, "3").with_context(|| format!("{DROP_CACHES}: only root can read cold files"))
 }
 
-/// Lets threads do the operation of a phase, each as often as its limit says, and at least once. None begins
-/// another one after `time`.
+/// Runs a phase's operation on several threads. Each thread runs it up to its limit, and at least once. No
+/// thread starts another operation after `time`.
 fn run(files: &dyn Files, phase: &Phase, at: &str, limits: &[u32], time: Duration) -> Result<Work> {
     let cpu = machine_cpu_seconds()?;
     let began = Instant::now();
@@ -131,7 +132,7 @@ fn run(files: &dyn Files, phase: &Phase, at: &str, limits: &[u32], time: Duratio
     };
     let done: Result<Vec<u32>> = std::thread::scope(|scope| {
         let threads = (0..).zip(limits).map(|(thread, &limit)| scope.spawn(move || one(thread, limit)));
-        // All begin before the first is waited for.
+        // Spawn all threads before joining the first.
         let threads: Vec<_> = threads.collect();
         let done = threads.into_iter().map(|thread| {
             let joined = thread.join();

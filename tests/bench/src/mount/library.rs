@@ -1,6 +1,6 @@
-//! The operations by the client library, without a kernel in between.
+//! Runs the operations through the client library, without the kernel in between.
 //!
-//! One client does them for all threads, and has found its directories before, as it is in a mount.
+//! As in a mount, one client serves all threads and has already looked up its directories.
 
 use std::collections::HashMap;
 
@@ -18,10 +18,10 @@ use crate::data::large;
 /// A directory of the cluster.
 pub struct Library {
     client: Client,
-    /// It does the work, and the threads of a phase wait for it.
+    /// The runtime that does the work while the threads of a phase block on it.
     runtime: Handle,
     random: Bytes,
-    /// By their paths.
+    /// Cached directory handles, by path.
     directories: Mutex<HashMap<String, Directory>>,
 }
 
@@ -30,7 +30,7 @@ impl Library {
         Library { client, runtime, random, directories: Mutex::default() }
     }
 
-    /// The directory that a path is in, and its name there.
+    /// Splits a path into its parent directory and its name.
     async fn place<'a>(&self, path: &'a str) -> Result<(Directory, &'a str)> {
         let (parent, name) = path.rsplit_once('/').context("no name")?;
         let known = self.directories.lock().get(parent).cloned();

@@ -1,11 +1,13 @@
-//! Suite `mount`: what programs get from a mounted cluster, beside what they could get.
+//! Suite `mount`: the performance that programs get from a mounted cluster, compared with the alternatives.
 //!
-//! Every place does the same [`phases`]: the mount, one with `--durable fsync`, a directory of the disk, the
-//! client library, and whatever else is mounted on this host and named with `--beside`. The places take turns
-//! within each round, and ratios are those of one round: what else the machine does meets all of them. Each
-//! round begins with another place, because what one leaves to be done in the background slows down the next.
+//! The same [`phases`] run on every filesystem: the mount, a mount with `--durable fsync`, a directory on the
+//! disk, the client library, and any other local mounts named with `--beside`. The filesystems take turns
+//! within each round and ratios are computed per round, so other activity on the machine affects all of them
+//! alike. Each round starts with a different filesystem, because background work left by one slows down the
+//! next.
 //!
-//! `posix` and `library` do the operations, `contestant` takes the turns, `mounted` has the mounts.
+//! `posix` and `library` execute the operations, `contestant` runs the turns, and `mounted` manages the
+//! mounts.
 
 mod contestant;
 mod library;
@@ -31,7 +33,7 @@ use mounted::{Mounted, device};
 use phases::{Phase, Rival, TURNS};
 use posix::{Contents, Posix};
 
-/// Rows that end with these words mean something else.
+/// Row suffixes that are already in use, and so cannot name a filesystem.
 const TAKEN: [&str; 6] = ["ext4", "fsync", "library", "shared", "across", "ratio"];
 
 /// Another filesystem that is mounted on this host.
@@ -42,7 +44,7 @@ pub struct Beside {
 }
 
 impl Beside {
-    /// From `NAME=DIR`.
+    /// Parses `NAME=DIR`.
     pub fn parse(text: &str) -> Result<Beside, String> {
         let (name, directory) = text.split_once('=').ok_or("say NAME=DIR")?;
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
@@ -54,12 +56,13 @@ impl Beside {
         Ok(Beside { name: name.to_owned(), directory: directory.into() })
     }
 
-    /// What the names of its rows end with.
+    /// Returns the suffix of this filesystem's row names.
     pub fn suffix(&self) -> String {
         format!("_{}", self.name)
     }
 
-    /// Refuses a directory in which nothing is mounted: its figures would be those of the disk.
+    /// Returns the directory, or an error if nothing is mounted there, because that would only measure the
+    /// disk.
     pub fn mounted_directory(&self, scratch: &Path) -> Result<&Path> {
         let own = device(&self.directory)?;
         let is_mounted = own != device(scratch)? && own != device(Path::new("/"))?;
@@ -75,7 +78,7 @@ impl Beside {
 }
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
-    // First, because only root can do it, and otherwise it would fail after minutes.
+    // Do this first: it needs root, and would otherwise only fail after minutes.
     drop_caches()?;
     let scratch = setup.scratch.path();
     let contents = Contents::prepare(data::random_bytes(), scratch)?;
@@ -113,7 +116,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// A directory of this host.
+/// Creates a contestant for a local directory.
 fn local(suffix: &str, directory: &Path, contents: &Contents) -> Result<Contestant> {
     let files = Posix { contents: contents.clone() };
     Ok(Contestant::new(suffix, text(directory)?, files))
@@ -123,12 +126,12 @@ fn text(path: &Path) -> Result<String> {
     Ok(path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_owned())
 }
 
-/// Mounts one directory of the cluster. The others may be somebody's.
+/// Mounts a single directory of the cluster, since other directories may belong to other users.
 fn mount_cluster(setup: &Setup, cluster: &Cluster, what: (&str, &str), mountpoint: &Path) -> Result<Mounted> {
     Mounted::start(mount_command(setup, cluster, what, mountpoint)?, mountpoint, Readiness::Printed)
 }
 
-/// What mounts a directory of the cluster with a value of `--durable`.
+/// Returns the command that mounts a directory of the cluster with the given `--durable` value.
 pub fn mount_command(
     setup: &Setup,
     cluster: &Cluster,
@@ -164,7 +167,8 @@ fn take_turns(setup: &Setup, places: &mut [Contestant]) -> Result<()> {
     Ok(())
 }
 
-/// The figures of a phase in all places, and how the mount compares. The mount is the first place.
+/// Reports a phase's results on all filesystems, and the mount's ratio to its baseline. The mount is the
+/// first entry of `places`.
 fn rows(report: &mut Report, places: &[Contestant], phase: &Phase, threads: u32) {
     for place in places {
         let samples = place.samples(phase.row, threads);
@@ -178,7 +182,7 @@ fn rows(report: &mut Report, places: &[Contestant], phase: &Phase, threads: u32)
         let rounds = mount.iter().zip(rival.samples(phase.row, threads));
         rounds.map(|(mount, rival)| mount.value / rival.value).collect::<Vec<f64>>()
     });
-    // Of several rivals, the one that is hardest to beat.
+    // If there are several baselines, use the fastest.
     if let Some(ratios) = ratios.min_by(|one, other| median(one).total_cmp(&median(other))) {
         let samples: Vec<Sample> = ratios.into_iter().map(Sample::from).collect();
         report.row(format!("{}_ratio", phase.row), threads, phase.rival.unit(), &samples);

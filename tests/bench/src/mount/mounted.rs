@@ -1,8 +1,8 @@
-//! Mounts that are measured, and what keeps them from hanging.
+//! The mounts under test, and protection against hanging on them.
 //!
-//! A program that touches a mount waits for the process that has it, in a way that no signal ends, and `ps`
-//! may wait for that program. So a mount is always in a process of its own, and whatever is done in one is
-//! [`guarded`]: after a while the kernel cuts the mount off, and everything that waits for it gets an error.
+//! A program that accesses a mount waits uninterruptibly for the process that serves it, and `ps` may in turn
+//! wait for that program. A mount therefore always runs in its own process, and all work in it is
+//! [`guarded`]: after a timeout the kernel aborts the mount, and everything waiting for it gets an error.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,13 +12,13 @@ use anyhow::{Context, Result};
 use eggs_tests::{MountedDirectory, Readiness, Watchdog};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 
-/// A mount of a cluster still stores what programs have written.
+/// Timeout for unmounting. A mount of a cluster first has to store what programs have written.
 const END_TIMEOUT: Duration = Duration::from_secs(120);
-/// What `eggsctl mount` sets for its own mounts: the longest piece that the kernel asks for when a file is
-/// read in order.
+/// The read-ahead that `eggsctl mount` sets for its own mounts: the largest request the kernel makes during
+/// sequential reads.
 const READ_AHEAD_KIB: &str = "1024";
 
-/// A program that has a mount.
+/// A program that serves a mount.
 #[derive(Debug)]
 pub struct Mounted {
     command: Command,
@@ -28,7 +28,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// Runs a program that mounts something at `mountpoint`, which is made here.
+    /// Creates `mountpoint` and runs a program that mounts something there.
     pub fn start(command: Command, mountpoint: &Path, readiness: Readiness) -> Result<Mounted> {
         std::fs::create_dir(mountpoint).with_context(|| mountpoint.display().to_string())?;
         let mut mounted =
@@ -47,12 +47,12 @@ impl Mounted {
         );
         self.running = Some(running);
         let (_, minor) = device(&self.mountpoint)?;
-        // A sandbox may refuse it.
+        // Ignore errors, because a sandbox may forbid this.
         std::fs::write(format!("/sys/class/bdi/0:{minor}/read_ahead_kb"), READ_AHEAD_KIB).ok();
         Ok(())
     }
 
-    /// Ends the mount and begins it again, so that its process remembers nothing.
+    /// Remounts, so that the mount's process starts with empty caches.
     pub fn again(&mut self) -> Result<()> {
         self.unmount();
         self.begin()
@@ -70,14 +70,14 @@ impl Mounted {
     }
 }
 
-/// Does something in a directory. If it takes longer than `limit`, and the directory is in a mount, the mount
-/// is cut off.
+/// Runs `work`. If it takes longer than `limit` and `directory` is in a mount, the mount is aborted.
 pub fn guarded<T>(directory: &Path, limit: Duration, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let _watchdog = Watchdog::over_device(device(directory)?, limit);
     work()
 }
 
-/// The numbers of the device that a directory is on. The process of a mount is not asked for them.
+/// Returns the major and minor numbers of a directory's device, without sending a request to the mount's
+/// process.
 pub fn device(directory: &Path) -> Result<(u32, u32)> {
     let found = rustix::fs::statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
     let found = found.with_context(|| directory.display().to_string())?;

@@ -1,8 +1,8 @@
-//! What is measured: operations on files, and the order in which every place does them.
+//! The measured file operations, and the order in which they run on every filesystem.
 
-/// Threads of the rows that have many.
+/// Number of threads in the multi-threaded rows.
 const MANY: u32 = 16;
-/// Operations of a phase, of all its threads together.
+/// Total number of operations in a phase, over all its threads.
 const OPERATIONS: u32 = 2000;
 
 pub const SMALL_BYTES: usize = 1 << 10;
@@ -13,36 +13,36 @@ pub const TREE: &str = "tree";
 pub const TREE_DIRECTORIES: u32 = 50;
 pub const TREE_FILES: u32 = 5000;
 
-/// Something that every place can do, each in its own way. Paths are absolute.
+/// An operation that each filesystem under test implements in its own way. Paths are absolute.
 #[derive(Debug)]
 pub enum Operation {
     /// Makes an empty file.
     Create(String),
     Mkdir(String),
     Stat(String),
-    /// From the first name to the second.
+    /// Renames the first path to the second.
     Rename(String, String),
     Unlink(String),
     /// Writes a new file of [`SMALL_BYTES`].
     WriteSmall(String),
-    /// Opens such a file and reads it.
+    /// Opens and reads a small file.
     ReadSmall(String),
     /// Writes a new file of [`GIB`], and waits until it is durable.
     WriteLarge(String),
     ReadLarge(String),
     /// `tar x` of [`TREE`] into this directory.
     Unpack(String),
-    /// `find` of this directory, which is such a tree.
+    /// `find` in this directory, which contains an unpacked tree.
     Find(String),
 }
 
-/// What the figures of a phase count.
+/// The unit of a phase's results.
 #[derive(Debug, Clone, Copy)]
 pub struct Unit {
     pub name: &'static str,
-    /// How many of them an operation is.
+    /// Number of units per operation.
     pub in_operation: f64,
-    /// The same for CPU, which is counted for each operation, file or GiB.
+    /// Number of CPU units per operation. CPU time is reported per operation, file or GiB.
     pub cpu_in_operation: f64,
 }
 
@@ -51,7 +51,7 @@ const FILE: Unit =
     Unit { name: "files/s", in_operation: TREE_FILES as f64, cpu_in_operation: TREE_FILES as f64 };
 const MEGABYTE: Unit = Unit { name: "MB/s", in_operation: GIB as f64 / 1e6, cpu_in_operation: 1.0 };
 
-/// What the mount is compared with in the `_ratio` row of a phase.
+/// The baseline that the mount is compared with in a phase's `_ratio` row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rival {
     /// The client library, which the mount uses itself.
@@ -70,27 +70,27 @@ impl Rival {
     }
 }
 
-/// One operation, done again and again by some threads.
+/// One operation that a number of threads repeat.
 #[derive(Debug, Clone, Copy)]
 pub struct Phase {
-    /// What the names of its rows begin with.
+    /// Prefix of the phase's row names.
     pub row: &'static str,
     pub unit: Unit,
-    /// Of each thread. It stops earlier when the time of a run is over.
+    /// Operations per thread. A thread stops early when the run time is over.
     pub operations: u32,
-    /// The phase whose files this one works on. Each thread gets as many as it has finished there.
+    /// The phase whose files this one works on. Each thread gets as many files as it completed in that phase.
     pub after: Option<&'static str>,
-    /// Whether nobody may remember the files from before.
+    /// Whether all caches must be dropped before the phase.
     pub is_cold: bool,
     /// Whether the client library can do it, too.
     pub is_in_library: bool,
     pub rival: Rival,
-    /// The operation of a thread, by the directory of the turn, the number of the thread, and its own number
-    /// there.
+    /// Builds an operation from the turn's directory, the thread number, and the operation's index within the
+    /// thread.
     pub operation: fn(&str, u32, u32) -> Operation,
 }
 
-/// Phases that follow each other in one turn of a place.
+/// The phases that run in sequence during one filesystem's turn.
 #[derive(Debug, Clone, Copy)]
 pub struct Turn {
     pub name: &'static str,
@@ -104,7 +104,7 @@ pub const TURNS: [Turn; 3] = [
     Turn { name: "contents", threads: 1, phases: &CONTENTS },
 ];
 
-/// Directories that a turn needs below its own.
+/// Returns the directories that a turn needs, starting with its own.
 pub fn directories(at: &str, threads: u32) -> Vec<String> {
     let of_threads =
         (0..threads).flat_map(|thread| [format!("{at}/own-{thread}"), format!("{at}/other-{thread}")]);
@@ -114,8 +114,8 @@ pub fn directories(at: &str, threads: u32) -> Vec<String> {
 const NAMES: [Phase; 9] = names(OPERATIONS);
 const NAMES_OF_MANY: [Phase; 9] = names(OPERATIONS / MANY);
 
-/// Names and small files. In phases called `_shared` all threads work in one directory, and so they do in
-/// those that need its files.
+/// Returns the phases for metadata operations and small files. In `_shared` phases, and in phases that use
+/// their files, all threads work in one directory.
 const fn names(operations: u32) -> [Phase; 9] {
     use Operation::{Create, Mkdir, ReadSmall, Rename, Stat, Unlink, WriteSmall};
 
@@ -189,7 +189,7 @@ const fn names(operations: u32) -> [Phase; 9] {
     ]
 }
 
-/// Each is one operation of one thread.
+/// The phases for file contents. Each is a single operation on one thread.
 const CONTENTS: [Phase; 5] = {
     let untar = Phase {
         row: "untar_5000",
@@ -220,7 +220,7 @@ const CONTENTS: [Phase; 5] = {
         },
         write,
         Phase { row: "read_1gib", is_cold: true, operation: read, ..write },
-        // The kernel has the pages.
+        // Reads from the kernel's page cache.
         Phase { row: "reread_1gib", is_in_library: false, rival: Rival::Beside, operation: read, ..write },
     ]
 };

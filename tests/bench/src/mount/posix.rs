@@ -1,5 +1,5 @@
-//! The operations on a directory of this host, whatever is mounted there, by the calls that every program
-//! makes.
+//! Runs the operations in a local directory, on whichever filesystem is mounted there, using ordinary system
+//! calls.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -13,17 +13,17 @@ use super::contestant::Files;
 use super::phases::{GIB, Operation, SMALL_BYTES, TREE, TREE_DIRECTORIES, TREE_FILES};
 use crate::data::raw::chunks;
 
-/// What programs read at a time.
+/// Size of each read.
 const READ_BYTES: usize = 1 << 20;
 
-/// What files are written with.
+/// The data that is written to files.
 #[derive(Debug, Clone)]
 pub struct Contents {
-    /// Goes round in large files. Small ones have its beginning.
+    /// Random bytes. Large files cycle through them, and small files contain a prefix.
     pub random: Bytes,
-    /// Of a whole large file.
+    /// CRC of a whole large file.
     large_crc: u32,
-    /// The tree for `tar`.
+    /// The archive that `tar` unpacks.
     archive: PathBuf,
 }
 
@@ -89,7 +89,7 @@ impl Files for Posix {
             Operation::Find(path) => {
                 let found = said(Command::new("find").arg(path))?;
                 let lines = found.iter().filter(|&&byte| byte == b'\n').count();
-                // The first is the tree itself.
+                // The first line is the root of the tree.
                 ensure!(lines == (1 + TREE_DIRECTORIES + TREE_FILES) as usize, "{lines} names were found");
             }
         }
@@ -121,7 +121,7 @@ fn new_file(path: &str) -> std::io::Result<File> {
     File::options().write(true).create_new(true).open(path)
 }
 
-/// What a program prints. It must succeed.
+/// Runs a program that must succeed, and returns its stdout.
 fn said(command: &mut Command) -> Result<Vec<u8>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot run {program}"))?;

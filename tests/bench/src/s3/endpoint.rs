@@ -1,5 +1,5 @@
-//! The clients of one server. s5cmd does most; it can neither read ranges nor send single requests of an
-//! upload.
+//! The clients for one server. s5cmd does most of the work, but it can neither read ranges nor send the
+//! individual requests of an upload.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -20,9 +20,9 @@ use crate::tiers::at_once;
 pub const BUCKET: &str = "bench";
 pub const OTHER_BUCKET: &str = "copies";
 pub const REGION: &str = "us-east-1";
-/// Objects, or parts of one, that are sent at a time.
+/// Number of objects, or parts of an object, that are sent concurrently.
 pub const CLIENTS: u32 = 16;
-/// The parts of a large object, in MiB.
+/// Part size for large objects, in MiB.
 const PART_SIZE: &str = "--part-size=16";
 const RANGE_BYTES: usize = 64 << 10;
 const ANSWER_MAX: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ pub struct Endpoint {
     pub address: SocketAddr,
     pub key_id: String,
     pub secret: String,
-    /// Those of the server.
+    /// Process ids of the server.
     pub processes: Vec<u32>,
 }
 
@@ -141,7 +141,8 @@ impl Endpoint {
     }
 }
 
-/// A program that gets no settings, keys or proxies of the user, and looks for none in a cloud.
+/// Returns a command that inherits none of the user's settings, keys or proxies, and does not look for any in
+/// a cloud metadata service.
 pub fn program(name: &str) -> Command {
     let mut command = Command::new(name);
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).stdin(Stdio::null());
@@ -150,7 +151,7 @@ pub fn program(name: &str) -> Command {
     command
 }
 
-/// What a program prints, if it succeeds.
+/// Runs a program that must succeed, and returns its stdout.
 pub fn output(command: &mut Command) -> Result<String> {
     let name = command.get_program().display().to_string();
     let ended = command.output().with_context(|| format!("cannot run {name}"))?;

@@ -1,10 +1,11 @@
-//! Suite `s3`: the gateway beside MinIO, Garage, SeaweedFS and JuiceFS, loaded by s5cmd.
+//! Suite `s3`: compares the gateway with MinIO, Garage, SeaweedFS and JuiceFS, using s5cmd as the client.
 //!
-//! All servers run throughout, and take turns at each row. Each round begins with another one, and has new
-//! bytes, because Garage stores equal blocks once. Only the CPU of the servers counts: the client is the same
-//! for all.
+//! All servers run throughout, and take turns at each row. Each round starts with a different server and uses
+//! new data, because Garage deduplicates blocks. Only the servers' CPU time is counted, since the client is
+//! the same for all.
 //!
-//! `servers` starts them, and `endpoint` runs the client. Each function of [`Turn`] measures a group of rows.
+//! `servers` starts the servers, and `endpoint` runs the client. Each function of [`Turn`] measures a group
+//! of rows.
 
 mod endpoint;
 mod servers;
@@ -27,11 +28,12 @@ use endpoint::{BUCKET, CLIENTS, Endpoint, OTHER_BUCKET, output};
 use servers::{Servers, System};
 
 const MIB: u64 = 1 << 20;
-/// The least that S3 allows.
+/// The smallest part size that S3 allows.
 const PART_BYTES: u64 = 5 * MIB;
 const KEYS_IN_DIRECTORY: u64 = 100;
 
-/// The rows that a group measures, and the systems that do it besides [`System::USUAL`].
+/// A group of rows, the systems that run it in addition to [`System::USUAL`], and the function that measures
+/// it.
 type Group = (&'static [&'static str], &'static [System], fn(&mut Turn<'_>) -> Result<()>);
 
 const GROUPS: [Group; 5] = [
@@ -52,7 +54,7 @@ struct Figure {
     sample: Sample,
 }
 
-/// One system at one group of rows.
+/// One system's turn at one group of rows.
 struct Turn<'a> {
     setup: &'a Setup,
     round: u32,
@@ -88,7 +90,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The figures of one round, and how they compare. More is better in all rows that have a ratio.
+/// Reports the results of one round and their ratios. Higher is better in all rows that have a ratio.
 fn rows(report: &mut Report, figures: &[Figure]) {
     for Figure { row, clients, unit, .. } in figures.iter().filter(|figure| figure.system == System::Eggs) {
         let all = || figures.iter().filter(|figure| figure.row == *row);
@@ -131,7 +133,7 @@ impl Turn<'_> {
         unit: &'static str,
         work: impl FnOnce() -> Result<u64>,
     ) -> Result<()> {
-        // What the last system has not synced must not slow this one down.
+        // Flush the previous system's unsynced writes, so that they do not slow this one down.
         rustix::fs::sync();
         let cpu =
             || self.endpoint.processes.iter().map(|pid| cpu_seconds(&pid.to_string())).sum::<Result<f64>>();
@@ -166,7 +168,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// The directory of this round's files of one kind. The first system that asks makes them.
+    /// Returns the directory with this round's source files of one kind, creating them on first use.
     fn source(&self, kind: &str) -> Result<PathBuf> {
         let directory = self.setup.scratch.path().join("sources").join(kind);
         let sizes = self.sizes();
@@ -184,12 +186,12 @@ impl Turn<'_> {
         Ok(directory)
     }
 
-    /// Where this round has the objects of one kind.
+    /// Returns the key prefix for this round's objects of one kind.
     fn prefix(&self, kind: &str) -> String {
         format!("{BUCKET}/{}/{kind}-{}", self.system.name(), self.round)
     }
 
-    /// Copies the files of one kind in and out, and compares them.
+    /// Uploads and downloads the files of one kind, and compares the result with the source.
     fn put_and_get(&mut self, kind: &str, [put, get]: [&str; 2]) -> Result<()> {
         let source = self.source(kind)?;
         let prefix = self.prefix(kind);

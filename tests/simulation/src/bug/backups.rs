@@ -1,4 +1,4 @@
-//! The bugs of a shard that spoil backups.
+//! Shard bugs that corrupt backups.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::write_op::Op;
@@ -20,7 +20,8 @@ pub(super) fn spoil<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) ->
     }
 }
 
-/// Whether the leader stamps this write with its wall clock, and not with the clock that requests have moved.
+/// Returns whether the leader stamps this write with its wall clock instead of the clock that requests have
+/// advanced.
 pub(crate) fn lacks_clock(bug: Option<Bug>, header: &pb::RequestHeader, write: &pb::Write) -> bool {
     let is_of_writer =
         |op: &pb::WriteOp| matches!(op.op, Some(Op::StartEden(_) | Op::ExtendEden(_) | Op::LinkEden(_)));

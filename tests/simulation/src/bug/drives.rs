@@ -1,4 +1,4 @@
-//! The bugs of a shard that refits spans.
+//! Shard bugs in refitting spans.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb;

@@ -1,4 +1,4 @@
-//! Bugs of shards about holds and queues.
+//! Shard bugs in write delegations and their queues.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::write_op::Op;
@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{Bug, edit};
 
-/// The command as the bug applies it.
+/// Returns the command as a shard with the bug would apply it.
 pub(super) fn misread<T: Table + ?Sized>(
     tx: &Tx<'_, T>,
     command: &[u8],
@@ -34,7 +34,7 @@ pub(super) fn misread<T: Table + ?Sized>(
     Ok(command.encode_to_vec())
 }
 
-/// [`Bug::HoldNotKept`], after an operation.
+/// Applies [`Bug::HoldNotKept`] after an operation.
 pub(super) fn spoil<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Result<(), TableError> {
     if bug != Bug::HoldNotKept {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Bugs of shards about leases and keys.
+//! Shard bugs in leases and keys.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::write_op::Op;
@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{Bug, edit};
 
-/// The command without the condition that the bug ignores.
+/// Returns the command without the condition that the bug ignores.
 pub(super) fn unchecked(command: &[u8], bug: Bug) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()?.op.as_mut()) {
@@ -24,7 +24,7 @@ pub(super) fn unchecked(command: &[u8], bug: Bug) -> Vec<u8> {
     command.encode_to_vec()
 }
 
-/// [`Bug::KeyNumberRestarts`], after an operation at `at`.
+/// Applies [`Bug::KeyNumberRestarts`] after an operation at the instant `at`.
 pub(super) fn spoil<T: Table + ?Sized>(
     bug: Bug,
     tx: &mut Tx<'_, T>,

@@ -1,4 +1,4 @@
-//! The bugs of a shard with pieces and loans.
+//! Shard bugs in pieces and loans (references to another file's bytes).
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::{InodeId, pb};
@@ -7,7 +7,8 @@ use prost::Message;
 
 use super::{row, rows};
 
-/// [`super::Bug::SwapBringsPieces`]: a restriped file borrows its contents from a copy that has borrowed them from it.
+/// Implements [`super::Bug::SwapBringsPieces`]: a restriped file borrows its contents from a copy that itself
+/// borrows them from that file.
 pub(super) fn borrow_back<T: Table + ?Sized>(tx: &mut Tx<'_, T>, file: InodeId) -> Result<(), TableError> {
     let found = row::<pb::FileRow, _>(tx, &file_key(file))?;
     let Some(mut plain) = found.filter(|row| row.composition.is_none()) else { return Ok(()) };
@@ -35,7 +36,7 @@ pub(super) fn borrow_back<T: Table + ?Sized>(tx: &mut Tx<'_, T>, file: InodeId) 
     Ok(())
 }
 
-/// [`super::Bug::ReturnEarly`]: the loans of purged files that others still borrow from.
+/// Returns the loans of purged files that other files still borrow from, for [`super::Bug::ReturnEarly`].
 pub(crate) fn of_nameless(view: &dyn Table) -> Vec<pb::GarbageLoan> {
     let mut loans = Vec::new();
     for (key, value) in view.page(&[FILE], &[FILE + 1], super::ROWS_MAX).unwrap_or_default() {

@@ -1,7 +1,7 @@
-//! Bugs in what a shard does alone with its directories.
+//! Bugs in shard-local directory operations.
 //!
-//! Rows that should stop an operation are hidden while it is applied, and put back afterwards. So are the
-//! deaths that an undelete or a purge should have changed.
+//! Rows that should block an operation are hidden while it is applied, and restored afterwards. Dead entries
+//! that an undelete or a purge should have changed are restored in the same way.
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError, Tx};
@@ -12,11 +12,12 @@ use prost::Message;
 
 use super::{Bug, edit, ops_of, row, rows};
 
-/// A change that is to be taken back.
+/// A temporary change that is reverted after the operation.
 pub(super) enum Hidden {
     /// The transaction that had locked a directory or a name.
     Lock(Vec<u8>, u64),
-    /// The owner of a directory. It is put back if it still has the one that it was given.
+    /// The owner of a directory. The original owner is restored if the directory still has the substitute
+    /// owner.
     Owner(Vec<u8>, u64, u64),
     Row(Vec<u8>, Bytes),
 }
@@ -86,7 +87,7 @@ fn directories(op: &Op) -> Vec<u64> {
     }
 }
 
-/// Puts back what was hidden, if it is still there.
+/// Restores the hidden rows, and the hidden fields of rows that still exist.
 pub(super) fn show<T: Table + ?Sized>(tx: &mut Tx<'_, T>, hidden: Vec<Hidden>) -> Result<(), TableError> {
     for hidden in hidden {
         match hidden {
@@ -107,7 +108,7 @@ pub(super) fn show<T: Table + ?Sized>(tx: &mut Tx<'_, T>, hidden: Vec<Hidden>) -
     Ok(())
 }
 
-/// Changes the deaths that an operation has brought about at its instant.
+/// Changes the dead entries that an operation created at its instant.
 pub(super) fn spoil<T: Table + ?Sized>(
     bug: Bug,
     tx: &mut Tx<'_, T>,
@@ -129,7 +130,7 @@ pub(super) fn spoil<T: Table + ?Sized>(
     }
 }
 
-/// [`Bug::LockedIsNotEmpty`]
+/// Rewrites a reply to implement [`Bug::LockedIsNotEmpty`].
 pub(super) fn retell<T: Table + ?Sized>(
     tx: &Tx<'_, T>,
     command: &[u8],

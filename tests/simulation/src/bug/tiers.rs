@@ -1,4 +1,4 @@
-//! The bugs of a shard with spans in a bucket.
+//! Shard bugs that affect spans in a bucket.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::swap_span::Change;

@@ -1,4 +1,4 @@
-//! Bugs that end the versions of keys.
+//! Bugs that wrongly remove versions of keys.
 
 use eggs_client_core::retention::{Noncurrent, Rule};
 use eggs_machine::{Table, TableError, Tx};
@@ -15,7 +15,7 @@ pub(crate) fn spoil_rule(bug: Option<Bug>, rule: &mut Rule) {
     }
 }
 
-/// [`Bug::DropIgnoresLock`]
+/// Removes the locks from the dropped version, to implement [`Bug::DropIgnoresLock`].
 pub(super) fn unlock<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::DropVersion) -> Result<(), TableError> {
     let Some(entry) = &op.dropped else { return Ok(()) };
     let directory = InodeId(op.directory);

@@ -1,4 +1,4 @@
-//! The passes of removed users have ended (RG-25).
+//! Checks that the passes of removed users are no longer valid (RG-25).
 
 use crate::world::World;
 

@@ -1,9 +1,9 @@
-//! What must hold of backups at every moment (BK-1 to BK-3; BK-6 is in [`offsite`]).
+//! Checks the backup invariants that must hold at all times (BK-1 to BK-3; BK-6 is in [`offsite`]).
 //!
-//! Each manifest that becomes the newest of its place is restored at once ([`replaying`]). The result is held
-//! against what the groups had applied, and must be a whole filesystem once its transactions are over
-//! ([`causes`]). Its blocks are held against all garbage that janitors list for that place, before and
-//! afterwards: a certificate to erase never ends.
+//! Each manifest that becomes the newest one at its destination is restored immediately ([`replaying`]). The
+//! result is compared with what the groups had applied, and must be a consistent filesystem once its
+//! transactions have finished ([`causes`]). Its blocks are compared with all garbage that janitors list for
+//! that destination, both earlier and later, because an erase certificate never expires.
 
 mod causes;
 pub(crate) mod offsite;
@@ -28,53 +28,55 @@ use crate::world::World;
 /// A block service and a block.
 pub(crate) type BlockOnDisk = (u64, u64);
 
-/// What janitors have done, and what the places have.
+/// A record of the janitors' backup activity and of the contents of the backup destinations.
 #[derive(Default)]
 pub(crate) struct Ledger {
     pub folders: SharedFolders,
-    /// The janitors begin no round.
+    /// Whether the janitors are prevented from starting backup rounds.
     pub are_put_off: bool,
-    /// The rounds that have succeeded since the checker has looked.
+    /// The rounds that have succeeded since the checker last ran.
     pub ended: Vec<EndedRound>,
-    /// The blocks that were on the disks at a restore, and that its backup does not know.
+    /// The blocks that were on the disks at a restore but are unknown to the restored backup.
     pub unnamed: BTreeSet<BlockOnDisk>,
-    /// Cuts and failed rounds, by kind.
+    /// Counts of cuts and failed rounds, by kind.
     pub figures: BTreeMap<&'static str, u64>,
-    /// When the last round of each place began, for the relieved janitor and for the other one.
+    /// The start time of the last round for each destination, kept separately for the relieved janitor and
+    /// the other janitor.
     rounds: BTreeMap<(BlockServiceId, bool), u64>,
-    /// When the round of each manifest began.
+    /// The start time of the round that wrote each manifest.
     began: BTreeMap<Bytes, u64>,
-    /// The files of runs that janitors have sent to each place, …
+    /// The run files that janitors have sent to each destination.
     sent: BTreeSet<(BlockServiceId, String)>,
-    /// … and those from before it was given up. A janitor that still writes there may name them, and misses
-    /// them after its round.
+    /// The run files that were sent before their destination was abandoned. A janitor that still writes there
+    /// may refer to them, and finds them missing after its round.
     cleared: BTreeSet<(BlockServiceId, String)>,
-    /// The garbage that was listed while each place had a promise.
+    /// For each destination, the garbage that was listed while a horizon was promised to it.
     listed: BTreeMap<BlockServiceId, BTreeSet<BlockOnDisk>>,
-    /// The promised cuts of each place, by the numbers of their manifests.
+    /// The promised cuts of each destination, by manifest number.
     cuts: BTreeMap<BlockServiceId, BTreeMap<u64, Rc<Cut>>>,
-    /// How many objects the bucket had erased when the checker last looked.
+    /// The number of objects that the bucket had erased when the checker last ran.
     objects_erased: usize,
 }
 
 pub(crate) struct EndedRound {
     pub place: BlockServiceId,
-    /// The newest one. An earlier round may have written it.
+    /// The newest manifest, which an earlier round may have written.
     pub manifest: pb::BackupManifest,
     pub began: u64,
 }
 
-/// A manifest, and what its restore has shown.
+/// A manifest and the results of restoring it.
 pub(crate) struct Cut {
     pub manifest: pb::BackupManifest,
-    /// When its round began, and when the place got it, in virtual time.
+    /// The virtual time at which the manifest's round began. `written_at` is when the destination received
+    /// the manifest.
     pub began: u64,
     pub written_at: u64,
-    /// The spans of published files, and of those in writing.
+    /// The spans of published files and of files that are being written.
     pub spans: Vec<(InodeId, pb::Span)>,
-    /// The blocks of these that the place promises.
+    /// The blocks of `spans` that the destination promises to keep.
     blocks: BTreeSet<BlockOnDisk>,
-    /// The files of which the bucket must have all contents.
+    /// The files whose entire contents must be in the bucket.
     whole: BTreeSet<InodeId>,
     clocks: BTreeMap<GroupId, Time>,
 }
@@ -97,12 +99,12 @@ impl Ledger {
         self.sent.insert((place, name.to_owned()));
     }
 
-    /// A janitor removes the backups of a place that it has given up.
+    /// Records that a janitor removes the backups from a destination that it has abandoned.
     pub fn clear(&mut self, place: BlockServiceId) {
         self.cleared.extend(self.sent.extract_if(.., |(of, _)| *of == place));
     }
 
-    /// Notes garbage that a janitor has listed with a horizon that it has promised to `places`.
+    /// Records garbage that a janitor has listed under a horizon that it has promised to `places`.
     pub fn list(&mut self, blocks: &[pb::GarbageBlock], places: &[BlockServiceId]) -> Result<(), String> {
         let signed = blocks.iter().filter(|block| !block.certificate.is_empty());
         let blocks = signed.map(|block| (block.block_service, block.block)).collect::<BTreeSet<_>>();
@@ -114,25 +116,25 @@ impl Ledger {
         Ok(())
     }
 
-    /// The newest cut of each place.
+    /// Returns the newest cut of each destination.
     pub fn newest(&self) -> impl Iterator<Item = (BlockServiceId, &Rc<Cut>)> {
         self.cuts.iter().filter_map(|(&place, cuts)| Some((place, cuts.values().next_back()?)))
     }
 
-    /// Whether no janitor has listed a block of the cut, whatever places it had.
+    /// Returns whether no janitor has listed any block of the cut as garbage, for any destination.
     pub fn is_untouched(&self, cut: &Cut) -> bool {
         self.listed.values().all(|listed| listed.is_disjoint(&cut.blocks))
     }
 
-    /// The latest cut of a cluster on any disk.
+    /// Returns the latest cut of a cluster on any disk.
     pub fn latest_on_disks(&self, cluster: ClusterId, bucket: Option<BlockServiceId>) -> Option<Rc<Cut>> {
         let on_disks = self.newest().filter(|(place, _)| Some(*place) != bucket).map(|(_, cut)| cut);
         let ours = on_disks.filter(|cut| cut.manifest.cluster_id[..] == cluster.0[..]);
         ours.max_by_key(|cut| cut.manifest.cut).cloned()
     }
 
-    /// A disk that is called empty may be removed, so `cut` must have let go of it. It is from before the
-    /// search.
+    /// Checks that `cut` has no blocks on a disk that was reported as empty, because such a disk may be
+    /// removed. `cut` predates the search that found the disk empty.
     pub fn allow_removal(&self, cut: &Cut, disk: BlockServiceId) -> Result<(), String> {
         match cut.blocks.range((disk.0, 0)..=(disk.0, u64::MAX)).next() {
             Some((_, block)) if self.is_untouched(cut) => Err(format!(
@@ -143,7 +145,7 @@ impl Ledger {
         }
     }
 
-    /// A restored cluster has its own garbage.
+    /// Forgets the listed garbage, because a restored cluster has its own.
     pub fn forget_garbage(&mut self) {
         self.listed.clear();
         self.ended.clear();
@@ -157,13 +159,14 @@ impl Cut {
         Err(format!("BK-2: {name} names block {block:#x} on {service:#x}, which may be erased"))
     }
 
-    /// A copy that only takes a number is the same cut.
+    /// Returns whether `manifest` describes this cut. A copy of a manifest that differs only in its number is
+    /// the same cut.
     fn is_of(&self, manifest: &pb::BackupManifest) -> bool {
         (self.manifest.cut, &self.manifest.groups) == (manifest.cut, &manifest.groups)
     }
 
-    /// Whether it has every entry that was applied anywhere before `began`. Only such entries are
-    /// acknowledged.
+    /// Checks that the cut has every entry that was applied on any replica before `began`. Only applied
+    /// entries are acknowledged.
     fn has_all_before(&self, world: &World, place: BlockServiceId, began: u64) -> Result<(), Violation> {
         for (&group, &clock) in &self.clocks {
             let applied = world.kernel.oracle.clock_before(group, began);
@@ -177,7 +180,7 @@ impl Cut {
     }
 }
 
-/// Looks at what has happened in the places since the last event.
+/// Checks the changes in the backup destinations since the last event.
 pub(crate) fn watch(world: &World) -> Result<(), Violation> {
     let ledger = &mut *world.common.backups.borrow_mut();
     let changed = std::mem::take(&mut ledger.folders.borrow_mut().changed);
@@ -224,7 +227,8 @@ fn look_at(world: &World, ledger: &mut Ledger, place: BlockServiceId) -> Result<
     Ok(())
 }
 
-/// The newest manifest, which must have all its files (BK-3). `None`: the place has no backup.
+/// Returns the newest manifest, which must have all its files (BK-3), or `None` if the destination has no
+/// backup.
 fn whole_newest(
     ledger: &Ledger,
     place: BlockServiceId,
@@ -279,7 +283,7 @@ fn examine(
     };
     cut.has_all_before(world, place, began)?;
     has_only_committed(world, manifest).map_err(|what| violated(Check::Backups, what))?;
-    // With such a bug, the check of causes must notice it by itself.
+    // If the planted bug belongs to the causes check, that check must catch it without help from this one.
     if world.cluster.bug.is_none_or(|bug| bug.check() != Check::Causes) {
         has_nothing_later(world, &facts, Time(manifest.cut))
             .map_err(|what| violated(Check::Backups, what))?;
@@ -303,7 +307,8 @@ fn has_only_committed(world: &World, manifest: &pb::BackupManifest) -> Result<()
     Ok(())
 }
 
-/// No inode is of an operation whose client had heard of a later instant than the cut.
+/// Checks that no inode was created by an operation whose client had already seen an instant later than the
+/// cut.
 fn has_nothing_later(world: &World, facts: &Facts, cut: Time) -> Result<(), String> {
     let history = world.common.history.borrow();
     let inodes = facts.directories.keys().chain(facts.files.keys());

@@ -1,7 +1,9 @@
-//! Half a network is enough (CL-18, RG-30). While a client does not reach one machine, and while two machines
-//! do not reach each other, every operation succeeds, and only the first ones wait for a time-out. The map
-//! names the cut and takes no part for dead, and leaders stay where they are. Afterwards no request is passed
-//! on.
+//! Checks that the cluster tolerates partial network partitions (CL-18, RG-30).
+//!
+//! While a client cannot reach one machine, and while two machines cannot reach each other, every operation
+//! must succeed, and only the first ones may wait for a timeout. The cluster map must report the broken link
+//! without marking any component as dead, and leaders must not change. After the network heals, no request
+//! may be forwarded.
 
 use std::collections::BTreeSet;
 
@@ -19,18 +21,18 @@ use crate::kernel::{MILLISECOND, NodeId, SECOND};
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
-/// The check takes minutes of virtual time, so only one run in so many has it.
+/// The check takes minutes of virtual time, so it runs in only one of every `ONE_IN` runs.
 const ONE_IN: u64 = 2;
 const PATIENCE: u64 = 60 * SECOND;
-/// Less than any time-out.
+/// A duration shorter than any timeout.
 const AT_ONCE: u64 = 900 * MILLISECOND;
-/// Leaders have moved by then, the registry has drawn its conclusions, and probes have noticed a mended
+/// Time for leaders to move, for the registry to draw its conclusions, and for probes to notice a healed
 /// network.
 const SETTLED_AFTER: u64 = 20 * SECOND;
-/// Longer than the registry waits before it replaces a store, and than three checks for the preferred
-/// leaders.
+/// The duration of a partition. It exceeds both the registry's delay before replacing a store and three
+/// checks for the preferred leaders.
 const LASTS: u64 = 30 * SECOND;
-/// Directories that are made in one turn, on several shards.
+/// The number of directories that one pass creates, spread over several shards.
 const DIRECTORIES: usize = 4;
 
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
@@ -42,7 +44,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     world.quiet()?;
     let groups: Vec<GroupId> =
         world.cluster.shards().map(GroupId::from).chain([GroupId::CROSSDIR, GroupId::SHUCKLE]).collect();
-    // People may have left some with fewer.
+    // The simulated operators may have left some groups with fewer than three voters.
     if !groups.iter().all(|&group| voters(world, group).len() >= 3) {
         return Ok(());
     }
@@ -57,7 +59,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     machines_are_cut(world, second)
 }
 
-/// The machines of a group's voters, the leader's first.
+/// Returns the machines of a group's voters, with the leader's machine first.
 fn voters(world: &mut World, group: GroupId) -> Vec<usize> {
     let Some((leader, status)) = world.leading(group) else { return Vec::new() };
     let mut nodes = world.voters(&status);
@@ -65,7 +67,7 @@ fn voters(world: &mut World, group: GroupId) -> Vec<usize> {
     nodes.into_iter().map(|id| world.nodes[id.0].me().machine).collect()
 }
 
-/// A client starts while it does not reach the machine that leads a group.
+/// Starts a client that cannot reach the machine that leads `group`.
 fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     let Some(&machine) = voters(world, group).first() else {
         return Err(Check::Cuts.violated(format!("{group} is not led")));
@@ -79,7 +81,7 @@ fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     let calls = work(world, "client").map_err(during)?;
     world.mend(&partition);
     world.run_for(SETTLED_AFTER)?;
-    // Probes go with the first requests.
+    // Run twice, because the probes are only sent along with the first requests.
     let mut known = calls.port.leaders(|leaders| leaders.clone());
     for _ in 0..2 {
         world.passed_for.clear();
@@ -97,8 +99,8 @@ fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     }
 }
 
-/// The machine that leads a group and that of a follower lose all messages in one direction or in both. So do
-/// the first and a host of disks.
+/// Drops all messages between the machine that leads `group` and a follower's machine, in one or both
+/// directions. Also disconnects the leader's machine from one host with disks.
 fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     let [leader, follower, ..] = voters(world, group)[..] else {
         return Err(Check::Cuts.violated(format!("{group} is not led")));
@@ -153,7 +155,7 @@ fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), Violation> 
     }
 }
 
-/// The stores, groups and disks that a map takes for alive.
+/// Returns the stores, groups and disks that the map considers alive.
 fn alive(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
     let stores = map.stores.iter().filter(|store| store.alive).map(|store| store.id);
     let groups = map.groups.iter().filter(|place| place.alive).map(|place| u64::from(place.group));
@@ -161,7 +163,8 @@ fn alive(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
     stores.chain(groups).chain(disks).collect()
 }
 
-/// A new client makes directories across shards, writes a file into each, and looks at every shard.
+/// Runs a new client that creates directories across shards, writes a file into each, and reads from every
+/// shard.
 fn work(world: &mut World, name: &'static str) -> Result<Calls, Violation> {
     run(world, async move |calls| {
         let until = || calls.port.now() + PATIENCE;
@@ -191,7 +194,7 @@ fn work(world: &mut World, name: &'static str) -> Result<Calls, Violation> {
     })
 }
 
-/// Every shard answers a read within `patience`.
+/// Checks that every shard answers a read within `patience`.
 async fn look(calls: &Calls, patience: u64) -> Result<(), String> {
     for shard in calls.port.cluster.shards() {
         let stat = shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
@@ -202,7 +205,7 @@ async fn look(calls: &Calls, patience: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs a new client to its end.
+/// Runs a new client to completion.
 fn run(
     world: &mut World,
     client: impl AsyncFnOnce(&Calls) -> Result<(), String> + 'static,

@@ -1,22 +1,24 @@
-//! Whether the clients' history is that of one tree.
+//! Checks that the clients' history is consistent with a single directory tree.
 //!
-//! The shards keep every version of every edge with its instants (the dead map), so the order in which
-//! things happened to an edge need not be searched for, as Wing and Gong's checker does: it is given,
-//! and only has to be held against what the clients were told. For every edge:
+//! The shards keep every version of every edge with its instants (the dead map). The order of the changes to
+//! an edge is therefore known and need not be searched for, as Wing and Gong's checker does. It only has to
+//! be compared with the replies that the clients received. For every edge:
 //!
-//! 1. **Everything told is there.** Each acknowledged birth and death is in the versions, at exactly the
-//!    instant of its reply.
-//! 2. **Nothing else is there.** Each birth and death is of one operation, acknowledged or unknown, that can
-//!    have brought it about (a new inode carries its operation's number); each operation did it once, and
-//!    one that has two effects had both or none. Refused operations have none.
-//! 3. **Real time.** Of two operations one of which had returned before the other was invoked, the first
-//!    comes first; and instants are later than all its client had seen before.
-//! 4. **What was seen was so.** A reply with an instant was right at that instant; one without at some
-//!    moment between what had returned before it was invoked and what was invoked after it returned, and
-//!    readers one after the other do not see the edge go back.
+//! 1. **Every acknowledged effect is present.** Each acknowledged birth and death is in the versions, at
+//!    exactly the instant of its reply.
+//! 2. **No other effect is present.** Each birth and death belongs to one operation, acknowledged or with an
+//!    unknown outcome, that could have caused it (a new inode carries its operation's number). Each operation
+//!    took effect at most once, and an operation with two effects had both or neither. Rejected operations
+//!    have no effect.
+//! 3. **Real-time order is respected.** If one operation returned before another was invoked, it is ordered
+//!    first. An operation's instant is later than every instant that its client had seen before.
+//! 4. **Reads were correct.** A reply with an instant was correct at that instant. A reply without one was
+//!    correct at some moment after the operations that returned before it was invoked, and before the
+//!    operations that were invoked after it returned. Successive readers never see the edge go back to an
+//!    earlier state.
 //!
-//! Together with 3, 1 and 2 make the writes to each edge linearizable with the instants as witness, and
-//! 4 the reads.
+//! Rules 1 to 3 make the writes to each edge linearizable, with the instants as the witness. Rule 4 does the
+//! same for the reads.
 
 use std::collections::BTreeMap;
 
@@ -27,13 +29,13 @@ use super::past;
 use crate::client::workload::MODE_BITS;
 use crate::history::{Claim, Death, Edge, Expect, History, Operation, Outcome};
 
-/// Something that happened to an edge, and the operation it is put down to.
+/// A change to an edge, and the operation that it is attributed to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Change {
     pub at: Time,
-    /// Index of the operation; `None` while nobody is known to have done it.
+    /// The index of the operation, or `None` if the change has not been attributed.
     pub by: Option<usize>,
-    /// What it led to afterwards.
+    /// The edge's target after the change.
     pub after: Option<InodeId>,
 }
 
@@ -42,12 +44,12 @@ struct Checker<'a> {
     facts: &'a Facts,
     births: BTreeMap<(&'a Edge, Time), Option<usize>>,
     deaths: BTreeMap<(&'a Edge, Time), Option<usize>>,
-    /// How many effects each operation had.
+    /// The number of effects that each operation had.
     effects: Vec<usize>,
     wrong: &'a mut Vec<String>,
 }
 
-/// What happened to every edge, in the order of the instants.
+/// Checks the history and returns the changes to every edge, ordered by instant.
 pub(crate) fn check(
     history: &History,
     facts: &Facts,
@@ -94,7 +96,7 @@ impl<'a> Checker<'a> {
         self.facts.versions.get(edge)?.iter().find(|version| is(version))
     }
 
-    /// 1: acknowledged effects with an instant.
+    /// Checks rule 1 for acknowledged effects whose reply had an instant.
     fn told(&mut self) {
         for (n, operation) in self.history.operations.iter().enumerate() {
             if operation.outcome != Outcome::Acknowledged {
@@ -148,7 +150,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// 2: effects nobody was told the instant of.
+    /// Checks rule 2 by attributing the effects whose instant no client received.
     fn attribute(&mut self) {
         let births: Vec<(&Edge, Time)> =
             self.births.iter().filter(|(_, by)| by.is_none()).map(|(&key, _)| key).collect();
@@ -163,7 +165,7 @@ impl<'a> Checker<'a> {
             let Some(version) = self.version(edge, |v| v.died.is_some_and(|(died, _)| died == at)) else {
                 continue;
             };
-            // What took its name replaced it, or was exchanged with it.
+            // The inode that took over the name either replaced this version or was exchanged with it.
             if let Some(&by) = self.births.get(&(edge, at)) {
                 if version.died.is_some_and(|(_, owned)| !owned) {
                     match by.filter(|&n| self.gives_away(n, edge)) {
@@ -195,7 +197,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Operations that may have had an effect at an instant, those with the earliest deadline first.
+    /// Returns the operations that may have had an effect at an instant, earliest deadline first.
     fn candidates(&self, at: Time) -> Vec<usize> {
         let mut all: Vec<usize> = (0..self.history.operations.len())
             .filter(|&n| {
@@ -207,21 +209,24 @@ impl<'a> Checker<'a> {
         all
     }
 
-    /// An operation does one thing of a kind to an edge.
+    /// Returns whether operation `n` is already credited with a birth (or a death) of the edge. An operation
+    /// causes at most one of each per edge.
     fn taken(&self, n: usize, edge: &Edge, birth: bool) -> bool {
         let table = if birth { &self.births } else { &self.deaths };
         let of_edge = table.range((edge, Time::ZERO)..=(edge, Time::MAX));
         of_edge.into_iter().any(|(_, by)| *by == Some(n))
     }
 
-    /// An exchange: what the edge led to lives on elsewhere.
+    /// Returns whether operation `n` claims that the edge's former target lives on elsewhere, as in an
+    /// exchange.
     fn gives_away(&self, n: usize, edge: &Edge) -> bool {
         let gives =
             |claim: &Claim| matches!(claim, Claim::Died { edge: died, owned: false, .. } if died == edge);
         self.history.operations[n].claims.iter().any(gives)
     }
 
-    /// Made by one request with the directory it is in.
+    /// Returns whether the operation created both the version's target and its parent directory in one
+    /// request.
     fn was_made_with(&self, operation: &Operation, edge: &Edge, version: &Version) -> bool {
         let made = |inode| self.facts.uid(inode) == Some(operation.id);
         operation.below > 0 && made(edge.directory) && made(version.target)
@@ -229,8 +234,8 @@ impl<'a> Checker<'a> {
 
     fn maker_of_birth(&self, edge: &Edge, version: &Version) -> Option<usize> {
         let made_by = self.facts.uid(version.target);
-        // Nothing but an exchange takes a name from what lives on elsewhere, and an exchange does nothing
-        // else.
+        // Only an exchange takes a name from an inode that lives on elsewhere, and an exchange never does
+        // anything else.
         let exchanged = self.version(edge, |v| v.died == Some((version.created_at, false))).is_some();
         self.candidates(version.created_at).into_iter().find(|&n| {
             let operation = &self.history.operations[n];
@@ -241,7 +246,8 @@ impl<'a> Checker<'a> {
                 Claim::Born { edge: born, target, at: None } if born == edge => match target {
                     Some(target) => *target == version.target && self.left(operation, version),
                     None => {
-                        // A rename or an exchange: what had another of its names until then.
+                        // For a rename or an exchange, the target must have had one of the operation's other
+                        // names until this instant.
                         let comes_from = |claim: &Claim| match claim {
                             Claim::Died { edge: old, owned: false, .. } => self
                                 .version(old, |v| v.died == Some((version.created_at, false)))
@@ -261,7 +267,8 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// Whether a moved inode left its old name after it got the new one, with nobody known to have taken it.
+    /// Returns whether a moved inode lost its old name after it got the new one, in a death that has not been
+    /// attributed yet.
     fn left(&self, operation: &Operation, new: &Version) -> bool {
         operation.claims.iter().all(|claim| match claim {
             Claim::Died { edge, target: Some(target), at: None, owned } => {
@@ -284,7 +291,7 @@ impl<'a> Checker<'a> {
         let (died_at, died_owned) = version.died?;
         self.candidates(died_at).into_iter().find(|&n| {
             let operation = &self.history.operations[n];
-            // Births come first: who has two effects must have had the other.
+            // Births are attributed first, so an operation with two effects must already have the other one.
             if operation.claims.len() > 1 && self.effects[n] == 0 {
                 return false;
             }
@@ -298,7 +305,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// 2: both effects or none; all of what was acknowledged.
+    /// Checks rule 2: an operation had all its effects or none, and an acknowledged operation had all.
     fn pairs(&mut self) {
         for (n, operation) in self.history.operations.iter().enumerate() {
             let is_effect = |claim: &&Claim| matches!(claim, Claim::Born { .. } | Claim::Died { .. });
@@ -321,7 +328,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// 2: an operation makes one inode, or as many as it says, if it was not refused.
+    /// Checks rule 2: an operation creates one inode, or as many as it declares, and a rejected operation
+    /// creates none.
     fn makers(&mut self) {
         let mut made: BTreeMap<u32, Vec<InodeId>> = BTreeMap::new();
         let directories = self.facts.directories.iter().map(|(&inode, &(_, uid))| (inode, uid));
@@ -329,7 +337,7 @@ impl<'a> Checker<'a> {
         {
             made.entry(uid).or_default().push(inode);
         }
-        // Nobody may know who made what was purged.
+        // The creator of a purged inode may be unknown.
         let mut missing = 0;
         let purged = &self.facts.purged;
         for (&inode, maker) in purged {
@@ -367,7 +375,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// 3: the order of the instants is not against the order of the calls.
+/// Checks rule 3: the order of the instants does not contradict the order of the calls.
 fn real_time(history: &History, edge: &Edge, changes: &[Change], wrong: &mut Vec<String>) {
     let by = |change: &Change| change.by.map(|n| &history.operations[n]);
     for (n, later) in changes.iter().enumerate() {
@@ -385,7 +393,8 @@ fn real_time(history: &History, edge: &Edge, changes: &[Change], wrong: &mut Vec
     }
 }
 
-/// Between which changes an operation can have looked: `first..=last` of 0 (before all) to `changes.len()`.
+/// Returns the range `first..=last` of positions between changes at which an operation may have read.
+/// Positions run from 0 (before all changes) to `changes.len()`.
 fn window(history: &History, changes: &[Change], operation: &Operation) -> (usize, usize) {
     let by = |change: &Change| change.by.map(|n| &history.operations[n]);
     let before =
@@ -401,9 +410,10 @@ fn state(changes: &[Change], position: usize) -> Option<InodeId> {
     position.checked_sub(1).and_then(|at| changes[at].after)
 }
 
-/// 4.
+/// Checks rule 4: every read was correct.
 fn seen(history: &History, facts: &Facts, changes: &BTreeMap<Edge, Vec<Change>>, wrong: &mut Vec<String>) {
-    // Readers in the order they were invoked: (edge) → when it returned, how far it had seen.
+    // For each edge, its readers in order of invocation: when each returned, and the position that it had
+    // seen.
     let mut readers: BTreeMap<&Edge, Vec<(u64, usize)>> = BTreeMap::new();
     for operation in &history.operations {
         if operation.outcome == Outcome::Unknown {
@@ -442,7 +452,7 @@ struct Sight<'a> {
 impl Sight<'_> {
     fn holds(&self, claim: &Claim) -> bool {
         match claim {
-            // Checked elsewhere.
+            // These claims are checked elsewhere.
             Claim::Born { .. } | Claim::Died { .. } | Claim::Set { .. } => true,
             Claim::Policy { .. } | Claim::Pinned { .. } | Claim::Unpinned { .. } | Claim::Held(_) => true,
             Claim::Mode { inode, mode } => self.mode(*inode, *mode),
@@ -451,12 +461,12 @@ impl Sight<'_> {
                 self.facts.at(edge, *at).is_some_and(|inode| self.facts.is_gone(inode))
             }
             Claim::NotKept { directory, at } => past::is_not_kept(self.facts, *directory, *at),
-            // An instant that its client had not seen yet is that of a refused write, which meets
-            // placeholders too.
+            // An instant that the client had not seen yet belongs to a rejected write. Unlike reads of
+            // history, such a write also sees placeholders.
             Claim::Saw { edge, expect, at: Some(at) } if *at > self.operation.seen => {
                 expect.holds(self.facts.then(edge, *at))
             }
-            // The past is not promised of all that was purged.
+            // History is not guaranteed for every purged version.
             Claim::Saw { edge, expect, at: Some(at) } if self.facts.may_be_missing(edge, *at) => {
                 expect.holds(self.facts.at(edge, *at)) || expect.holds(None)
             }
@@ -464,10 +474,10 @@ impl Sight<'_> {
             Claim::Saw { edge, expect, at: None } => self.meanwhile(edge, *expect),
             Claim::Version(death) => self.version(death).is_some_and(|version| {
                 (version.target, version.created_at) == (death.target, death.created_at)
-                    // It owns its target until that is undeleted.
+                    // A dead edge owns its target only until the target is undeleted.
                     && (version.undeleted || version.died == Some((death.died_at, death.owned)))
             }),
-            // That it is not there is seen by who reads the rows.
+            // The code that reads the rows checks that the purged version is gone.
             Claim::Purged { .. } => true,
             Claim::PurgedInode(inode) => self.facts.purged.contains_key(inode),
             Claim::NoDeath(death) => self.version(death).is_some_and(|version| version.purged),
@@ -499,8 +509,8 @@ impl Sight<'_> {
         (first..=last).any(|position| expect.holds(state(all, position)))
     }
 
-    /// Whether a name had one life, and its end was answered at the very instant at which the operation
-    /// began, as in `mv d/f e/ && rmdir d`. [`window`] takes such operations for concurrent.
+    /// Returns whether a name had a single version whose removal was acknowledged at the very moment at which
+    /// the operation began, as in `mv d/f e/ && rmdir d`. [`window`] treats such operations as concurrent.
     fn has_just_gone(&self, edge: &Edge) -> bool {
         let Some([_, Change { after: None, by: Some(by), .. }]) = self.changes.get(edge).map(Vec::as_slice)
         else {
@@ -510,14 +520,16 @@ impl Sight<'_> {
         by.outcome == Outcome::Acknowledged && by.returned == Some(self.operation.invoked)
     }
 
-    /// Whether the mode can have been so: set by somebody (or made so), and not certainly set anew since.
+    /// Returns whether the inode may have had `mode`: an operation set it (or it is the initial mode), and it
+    /// was not definitely overwritten since.
     fn mode(&self, inode: InodeId, mode: u32) -> bool {
         let sets = |other: &&Operation| {
             other.outcome != Outcome::Refused
                 && matches!(other.claims[..], [Claim::Set { inode: set, .. }] if set == inode)
         };
         let setters: Vec<&Operation> = self.history.operations.iter().filter(sets).collect();
-        // From when on it was overwritten for sure, when `since` is when it had been set for sure.
+        // Returns whether a mode that was definitely set by `since` was definitely overwritten before this
+        // operation.
         let overwritten = |since: Option<u64>| {
             setters.iter().any(|other| {
                 let follows = since.is_none_or(|since| since < other.invoked);
@@ -534,7 +546,8 @@ impl Sight<'_> {
         by_setter || (mode == first && !overwritten(None))
     }
 
-    /// Whether at some instant of the operation one of the directories `into` was below one of `moved`.
+    /// Returns whether, at some instant during the operation, a directory in `into` was below a directory in
+    /// `moved`.
     fn was_loop(&self, moved: &[InodeId], into: &[InodeId]) -> bool {
         let meanwhile = self.operation.seen..=self.operation.heard;
         let mut places = Vec::new();
@@ -559,7 +572,8 @@ impl Sight<'_> {
         instants.iter().any(|&at| into.iter().any(|&directory| is_below(directory, at)))
     }
 
-    /// Removed, or just then being removed: what is undone later was gone for a while.
+    /// Returns whether the directory was removed or was being removed. A removal that is undone later still
+    /// makes the directory disappear for a while.
     fn gone(&self, directory: InodeId) -> bool {
         self.history.operations.iter().any(|other| {
             let begun = self.operation.returned.is_none_or(|returned| other.invoked < returned);

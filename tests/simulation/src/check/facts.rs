@@ -1,4 +1,4 @@
-//! What the shards hold in the end, read from their rows.
+//! The final state of the shards, read from their rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,20 @@ use crate::world::World;
 pub(crate) struct Version {
     pub target: InodeId,
     pub created_at: Time,
-    /// With whether it was owned when it died; `None`: living.
+    /// The instant of the death and whether the dead edge owned its target, or `None` for a living edge.
     pub died: Option<(Time, bool)>,
-    /// It was owned until its target lived again.
+    /// Whether the dead edge owned its target until the target was undeleted.
     pub undeleted: bool,
-    /// The shard does not have it any more: its purger said what it was.
+    /// Whether the shard no longer has this version. It was reconstructed from the purger's record.
     pub purged: bool,
-    /// Its directory says since when it is whole again: nobody finds nothing where this was.
+    /// Whether the purge recorded the instant from which the directory's history is complete, so that no read
+    /// wrongly reports this version as absent.
     pub noted: bool,
-    /// Whether the collector, people or both asked to remove it.
+    /// Whether the collector asked to remove this version. `by_people` says whether a user did. Both may be
+    /// set.
     pub by_collector: bool,
     pub by_people: bool,
-    /// The past never has it.
+    /// Whether this is a placeholder, which never appears in history.
     pub placeholder: bool,
 }
 
@@ -39,17 +41,17 @@ impl Version {
         Version { target, created_at, died, undeleted, purged, noted, by_collector, by_people, placeholder }
     }
 
-    /// The collector took it, for sure.
+    /// Returns whether it was definitely the collector that removed this version.
     pub fn is_collected(&self) -> bool {
         self.by_collector && !self.by_people
     }
 
-    /// Whether the past has it at an instant.
+    /// Returns whether history contains this version at an instant.
     pub fn was_there(&self, at: Time) -> bool {
         !self.placeholder && self.had_name(at)
     }
 
-    /// Whether the edge led to it when an instant was the present.
+    /// Returns whether this was the edge's current version at an instant, even if it is a placeholder.
     fn had_name(&self, at: Time) -> bool {
         self.created_at <= at && self.died.is_none_or(|(died_at, _)| at < died_at)
     }
@@ -63,13 +65,14 @@ pub(crate) struct FileFact {
 
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// In the order of their times.
+    /// The versions of each edge, in chronological order.
     pub versions: BTreeMap<Edge, Vec<Version>>,
-    /// Owner and uid.
+    /// The owner and uid of each directory.
     pub directories: BTreeMap<InodeId, (InodeId, u32)>,
-    /// Of directories: the oldest instant at which they can be read.
+    /// The oldest instant at which each directory can be read.
     pub whole_since: BTreeMap<InodeId, Time>,
-    /// From then on no name has lost an old version either.
+    /// For each directory, the instant from which it is readable and none of its names has lost an old
+    /// version.
     pub removed_until: BTreeMap<InodeId, Time>,
     pub files: BTreeMap<InodeId, FileFact>,
     pub loans: Loans,
@@ -79,19 +82,19 @@ pub(crate) struct Facts {
     pub blocks: Vec<(InodeId, pb::Block)>,
     /// Spans in the bucket, and copies of spans.
     pub objects: Vec<(InodeId, pb::Span)>,
-    /// Files in writing, and whether they lost their writer.
+    /// Pending (unpublished) files, and whether each has lost its writer.
     pub eden: Vec<(InodeId, bool)>,
-    /// Outcomes of coordinator's steps that are still remembered.
+    /// The outcomes of coordinator steps that the shards still remember.
     pub outcomes: Vec<(ShardId, u64)>,
-    /// Inodes that were purged, and who had made them.
+    /// The purged inodes, and the operation that created each.
     pub purged: BTreeMap<InodeId, Option<u32>>,
-    /// Those of them that the collector took, and when it began to take them for the last time.
+    /// The purged inodes that the collector removed, and when its last attempt to remove each began.
     pub collected: BTreeMap<InodeId, u64>,
-    /// When the last name died that people purged of an inode that had moved on. Older names do not keep the
-    /// inode (GC-2).
+    /// For each inode, the death time of the latest former name that a user purged after the inode had moved
+    /// away from it. Older names do not keep the inode (GC-2).
     pub cut: BTreeMap<InodeId, Time>,
-    /// Every block the shards know of, as (block service, block): those of files, and what is left to be
-    /// erased.
+    /// Every block that the shards know, as (block service, block): blocks of files, and blocks that are
+    /// waiting to be erased.
     pub known_blocks: BTreeSet<(u64, u64)>,
 }
 
@@ -107,7 +110,7 @@ impl Facts {
             }
         }
         facts.known_blocks.extend(&world.common.backups.borrow().unnamed);
-        // The history of names knows neither links nor queues.
+        // The history of names covers neither links nor queues.
         if world.cluster.workload.has_own_checks() {
             return Ok(facts);
         }
@@ -120,7 +123,7 @@ impl Facts {
         Ok(facts)
     }
 
-    /// What the rows alone say, without what was purged.
+    /// Reads the facts from the rows alone, without the purged versions.
     pub fn of_tables(shards: &BTreeMap<ShardId, MemoryTable>) -> Result<Facts, String> {
         let mut facts = Facts::default();
         for (&shard, table) in shards {
@@ -131,7 +134,7 @@ impl Facts {
         Ok(facts)
     }
 
-    /// What was purged is part of the history all the same: who purged it says what it was.
+    /// Adds the purged versions from their purgers' records, because they are still part of the history.
     fn put_back_purged(&mut self, history: &History) -> Result<(), String> {
         for operation in history.operations.iter().filter(|operation| operation.outcome != Outcome::Refused) {
             for claim in &operation.claims {
@@ -146,7 +149,7 @@ impl Facts {
                     .iter_mut()
                     .find(|version| version.died.is_some_and(|(at, _)| at == death.died_at));
                 match known {
-                    // Nobody was told, twice: it may have been either.
+                    // Two attempts had no reply, so either of them may have removed the version.
                     Some(version) if version.purged => {
                         version.noted &= noted;
                         version.by_collector |= collected;
@@ -156,7 +159,7 @@ impl Facts {
                         } else if death.owned
                             && let Some(begun) = self.collected.get_mut(&death.target)
                         {
-                            // Without an answer, the one before has perhaps taken nothing.
+                            // The earlier attempt had no reply and may have removed nothing.
                             *begun = operation.invoked;
                         }
                     }
@@ -187,7 +190,7 @@ impl Facts {
                 }
             }
         }
-        // Undeleted before it was purged: only the name went.
+        // If an inode was undeleted before the purge, only its old name was removed.
         let files = &self.files;
         let directories = &self.directories;
         let is_gone = |inode: &InodeId| !files.contains_key(inode) && !directories.contains_key(inode);
@@ -196,7 +199,8 @@ impl Facts {
         Ok(())
     }
 
-    /// What lives again after a time without a name was undeleted: until then its death owned it.
+    /// Marks versions as undeleted if their inode got a name again after a period without one. Until then,
+    /// the dead edge owned the inode.
     fn find_undeleted(&mut self) {
         let mut lives: BTreeMap<InodeId, Vec<&mut Version>> = BTreeMap::new();
         for version in self.versions.values_mut().flatten() {
@@ -285,7 +289,7 @@ impl Facts {
         Ok(())
     }
 
-    /// Who made an inode.
+    /// Returns the id of the operation that created an inode.
     pub fn uid(&self, inode: InodeId) -> Option<u32> {
         match self.directories.get(&inode) {
             Some((_, uid)) => Some(*uid),
@@ -296,28 +300,28 @@ impl Facts {
         }
     }
 
-    /// Whether a file has its contents, if only for those that borrow from it.
+    /// Returns whether a file still has its contents, even if only for the files that borrow from it.
     pub fn is_stored(&self, file: InodeId) -> bool {
         self.files.contains_key(&file) || self.loans.nameless.contains(&file)
     }
 
-    /// Whether nothing is left of an inode for people.
+    /// Returns whether an inode no longer exists from a user's point of view.
     pub fn is_gone(&self, inode: InodeId) -> bool {
         !self.directories.contains_key(&inode) && !self.files.contains_key(&inode)
     }
 
-    /// What the edge led to when an instant was the present.
+    /// Returns the target that the edge really had at an instant, including placeholders.
     pub fn then(&self, edge: &Edge, at: Time) -> Option<InodeId> {
         self.versions.get(edge)?.iter().find(|version| version.had_name(at)).map(|version| version.target)
     }
 
-    /// What the past says that the edge led to at an instant.
+    /// Returns the edge's target at an instant according to history.
     pub fn at(&self, edge: &Edge, at: Time) -> Option<InodeId> {
         self.versions.get(edge)?.iter().find(|version| version.was_there(at)).map(|version| version.target)
     }
 
-    /// Whether nothing may be found where the edge led to something at an instant: it was purged before its
-    /// directory noted such things, or with the directory.
+    /// Returns whether a read at an instant may find nothing although the edge had a target. This happens if
+    /// the version was purged before its directory recorded purges, or together with the directory.
     pub fn may_be_missing(&self, edge: &Edge, at: Time) -> bool {
         let is_gone = self.purged.contains_key(&edge.directory);
         let missing =

@@ -1,5 +1,6 @@
-//! Once the janitor has finished, every span that was written as fitted survives the losses of the stored
-//! target, and a failure domain (SH-32, JA-17). This counts by itself, and does not ask the model.
+//! Checks that, once the janitor has finished, every span that was written as fitted survives the number of
+//! losses in the stored target, and the loss of a failure domain (SH-32, JA-17). The check does its own
+//! counting and does not use the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 

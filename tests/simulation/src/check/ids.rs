@@ -1,5 +1,5 @@
-//! No two clusters of a run give the same id (BK-4). Each kind of id comes from a counter, so each cluster
-//! has used one range of it.
+//! Checks that no two clusters of a run allocate the same id (BK-4). Each kind of id comes from a counter, so
+//! each cluster has used one contiguous range.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,25 +13,25 @@ use crate::world::{World, with_store};
 /// The key of the counters, in groups of every kind.
 pub(crate) const META_KEY: &[u8] = b"M";
 
-/// A group, and what the counter is for.
+/// A group, and the kind of id that the counter allocates.
 type Counter = (GroupId, &'static str);
 
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
-    /// The counters with which the present cluster began.
+    /// The initial counter values of the current cluster.
     first: BTreeMap<Counter, u64>,
-    /// What the clusters before it have given.
+    /// The id ranges that earlier clusters have allocated.
     given: Vec<(Counter, Range<u64>)>,
 }
 
 impl Ids {
-    /// Notes a group with which a restored cluster begins.
+    /// Records the initial counters of a group in a restored cluster.
     pub fn begin(&mut self, group: GroupId, table: &MemoryTable) {
         self.first.extend(counters(group, table));
     }
 }
 
-/// Compares the ids of the present cluster, which is over, with those of the earlier ones.
+/// Compares the ids of the current cluster, at the end of its life, with the ids of the earlier clusters.
 pub(crate) fn check(world: &mut World, wrong: &mut Vec<String>) {
     let mut last: BTreeMap<Counter, u64> = BTreeMap::new();
     for node in &world.nodes {

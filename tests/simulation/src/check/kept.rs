@@ -1,8 +1,12 @@
-//! What the collector has taken, and what it must have left.
+//! Checks that the collector has removed only what it was allowed to remove.
 //!
-//! It notes in the history what it takes. Held against that: nothing went earlier than the shortest policy
-//! allows that was in force in any place where its directory was; what is in a snapshot is there, and can be
-//! read as it was through its path, also what was moved elsewhere since; and no held file was taken.
+//! The collector records its removals in the history. Three things are checked against that record:
+//!
+//! - No entry was removed earlier than allowed by the shortest policy in force at any location that its
+//!   directory has had.
+//! - The contents of a snapshot still exist and can be read through the snapshot's path as they were, even if
+//!   they have since been moved.
+//! - No file with a keep-alive was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,15 +51,15 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// Of all operations that may have happened.
+/// Returns the claims of all operations that may have taken effect.
 fn claims(history: &History) -> impl Iterator<Item = (&Operation, &Claim)> {
     let operations = history.operations.iter().filter(|operation| operation.outcome != Outcome::Refused);
     operations.flat_map(|operation| operation.claims.iter().map(move |claim| (operation, claim)))
 }
 
-/// What people have said of how long the past is kept, and where that counts.
+/// The retention policies that users have set, and where they apply.
 struct Policies {
-    /// Since when each is in force, of which directory it is, and what it says.
+    /// For each policy: the instant from which it is in force, its directory, and its settings.
     set: Vec<(Time, InodeId, pb::Kept)>,
     /// The directories in which a directory ever had a name.
     above: BTreeMap<InodeId, BTreeSet<InodeId>>,
@@ -64,7 +68,7 @@ struct Policies {
 
 impl Policies {
     fn of(world: &World, facts: &Facts, history: &History) -> Policies {
-        // New clusters begin with one.
+        // New clusters start with a policy on the root.
         let keep_ns = Some(world.cluster.keep).filter(|&keep| keep != 0);
         let mut set = vec![(Time::ZERO, InodeId::ROOT, pb::Kept { keep_ns, ..pb::Kept::default() })];
         for (operation, claim) in claims(history) {
@@ -82,7 +86,8 @@ impl Policies {
         Policies { set, above, grace: world.cluster.grace }
     }
 
-    /// The shortest time for which something is kept that dies in a directory and goes by an operation.
+    /// Returns the shortest retention that may apply to a dead entry of `directory` that the operation
+    /// `collected` removes.
     fn shortest(&self, directory: InodeId, collected: &Operation) -> u64 {
         let mut places = BTreeSet::new();
         let mut waiting = vec![directory];
@@ -99,19 +104,20 @@ impl Policies {
             shortest = shortest.min(kept.keep_ns.unwrap_or(u64::MAX));
             counts |= kept.versions.is_some();
         }
-        // Where versions are counted, they go at any age.
+        // A policy that limits the number of versions removes them at any age.
         if counts { self.grace } else { shortest.max(self.grace) }
     }
 }
 
-/// The path that a directory had at an instant leads from the root to it (GC-9).
+/// Checks that the path that a directory had at an instant still leads from the root to that directory
+/// (GC-9).
 fn reach(world: &World, facts: &Facts, top: InodeId, at: Time) -> Result<(), String> {
     let mut path = Vec::new();
     let mut here = top;
     while here != InodeId::ROOT {
         let mut names =
             facts.versions.iter().flat_map(|(edge, all)| all.iter().map(move |version| (edge, version)));
-        // Clients also make snapshots of directories that were removed, and people may purge what they want.
+        // Clients also take snapshots of removed directories, and users may purge anything.
         let name = names.find(|(_, version)| version.target == here && version.was_there(at));
         let Some((edge, _)) = name.filter(|(_, version)| !version.by_people) else { return Ok(()) };
         if path.len() > facts.versions.len() {
@@ -131,7 +137,7 @@ fn reach(world: &World, facts: &Facts, top: InodeId, at: Time) -> Result<(), Str
     }
 }
 
-/// All that was in a directory and below at an instant is there, and the directories say so.
+/// Checks that everything in and below a directory at an instant still exists and is listed by its directory.
 fn snapshot(world: &World, facts: &Facts, top: InodeId, at: Time, problems: &mut Vec<String>) {
     let mut waiting = vec![top];
     let mut seen = BTreeSet::new();
@@ -144,8 +150,8 @@ fn snapshot(world: &World, facts: &Facts, top: InodeId, at: Time, problems: &mut
         let from = Edge { directory, name: Bytes::new() };
         let edges = facts.versions.range(from..).take_while(|(edge, _)| edge.directory == directory);
         for (edge, version) in edges.flat_map(|(edge, all)| all.iter().map(move |version| (edge, version))) {
-            // People may purge what they want. Then the directory cannot be read as it was, and the name
-            // keeps nothing.
+            // Users may purge anything. After such a purge the directory cannot be read as it was, and the
+            // purged name no longer keeps its inode.
             by_people |= version.by_people;
             if !version.was_there(at) {
                 continue;
@@ -169,13 +175,13 @@ fn snapshot(world: &World, facts: &Facts, top: InodeId, at: Time, problems: &mut
     }
 }
 
-/// Whether people have purged a name that the inode had later.
+/// Returns whether a user has purged a later name of the version's inode.
 fn is_cut(facts: &Facts, version: &Version) -> bool {
     let cut = facts.cut.get(&version.target);
     cut.is_some_and(|cut| version.died.is_some_and(|(died_at, _)| died_at < *cut))
 }
 
-/// The directory is listed as it was.
+/// Checks that listing the directory at `at` returns exactly the entries in `there`.
 fn read(world: &World, directory: InodeId, at: Time, there: &BTreeMap<Bytes, InodeId>) -> Result<(), String> {
     let shard = directory.shard();
     let view = world.shard_host(shard).and_then(|host| host.view(shard));
@@ -194,7 +200,7 @@ fn read(world: &World, directory: InodeId, at: Time, there: &BTreeMap<Bytes, Ino
     }
 }
 
-/// Clocks differ a little, and the hour is one of the file's shard.
+/// Margin for clock skew, because the one-hour keep-alive is measured by the clock of the file's shard.
 const DOUBT: u64 = 60 * SECOND;
 
 fn held(facts: &Facts, file: InodeId, hold: &Operation, wrong: &mut Vec<String>) {

@@ -1,5 +1,5 @@
-//! While a host of disks is frozen, one span of a writer waits for it, briefly, and the next ones do not. A
-//! host whose disks are only busy keeps its blocks (CL-20).
+//! Checks that, while a host with disks is frozen, a writer waits briefly for it on one span and not at all
+//! on later spans. Blocks are not moved away from a host whose disks are merely busy (CL-20).
 
 use eggs_proto::{InodeId, pb};
 use rand::seq::IndexedRandom;
@@ -11,17 +11,18 @@ use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
-/// One span of six blocks.
+/// A file size that gives one span of six blocks.
 const SIZE: u32 = 10_000;
 const FILES: usize = 5;
-/// Longer than the files take.
+/// How long the host is slow or frozen. This is longer than writing the files takes.
 const TROUBLE: u64 = 12 * SECOND;
-/// A second to find the host silent, and then the slowest shard and the slowest disk.
+/// One second to detect that the host is unresponsive, plus the latency of the slowest shard and the slowest
+/// disk.
 const FIRST_WAIT_MAX: u64 = 2 * SECOND;
 const _: () = assert!(FIRST_WAIT_MAX < BLOCK_TIMEOUT);
-/// The slowest disk that is not busy.
+/// The latency of the slowest disk that is not busy.
 const USUAL_WAIT_MAX: u64 = 500 * MILLISECOND;
-/// A host that is back gets blocks again within this time.
+/// The time within which a recovered host must receive blocks again.
 const RETURN_MAX: u64 = 3 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
@@ -50,7 +51,8 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Returns [`Calls::waits`] of a new client. No host may count as silent soon after `thaw`.
+/// Writes files with a new client and returns its [`Calls::waits`]. Fails if a host still counts as
+/// unresponsive shortly after `thaw`.
 fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, Violation> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
     world.run_task(async move |port| {
@@ -63,7 +65,7 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, Violati
                 Err(error @ FileError::Wrong(_)) => {
                     return Err(Check::LateBlocks.violated(format!("a writer beside a slow host: {error:?}")));
                 }
-                // With too many disks away nothing can be written.
+                // Writes are impossible while too many disks are offline.
                 Err(_) => break,
             }
         }

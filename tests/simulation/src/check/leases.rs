@@ -1,4 +1,5 @@
-//! LE-1 to LE-3, from what the clients were told and when. No row of a shard is looked at.
+//! Checks LE-1 to LE-3 using only the replies that the clients received and their timing. No shard rows are
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,13 +8,13 @@ use eggs_proto::pb;
 
 use crate::history::Edge;
 
-/// What the holders of locks and the writers of keys have noted.
+/// The observations recorded by lock holders and key writers.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
     pub grants: Vec<Grant>,
     /// The highest number that each key is known to have had.
     pub numbers: BTreeMap<Edge, u64>,
-    /// The numbers that a change has expected, and found.
+    /// The key numbers that a conditional change has expected and successfully replaced.
     pub replaced: BTreeSet<(Edge, u64)>,
 }
 
@@ -23,10 +24,12 @@ pub(crate) struct Grant {
     pub kind: i32,
     pub range: pb::LockRange,
     pub number: u64,
-    /// From when until when its holder has relied on it, in the time of the world.
+    /// The start of the period in which the holder relied on the lock, in simulation time. The period ends at
+    /// `until`.
     pub from: Duration,
     pub until: Duration,
-    /// The instant of the version that the holder has found, and that of its own last publication.
+    /// The instant of the version that the holder found. `published` is the instant of the holder's own last
+    /// publication.
     pub found: Option<u64>,
     pub published: u64,
 }

@@ -1,19 +1,22 @@
-//! Whether a history of one register is linearizable: a search, as Wing and Gong's (1993) with the memory of
-//! Lowe (2017), which Porcupine made known.
+//! Checks whether the history of one register is linearizable, using Wing and Gong's search (1993) with
+//! Lowe's memoisation (2017), as popularised by Porcupine.
 //!
-//! It knows only who asked and was told what between when and when, and looks for one order of all operations
-//! that fits: each takes effect at one moment between its call and its answer. What was never answered may
-//! take effect at any time after its call, or not at all. Two things keep it small: each edge and each mode
-//! is a register of its own (linearizability is local, Herlihy and Wing 1990), and a read that fits the value
-//! as it is is taken at once, since taking it changes nothing.
+//! The search knows only each operation's request, reply, and start and end times. It looks for one order of
+//! all operations in which each takes effect at a single moment between its call and its reply. An operation
+//! without a reply may take effect at any time after its call, or never.
+//!
+//! Two things keep the search small. Each edge and each mode is a separate register (linearizability is
+//! local, Herlihy and Wing 1990). A read that matches the current value is ordered immediately, because that
+//! changes no state.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-/// Situations one search may look at; beyond them it gives up and says so.
+/// The maximum number of states that one search may visit. Beyond this limit the search gives up and reports
+/// that.
 const SITUATIONS_MAX: usize = 200_000;
 
-/// What an operation did to the register, or saw of it.
+/// The value that an operation wrote to the register or read from it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Act<V, S> {
     Write(V),
@@ -24,20 +27,21 @@ pub(crate) enum Act<V, S> {
 #[derive(Debug, Clone)]
 pub(crate) struct Operation<V, S> {
     pub invoked: u64,
-    /// `None`: never.
+    /// When the operation returned, or `None` if it never did.
     pub returned: Option<u64>,
     pub act: Act<V, S>,
-    /// Known to have happened.
+    /// Whether the operation is known to have taken effect.
     pub certain: bool,
-    /// For the report.
+    /// The operation's description in reports.
     pub name: String,
 }
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Linearizable,
-    /// No order fits; the most that could be put in order, and what could not follow.
+    /// No valid order exists. Holds the longest sequence that could be ordered, and the operations that could
+    /// not follow it.
     Not {
         ordered: Vec<String>,
         stuck: Vec<String>,
@@ -76,7 +80,8 @@ pub(crate) fn search<V: Copy + Ord + Debug, S>(
 }
 
 impl<V: Copy + Ord + Debug, S> Search<'_, V, S> {
-    /// `None`: too many situations.
+    /// Returns whether the remaining operations can be ordered, or `None` if the search has visited too many
+    /// states.
     fn go(&mut self, mut done: Vec<u64>, value: V) -> Option<bool> {
         let depth = self.order.len();
         self.take_reads(&mut done, value);
@@ -112,7 +117,8 @@ impl<V: Copy + Ord + Debug, S> Search<'_, V, S> {
         Some(false)
     }
 
-    /// When the first of those that are left was answered: none that was called later comes before it.
+    /// Returns the earliest reply time among the remaining operations. An operation that was invoked after
+    /// that time cannot be ordered next.
     fn first_answer(&self, left: &[usize]) -> u64 {
         left.iter().filter_map(|&n| self.operations[n].returned).min().unwrap_or(u64::MAX)
     }
@@ -170,7 +176,7 @@ mod tests {
         assert!(is_linearizable(&[write(0, 10, 1), write(0, 10, 2), read(11, 12, 1)]));
         assert!(is_linearizable(&[write(0, 10, 1), write(0, 10, 2), read(11, 12, 2)]));
         assert!(is_linearizable(&[write(0, 10, 1), read(1, 2, 0), read(3, 4, 1)]));
-        // But one order for all readers.
+        // All readers must agree on one order.
         assert!(!is_linearizable(&[write(0, 10, 1), read(1, 2, 1), read(3, 4, 0)]));
         let both = [write(0, 10, 1), write(0, 10, 2), read(11, 12, 1), read(13, 14, 2)];
         assert!(!is_linearizable(&both));

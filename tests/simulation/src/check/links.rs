@@ -1,6 +1,6 @@
-//! LN-4, for the workload `links`: every name, also a deleted one, leads to the newest version of its file,
-//! anchors count their links, and no file is left without an edge that owns it. The history has no claims
-//! about links, so this reads only rows.
+//! Checks LN-4 for the `links` workload: every name, even a deleted one, leads to the newest version of its
+//! file, anchors have correct link counts, and every file is owned by an edge. The history has no claims
+//! about links, so this check reads only rows.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::world::World;
 struct Rows {
     files: BTreeMap<u64, pb::FileRow>,
     anchors: BTreeMap<u64, pb::DirectoryRow>,
-    /// By anchor.
+    /// The newest version of each anchor's file.
     newest: BTreeMap<u64, u64>,
-    /// How many edges own each inode.
+    /// The number of edges that own each inode.
     owners: BTreeMap<u64, u32>,
     stubs: usize,
 }
@@ -45,7 +45,8 @@ impl Rows {
     }
 }
 
-/// `is_late`: hours have passed, and the collector has removed what clients and readers left.
+/// Checks the links of all shards. `is_late` means that hours have passed and the collector has removed
+/// everything that clients and readers left behind.
 pub(crate) fn check(world: &World, is_late: bool, wrong: &mut Vec<String>) {
     super::tree::fsck(world, wrong);
     let mut rows = Rows::default();

@@ -1,5 +1,5 @@
-//! Pieces and loans of all shards together, once the janitor has nothing left to do (LN-1 to LN-3). The audit
-//! compares their bytes.
+//! Checks pieces and loans (references to another file's bytes) across all shards, once the janitor has no
+//! work left (LN-1 to LN-3). The audit compares the bytes themselves.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,17 @@ type Pairs = BTreeSet<(InodeId, InodeId)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Loans {
-    /// Those that the lenders' shards have.
+    /// The loans that the lenders' shards have recorded.
     pub made: Pairs,
-    /// Those that pieces name.
+    /// The loans that pieces refer to.
     pub needed: Pairs,
-    /// Those that files list which still have a writer.
+    /// The loans listed by pending files that still have a writer.
     pub pending: Pairs,
-    /// Purged files that stay for their borrowers.
+    /// Purged files that are kept for their borrowers.
     pub nameless: BTreeSet<InodeId>,
 }
 
-/// LN-1, which holds at every instant.
+/// Checks that every borrowed piece has its lender and a loan (LN-1). This must hold at every instant.
 pub(crate) fn cover_pieces(facts: &Facts, wrong: &mut Vec<String>) {
     let Loans { made, needed, .. } = &facts.loans;
     for loan @ (lender, borrower) in needed {
@@ -43,7 +43,7 @@ pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
     for file in nameless.difference(&lenders(made)) {
         wrong.push(format!("LN-2: {file} has neither a name nor a loan"));
     }
-    // As if everything were purged: a file goes, with its pieces, when it lends to no other.
+    // Simulate purging everything: a file and its pieces are removed once no other file borrows from it.
     let mut left = needed.clone();
     while !left.is_empty() {
         let count = left.len();

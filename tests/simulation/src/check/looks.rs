@@ -1,5 +1,5 @@
-//! The collector looks again in time: after long silences the directories that are due have everything that
-//! can go. A look at all directories finds nothing more.
+//! Checks that the collector revisits directories in time. After long idle periods, everything that can be
+//! collected must be in directories that are due, so that a scan of all directories finds nothing more.
 
 use std::rc::Rc;
 
@@ -10,14 +10,16 @@ use crate::client::collecting::finish;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// A check takes some seconds of a machine, so only one run in so many has it.
+/// The check takes several seconds of real time, so it runs in only one of every `ONE_IN` runs.
 const ONE_IN: u64 = 3;
-/// After a silence, all policies of the run are in force, and nothing that was postponed waits any longer.
+/// An idle period long enough for all policies of the run to take effect and for all postponed work to become
+/// due.
 const SILENCE: u64 = POLICY_DELAY.as_nanos() as u64 * 9 / 8;
-/// A name goes after the older ones of its inode, perhaps a silence later.
+/// The maximum number of idle periods. A name is collected after the older names of its inode, possibly one
+/// idle period later.
 const SILENCES_MAX: usize = 20;
 
-/// To be asked of a world that was worked off, since people's changes make the janitor look at all
+/// Runs the check. The janitor must have finished its work first, because users' changes make it scan all
 /// directories.
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     if !world.seed.is_multiple_of(ONE_IN) && world.cluster.bug != Some(Bug::LateLooks) {
@@ -36,7 +38,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     Err(Check::Looks.violated("there is always something more to collect"))
 }
 
-/// Collects in the directories that are due, or in all of them. Returns how many entries went.
+/// Collects in the directories that are due, or in all directories. Returns the number of removed entries.
 fn collect(world: &mut World, all: bool) -> Result<u64, Violation> {
     let common = Rc::clone(&world.common);
     let gone = world.run_task(async move |port| finish(port, common, all).await)?;

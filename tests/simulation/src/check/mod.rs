@@ -1,26 +1,45 @@
-//! What must hold when all is quiet. (What must hold at every moment is in [`crate::oracle`].)
+//! Invariants that must hold once the cluster has settled. Invariants that must hold at all times are in
+//! [`crate::oracle`].
 //!
-//! **How the history is checked.** Twice, by methods that share nothing but the clients' records:
+//! **How the history is checked.** Two methods are used, which share only the clients' records:
 //!
-//! 1. [`edges`]: against a witness. The shards keep every version of every edge with its instants; held
-//!    against what the clients were told, every acknowledged effect must be there at its very instant and no
-//!    other effect at all, the instants must not go against real time, and every read (of now and of the
-//!    past) must have been so. This is stronger than linearizability (the order is given, not searched for),
-//!    and it also finds writes that were lost, done twice or done though refused.
-//! 2. [`registers`] and [`linear`]: by search. Each (directory, name) and each mode is a register; for each a
-//!    search in the manner of Wing and Gong with memory (Porcupine's) looks for an order of all writes and
-//!    reads that fits calls, answers and values. It does not look at instants, so an error of the shards'
-//!    clocks cannot hide from it, and it is the one check of modes, which have no versions.
+//! 1. [`edges`] checks against a witness. The shards keep every version of every edge with its instants, and
+//!    these are compared with the replies that the clients received. Every acknowledged effect must be
+//!    present at exactly its instant, no other effect may be present, the instants must respect real time,
+//!    and every read (of the present or of history) must have been correct. This is stronger than
+//!    linearizability, because the order is given instead of searched for. It also finds writes that were
+//!    lost, applied twice, or applied although they were rejected.
+//! 2. [`registers`] and [`linear`] check by search. Each (directory, name) pair and each mode is a register.
+//!    For each register, a Wing and Gong search with memoisation (as in Porcupine) looks for an order of all
+//!    writes and reads that matches the calls, replies and values. The search ignores instants, so errors in
+//!    the shards' clocks cannot hide anything from it. It is the only check of modes, which have no versions.
 //!
-//! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the
-//! witness's matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what
-//! was collected, [`tree`] at the rows as they are, [`replicas`] at all replicas, [`access`] at the passes of
-//! removed users, [`repaired`] at the blocks, [`needs`] at what is still needed, [`versions`] at the versions
-//! of keys, [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they
-//! hold, [`safety`] at what the cluster says that it can lose, [`silence`] at a writer that says nothing for
-//! hours, [`late_blocks`] at one beside a frozen host, [`looks`] at what the collector finds after days,
-//! [`rest`] at a cluster that sleeps, [`cuts`] at one with partial network failures; [`backups`] at every
-//! cut, [`ids`] at restored clusters; [`run`] adds the audit of every file and the rebuilding of every state.
+//! The search treats an operation on two edges (a move) as two writes. The witness checks that such an
+//! operation has both effects or neither.
+//!
+//! The other checks cover:
+//!
+//! - [`past`]: former attributes and purged entries.
+//! - [`kept`]: collected entries.
+//! - [`tree`]: the current rows.
+//! - [`replicas`]: all replicas.
+//! - [`access`]: the passes of removed users.
+//! - [`repaired`]: the blocks.
+//! - [`needs`]: versions that are still needed.
+//! - [`versions`]: the versions of keys.
+//! - [`loans`]: shared contents.
+//! - [`tiers`]: the bucket.
+//! - [`totals`]: the totals that directories report.
+//! - [`safety`]: the losses that the cluster claims to survive.
+//! - [`silence`]: a writer that is idle for hours.
+//! - [`late_blocks`]: a writer while a host is frozen.
+//! - [`looks`]: what the collector finds after days.
+//! - [`rest`]: a sleeping cluster.
+//! - [`cuts`]: a cluster with partial network failures.
+//! - [`backups`]: every backup cut.
+//! - [`ids`]: restored clusters.
+//!
+//! [`run`] also audits every file and rebuilds every state.
 
 pub(crate) mod access;
 pub(crate) mod backups;
@@ -63,7 +82,8 @@ use crate::violation::{Check, Violation};
 use crate::world::{CLIENT_AHEAD, Node, World, with_store};
 use facts::Facts;
 
-/// Runs all checks, and adds their findings to `wrong`. An error has kept the remaining checks from running.
+/// Runs all checks and adds their findings to `wrong`. Returns an error if a failure prevented the remaining
+/// checks from running.
 pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     if world.cluster.workload == crate::WorkloadKind::Links {
         return of_links(world, wrong);
@@ -81,7 +101,7 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     if world.cluster.workload == crate::WorkloadKind::Versions {
         return of_kept(world, wrong, versions::check);
     }
-    // As faults have left it: with what is lost and damaged, every file reads back.
+    // Audit before any repair: every file must read back despite the blocks that faults have lost or damaged.
     let facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
     audit(world, &facts, wrong);
     Check::Totals.run(wrong, |found| totals::check(world, false, found));
@@ -132,7 +152,7 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     Ok(())
 }
 
-/// The last checks of the workloads with backups. They leave out those that run a scenario of their own.
+/// Runs the final checks for workloads with backups, omitting the checks that run their own scenario.
 fn of_backups(world: &mut World, wrong: &mut Vec<Violation>) {
     Check::Ids.run(wrong, |found| ids::check(world, found));
     if wrong.is_empty() {
@@ -146,11 +166,11 @@ fn of_backups(world: &mut World, wrong: &mut Vec<Violation>) {
     }
 }
 
-/// The checks of the workload `links`.
+/// Runs the checks for the `links` workload.
 fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     Check::Links.run(wrong, |found| links::check(world, false, found));
     Check::Totals.run(wrong, |found| totals::check(world, false, found));
-    // The collector may purge a last link only after the first silence.
+    // The collector may purge a last link only after the first idle period.
     for _ in 0..3 {
         world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
         wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
@@ -160,7 +180,8 @@ fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violati
     of_rows(world, wrong)
 }
 
-/// The checks of the workloads `needs` and `versions`, once the collector has taken all that it ever will.
+/// Runs the checks for the `needs` and `versions` workloads, after the collector has removed everything that
+/// it ever will.
 fn of_kept(
     world: &mut World,
     wrong: &mut Vec<Violation>,
@@ -169,19 +190,20 @@ fn of_kept(
     world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
     wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
     wrong.extend(read(world)?);
-    // A read can make a leader log, and its followers must apply that before they are compared.
+    // A read can make a leader append to its log. The followers must apply that entry before the replicas are
+    // compared.
     wrong.extend(world.quiet().err());
     Check::Tree.run(wrong, |found| tree::fsck(world, found));
     of_rows(world, wrong)
 }
 
-/// The checks that need no history.
+/// Runs the checks that need no history.
 fn of_rows(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     let mut facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
     Check::Totals.run(wrong, |found| totals::check(world, false, found));
     facts.files.retain(|file, _| !file.is_link());
     world.report.files = facts.files.len();
-    // Before the audit, during which a leader may log again.
+    // Compare the replicas before the audit, during which a leader may append to its log again.
     Check::Replicas.run(wrong, |found| replicas::check(world, found));
     audit(world, &facts, wrong);
     Check::Blocks.run(wrong, |found| repaired::check(world, &facts, found));
@@ -190,18 +212,19 @@ fn of_rows(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violatio
     Ok(())
 }
 
-/// Only the clocks of machines move the cluster's time. Asked whenever a node has taken in a request.
+/// Checks that only the servers' clocks advance the cluster's time. Called whenever a node has received a
+/// request.
 pub(crate) fn clock(node: &mut Node, kernel: &Kernel) -> Result<(), Violation> {
     let lead = with_store!(node, |host| host.store.clock.lead(host.me.wall(kernel))).unwrap_or_default();
-    // Those jump by seconds, too.
+    // Allow some lead, because the servers' clocks also jump by seconds.
     if lead <= Duration::from_nanos(CLIENT_AHEAD as u64 / 4) {
         return Ok(());
     }
     Err(Check::Clock.violated(format!("the time of {} is {lead:?} ahead of its clock", node.me().id)))
 }
 
-/// Files whose writers went away lose them when their time is over; what only policies kept is collected, and
-/// nothing else changes.
+/// Checks that pending files whose writers have gone expire at their deadline, that data kept only by
+/// policies is collected, and that nothing else changes.
 fn expiry(world: &mut World, wrong: &mut Vec<Violation>) {
     world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
     if let Err(error) = world.quiet() {
@@ -238,7 +261,7 @@ fn expiry(world: &mut World, wrong: &mut Vec<Violation>) {
     }
 }
 
-/// Every file that has or had a name reads back byte for byte.
+/// Checks that every file that has or had a name reads back byte for byte.
 fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<Violation>) {
     let files: Vec<(InodeId, u64, Vec<u8>)> = facts
         .files
@@ -265,7 +288,7 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<Violation>) {
     wrong.extend(found.unwrap_or_else(|error| vec![error]).into_iter().take(10));
 }
 
-/// Snapshot and log alone give the state that is served.
+/// Checks that the snapshot and the log alone reproduce the state that is being served.
 fn rebuild(world: &mut World, wrong: &mut Vec<Violation>) {
     let kernel = &mut world.kernel;
     for (at, node) in world.nodes.iter_mut().enumerate() {

@@ -1,7 +1,7 @@
-//! A version that has a need can be read as that need reads it.
+//! Checks that a version that is still needed can be read in the way that its need requires.
 //!
-//! The client that gives a file a need records a [`Promise`] from its own acknowledged requests. This check
-//! only reads, and uses none of the rules by which purges and the collector decide.
+//! The client that gives a file a need records a [`Promise`] based on its own acknowledged requests. This
+//! check only reads, and uses none of the rules that purges and the collector follow.
 
 use eggs_client_core::needs::Need;
 use eggs_proto::pb::shard_reply::Result as Answer;
@@ -17,12 +17,12 @@ use crate::world::World;
 
 const PATIENCE: u64 = 30 * SECOND;
 
-/// How a need reaches its version.
+/// The way in which a needed version is accessed.
 #[derive(Debug, Clone)]
 pub(crate) enum Access {
-    /// By a name at an instant (0: now).
+    /// Access by name at an instant (0 means now).
     Name(Edge, Time),
-    /// By its inode, until this virtual time.
+    /// Access by inode, until this virtual time.
     Open { until: u64 },
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct Promise {
 }
 
 impl Promise {
-    /// Among faults only an answer can break a promise.
+    /// Checks the promise while faults are being injected. Only a definite reply counts as a violation, not a
+    /// transient failure.
     pub async fn check_among_faults(&self, calls: &Calls) -> Option<Violation> {
         match self.read(calls).await.err()? {
             FileError::GaveUp | FileError::Blocks(_) => None,

@@ -1,7 +1,8 @@
-//! What the shards remember, and what they do not.
+//! Checks which history the shards keep and which they drop.
 //!
-//! Old modes are compared with the clients' own record of who set them when. Only changes at level 2 keep
-//! what was before, so what a read says is certain when the first change after its instant was one.
+//! Former modes are compared with the clients' own record of who set them and when. Only changes made at
+//! level 2 keep the previous value, so the result of a read is certain only if the first change after its
+//! instant was such a change.
 
 use eggs_proto::limits::PAST_ATTRIBUTES_MAX;
 use eggs_proto::{InodeId, Time};
@@ -10,8 +11,9 @@ use super::facts::Facts;
 use crate::client::workload::MODE_BITS;
 use crate::history::{Claim, History, Outcome};
 
-/// Directories say since when they are whole: not before the last death that was purged from them, nor the
-/// last that was collected, unless it was one of a name that had newer ones.
+/// Checks the instant from which each directory claims to have complete history. That instant must not
+/// precede the last death that was purged from the directory. It must also not precede the last collected
+/// death, unless that name had newer versions.
 pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
     for (edge, versions) in &facts.versions {
         let Some(&whole_since) = facts.whole_since.get(&edge.directory) else { continue };
@@ -27,7 +29,8 @@ pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// A read was refused: at an instant before the directory is whole, or the directory is gone.
+/// Returns whether a read may be rejected because its instant precedes the directory's complete history, or
+/// because the directory is gone.
 pub(crate) fn is_not_kept(facts: &Facts, directory: InodeId, at: Time) -> bool {
     facts.removed_until.get(&directory).is_none_or(|&removed_until| at < removed_until)
 }
@@ -44,7 +47,7 @@ pub(crate) fn was_mode(history: &History, inode: InodeId, mode: u32, at: Time) -
             let new = operation.id & MODE_BITS;
             match set_at {
                 Some(set_at) => sets.push((*set_at, new, *kept)),
-                // Its client was not told when, if at all.
+                // The client never learned when, or whether, this change took effect.
                 None if new == mode || !kept => return true,
                 None => {}
             }

@@ -1,9 +1,9 @@
-//! The witness for placeholders, of which the shards keep nothing (SH-23).
+//! The witness for placeholders, of which the shards keep no history (SH-23).
 //!
-//! Every replica records from commands and their answers which placeholders were made, and when they lost
-//! their names. It does not look at the shard's own rows for that. The records are rows too, in the part of
-//! the table that the shard leaves to its group, so that they survive crashes and travel with copies. In the
-//! end they join the versions that the other checkers go by.
+//! Every replica uses commands and their replies, not the shard's own rows, to record which placeholders were
+//! created and when they lost their names. The records are themselves rows, in the part of the table that the
+//! shard leaves to its group, so they survive crashes and are included in copies. At the end they are merged
+//! into the versions that the other checkers use.
 
 use bytes::Bytes;
 use eggs_machine::table::{RESERVED, prefix_end};
@@ -17,13 +17,13 @@ use prost::Message;
 use super::facts::{Facts, Version};
 use crate::history::Edge;
 
-/// The directory and the inode follow it in the key of a record. The value is an entry with the attributes of
-/// its maker.
+/// The key prefix of a record, which is followed by the directory and the inode. The value is an entry with
+/// attributes that identify the creator.
 const RECORDS: [u8; 2] = [RESERVED, b'P'];
-/// More records than a run makes in one directory.
+/// A limit above the number of records that a run creates in one directory.
 const RECORDS_MAX: usize = 10_000;
 
-/// Records what a command has done to placeholders, in a group that has `level`.
+/// Records a command's effects on placeholders, in a group at `level`.
 pub(crate) fn record<T: Table + ?Sized>(
     tx: &mut Tx<'_, T>,
     level: u32,
@@ -40,7 +40,7 @@ pub(crate) fn record<T: Table + ?Sized>(
         if matches!(answer, Answer::Error(_)) {
             continue;
         }
-        // These steps have effect as of the instant at which the other name changed.
+        // These steps take effect as of the instant at which the other name changed.
         let at = match &op {
             Op::UnlinkEdge(op) if op.died_at != 0 => op.died_at,
             Op::SettleEdge(op) => op.exchanged_at,
@@ -65,7 +65,8 @@ pub(crate) fn record<T: Table + ?Sized>(
     Ok(())
 }
 
-/// The names that an operation takes from what has them, and whether that is left without a name.
+/// Returns the names that an operation takes away from their current targets, and whether each target is left
+/// without a name.
 fn names_taken(op: &Op) -> Vec<(u64, &Bytes, bool)> {
     match op {
         Op::PutSmall(pb::PutSmall { directory, name, .. })
@@ -91,7 +92,7 @@ fn names_taken(op: &Op) -> Vec<(u64, &Bytes, bool)> {
     }
 }
 
-/// Records the end of the placeholder that has a name. Returns false if none has it.
+/// Records the death of the placeholder that has `name`. Returns false if no placeholder has that name.
 fn end<T: Table + ?Sized>(
     tx: &mut Tx<'_, T>,
     directory: u64,
@@ -102,8 +103,7 @@ fn end<T: Table + ?Sized>(
     let prefix = [&RECORDS[..], &directory.to_be_bytes()].concat();
     for (key, value) in tx.page(&prefix, &prefix_end(&prefix), RECORDS_MAX)? {
         let entry = pb::Entry::decode(value).unwrap_or_default();
-        // A step that is repeated gets its first answer again, which is older than a placeholder that was
-        // made since.
+        // A repeated step gets its original reply again, which predates any placeholder created since then.
         if entry.name == name && entry.died_at == 0 && entry.created_at < died_at {
             tx.put(key, pb::Entry { died_at, owned, ..entry }.encode_to_vec())?;
             return Ok(true);
@@ -112,14 +112,14 @@ fn end<T: Table + ?Sized>(
     Ok(false)
 }
 
-/// The placeholder of which a row is the record, if it is one.
+/// Returns the placeholder that a row records, or `None` if the row is not such a record.
 pub(crate) fn recorded(key: &[u8], value: &[u8]) -> Option<(Edge, pb::Entry)> {
     let directory = InodeId(u64::from_be_bytes(*key.strip_prefix(&RECORDS)?.first_chunk()?));
     let entry = pb::Entry::decode(value).ok()?;
     Some((Edge { directory, name: entry.name.clone() }, entry))
 }
 
-/// Adds the placeholders to the versions. Nothing may be left of those that have lost their names.
+/// Adds the placeholders to the versions. Fails if anything remains of a placeholder that has lost its name.
 pub(crate) fn put_back(facts: &mut Facts, recorded: Vec<(Edge, pb::Entry)>) -> Result<(), String> {
     for (edge, entry) in recorded {
         let target = InodeId(entry.target);

@@ -1,7 +1,8 @@
-//! CL-50: a shared hold answers only what the shard would answer.
+//! Checks CL-50: a client with a read delegation gives only the answers that the shard would give.
 //!
-//! An answer from memory takes no time. So the same read runs at that instant on the replica that has applied
-//! most, even if it is unreachable, or its last changes are not acknowledged yet.
+//! An answer from the client's memory takes no time. The same read is therefore run at that instant on the
+//! replica that has applied the most entries, even if that replica is unreachable or its latest changes are
+//! not acknowledged yet.
 
 use eggs_machine::{MemoryTable, group};
 use eggs_proto::pb::shard_reply::Result as Reply;
@@ -12,12 +13,13 @@ use eggs_shard_core::Cluster;
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
-/// What the clients of the workload `readers` share.
+/// State shared by the clients of the `readers` workload.
 #[derive(Default)]
 pub(crate) struct Witness {
-    /// The answers from memory of the current event.
+    /// The answers that were served from memory during the current event.
     pub unchecked: Vec<Remembered>,
-    /// The directory that an exclusive holder has made last. Readers look into it, too.
+    /// The directory most recently created by a holder of a write delegation. Readers also read this
+    /// directory.
     pub held: Option<InodeId>,
 }
 
@@ -60,7 +62,7 @@ fn figure(reply: &Reply) -> &'static str {
     }
 }
 
-/// A state that has all that any replica has ever applied.
+/// Returns a replica's state that includes everything that any replica has ever applied.
 fn newest(world: &World, shard: ShardId) -> Option<&MemoryTable> {
     let reached = world.kernel.oracle.clock_before(shard.into(), u64::MAX);
     let replicas = world.nodes.iter().filter_map(|node| {
@@ -72,8 +74,8 @@ fn newest(world: &World, shard: ShardId) -> Option<&MemoryTable> {
     group::clock(view).is_ok_and(|clock| clock >= reached).then_some(view)
 }
 
-/// A walk from memory may end early. Returns the request for the part that it has answered, and whether that
-/// is all.
+/// Returns the request for the part that `reply` has answered, and whether that part is the whole request. A
+/// walk that is served from memory may end early.
 fn as_far_as(mut op: Op, reply: &Reply) -> (Op, bool) {
     let (Op::Walk(walk), Reply::Walk(reply)) = (&mut op, reply) else { return (op, true) };
     let is_whole = reply.stopped.is_some() || reply.consumed as usize == walk.components.len();
@@ -83,7 +85,7 @@ fn as_far_as(mut op: Op, reply: &Reply) -> (Op, bool) {
     (op, is_whole)
 }
 
-/// An answer without what no hold covers.
+/// Returns the reply without the fields that delegations do not cover.
 fn covered(mut reply: Reply, is_whole: bool) -> Reply {
     match &mut reply {
         Reply::Stat(stat) => stat.attributes.iter_mut().for_each(keep_covered),
@@ -93,7 +95,8 @@ fn covered(mut reply: Reply, is_whole: bool) -> Reply {
         Reply::Walk(walk) => {
             walk.set_placing(pb::Placing::Unknown);
             walk.policies.take_if(|_| !is_whole);
-            // Beside a missing name the shard describes the directory, which memory need not know.
+            // For a missing name the shard returns the directory's attributes, which the client may not have
+            // in memory.
             walk.attributes.take_if(|_| !is_whole || walk.stopped.is_some());
             walk.attributes.iter_mut().for_each(keep_covered);
         }

@@ -1,8 +1,10 @@
-//! The clients' history cut into registers, one per edge and per mode of an inode, each given to [`linear`].
+//! Splits the clients' history into registers, one per edge and one per inode mode, and passes each to
+//! [`linear`].
 //!
-//! A write of an edge is what the edge led to afterwards: which inode an unanswered call made is read from
-//! the rows (an inode carries the number of its call), when it did so is not looked at. Reads are those of
-//! now: walks, lists, and refusals that say what was in the way.
+//! The value of a write to an edge is the edge's target afterwards. For a call without a reply, the inode
+//! that it created is read from the rows (an inode carries the number of its call), but the time of creation
+//! is ignored. Only reads of the present count: walks, listings, and rejections that report a conflicting
+//! entry.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +15,12 @@ use super::linear::{Act, Operation, Verdict, search};
 use crate::client::workload::MODE_BITS;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 
-/// How much was searched.
+/// Statistics of the searches.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Searched {
     pub registers: usize,
     pub operations: usize,
-    /// Registers whose search was given up.
+    /// The number of registers whose search was abandoned.
     pub too_large: usize,
 }
 
@@ -64,7 +66,7 @@ fn edges(history: &History, changes: &BTreeMap<Edge, Vec<Change>>) -> BTreeMap<E
     for (edge, changes) in changes {
         let of = all.entry(edge.clone()).or_default();
         for change in changes {
-            // What nobody did is told elsewhere.
+            // Unattributed changes are reported elsewhere.
             let Some(by) = change.by.map(|n| &history.operations[n]) else { continue };
             of.push(Operation {
                 invoked: by.invoked,
@@ -78,7 +80,7 @@ fn edges(history: &History, changes: &BTreeMap<Edge, Vec<Change>>) -> BTreeMap<E
     for operation in history.operations.iter().filter(|operation| operation.outcome != Outcome::Unknown) {
         for claim in &operation.claims {
             let Claim::Saw { edge, expect, at } = claim else { continue };
-            // What was seen of the past is no read of now.
+            // Skip reads of history, which say nothing about the present.
             if at.is_some_and(|at| at <= operation.seen || at > operation.heard) {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Repair comes to an end, and then every block of every file is right, on a disk that stays, and nothing
-//! else is on any disk.
+//! Checks that repair finishes, that every block of every file is then intact on a disk that remains in
+//! service, and that the disks hold nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,27 +13,27 @@ use crate::nodes::blocks::Disk;
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
-/// Rounds of the janitor after which nothing may be left to do: some for the disks that are away to be given
-/// up, and one for every few spans of a run.
+/// The number of janitor rounds after which no work may remain. This allows some rounds for writing off
+/// offline disks, plus one for every few spans of a run.
 const ROUNDS_MAX: usize = 80;
 
-/// Gives the cluster room, and lets a janitor work until nothing is left to do.
+/// Adds capacity to the cluster and runs a janitor until no work is left.
 pub(crate) fn work_off(world: &mut World) -> Result<(), Violation> {
-    // Disks that were given up are no place for repair.
+    // Add disks, because repair cannot write to disks that were written off.
     for host in world.select(|node| matches!(node, Node::Blocks(_))) {
         world.add_disk(host);
     }
     world.run_for(3 * SECOND)?;
     let common = Rc::clone(&world.common);
     let outcome = world.run_task(async move |port| finish(port, common, ROUNDS_MAX).await)?;
-    // Followers hear of the last of it a little later.
+    // Followers learn of the last changes slightly later.
     world.quiet()?;
     outcome.map_err(|left| {
         Check::Repair.violated(format!("repair does not come to an end; the last round found {left:?}"))
     })
 }
 
-/// To be asked of a world that was worked off.
+/// Checks the blocks on all disks. The janitor must have finished its work first.
 pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     let given_up: BTreeSet<u64> = world
         .map()
@@ -74,8 +74,8 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// No block is forgotten: what is on a disk is known from the rows. What came late for a writer that was
-/// given up, after its block had been erased, cannot be.
+/// Checks that no block has leaked: the rows must know every block on the disk. The exception is a late write
+/// from an abandoned writer that arrived after its block had been erased.
 fn unknown(disk: &Disk, facts: &Facts, wrong: &mut Vec<String>) {
     let service = disk.identity.service;
     let of_service = facts.known_blocks.range((service.0, 0)..=(service.0, u64::MAX));

@@ -1,5 +1,5 @@
-//! The replicas of every group, when all is quiet: there where they are wanted and nowhere else, and byte for
-//! byte the same.
+//! Checks that, once the cluster has settled, the replicas of every group are on exactly the intended stores
+//! and are byte-for-byte identical.
 
 use eggs_consensus_core::GroupId;
 use eggs_machine::Row;

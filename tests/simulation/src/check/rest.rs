@@ -1,5 +1,5 @@
-//! A cluster at rest says nothing but that it is there, and a group that sleeps wakes when somebody asks,
-//! also when its leader is dead.
+//! Checks that an idle cluster sends only liveness messages, and that a sleeping group wakes on a request
+//! even if its leader is dead.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,12 +13,13 @@ use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// Everything is asleep by then, whatever the planner still levels.
+/// The time by which every group must be asleep, even if the planner still had rebalancing to do.
 const ASLEEP_AFTER_MAX: u64 = 120 * SECOND;
-/// For so long not a word of raft is heard.
+/// The period for which no Raft message may be sent.
 const SILENCE: u64 = 10 * SECOND;
-/// A client's first call is lost on the dead one (1 s), which is noticed after an election timeout (0.6 s) if
-/// it was not before; elections take up to two (1.2 s), and one may come to nothing.
+/// The longest time that a group may take to wake. A client's first call to the dead leader is lost (1 s).
+/// The death is noticed within an election timeout (0.6 s) if it was not noticed earlier. An election takes
+/// up to two timeouts (1.2 s), and one election may fail.
 pub(crate) const WAKE_MAX: u64 = 5 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
@@ -42,9 +43,9 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Returns how long a group takes to answer whose leader died asleep.
+/// Returns how long a group takes to answer after its leader has died while the group was asleep.
 fn wake(world: &mut World) -> Result<u64, Violation> {
-    // People may have left some with fewer.
+    // The simulated operators may have left some groups with fewer than three voters.
     let three = |shard: &ShardId| {
         world.leading((*shard).into()).is_some_and(|(_, status)| status.membership.voters.len() >= 3)
     };
@@ -54,7 +55,7 @@ fn wake(world: &mut World) -> Result<u64, Violation> {
         return Err(Check::Rest.violated(format!("{shard} is not led")));
     };
     let died_before = world.kernel.rng.random_range(0..3) * 700 * MILLISECOND;
-    // The client knows its way.
+    // Let the client fetch the cluster map before the leader crashes.
     let gate = Rc::new(Cell::new(false));
     let open = Rc::clone(&gate);
     let asking = world.begin_task(async move |port| {

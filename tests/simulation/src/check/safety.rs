@@ -1,8 +1,8 @@
-//! What the registry says of the spans is true, and the cluster survives what it says that it can lose
-//! (RG-28, SH-25).
+//! Checks that the registry's report on the spans is true, and that the cluster survives the losses that it
+//! claims to tolerate (RG-28, SH-25).
 //!
-//! The files are at rest. The disks of one host are moved to another failure domain, and the map is looked at
-//! until the shards have counted again: it must be right whenever it gives a number.
+//! No files change during the check. The disks of one host are moved to another failure domain, and the map
+//! is polled until the shards have recounted. Whenever the map reports a number, the number must be correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,10 @@ use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// After a change, the map is looked at for this long.
+/// How long the map is polled after a change.
 const WATCHED: u64 = 6 * SECOND;
 const LOOK: u64 = 200 * MILLISECOND;
-/// By then it must give a number.
+/// The time by which the map must report a number.
 const KNOWN_AFTER: u64 = 60 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
@@ -38,7 +38,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     }
 }
 
-/// The spans of all files but the eden files that `is_left_out`.
+/// Returns the on-disk spans of all files, except for the pending files that match `is_left_out`.
 pub(super) fn spans_on_disks(
     world: &World,
     is_left_out: fn(pb::EdenRow) -> bool,
@@ -48,7 +48,7 @@ pub(super) fn spans_on_disks(
         let host = world
             .shard_host(shard)
             .ok_or_else(|| Check::Safety.violated(format!("shard {shard} is not led")))?;
-        // The rows of files in writing come before those of spans.
+        // The rows of pending files sort before the rows of spans.
         let mut left_out = BTreeSet::new();
         for (key, value) in host.store.rows(shard.into()) {
             match Key::parse(&key) {
@@ -104,7 +104,7 @@ fn is_true(map: &pb::ClusterMapReply, spans: &[(InodeId, pb::Blocks)]) -> Result
     Ok(true)
 }
 
-/// How often each place comes, the most first.
+/// Returns the number of occurrences of each place, most frequent first.
 fn fullest<'a>(places: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     places.for_each(|place| *counts.entry(place).or_default() += 1);

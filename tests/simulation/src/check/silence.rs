@@ -1,5 +1,6 @@
-//! A writer that says nothing for longer than a file in writing has keeps its file: its client pushes the
-//! deadline out, by the rules that ship ([`Keeper`]), even when most of its requests are lost.
+//! Checks that a writer keeps its pending file while it is idle for longer than the file's deadline. The
+//! client extends the deadline using the production rules ([`Keeper`]), even when most of its requests are
+//! lost.
 
 use std::time::Duration;
 
@@ -16,16 +17,16 @@ use crate::kernel::SECOND;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// Two spans, both in blocks.
+/// A file size that gives two spans, both stored in blocks.
 const SIZE: u32 = 50_000;
-/// The writer is heard once in this time: two requests in a row are lost.
+/// The interval between keep-alives that reach the shard. Two requests in a row are lost.
 const HEARD_AFTER: Duration = KEEP_AFTER.saturating_mul(3);
-/// Together longer than the file has without a word.
+/// The number of idle intervals. Together they exceed the deadline of a file without keep-alives.
 const SILENCES: u32 = 2;
 const _: () = assert!(HEARD_AFTER.as_secs() * SILENCES as u64 > EDEN_DEADLINE.as_secs());
 const PATIENCE: u64 = 60 * SECOND;
 
-/// The file of a writer that is silent.
+/// The pending file of an idle writer.
 struct Silent {
     keeper: Keeper,
     written: Written,
@@ -34,7 +35,7 @@ struct Silent {
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
     let begun = world.run_task(async move |port| begin(&Calls::join(port).await, &bytes).await)??;
-    // With too many disks away nothing can be written.
+    // Writes are impossible while too many disks are offline.
     let Some(mut silent) = begun else { return Ok(()) };
     for _ in 0..SILENCES {
         world.kernel.jump(HEARD_AFTER.as_nanos() as u64);
@@ -91,7 +92,7 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, Violation> {
     Ok(silent)
 }
 
-/// It goes on with its last span, and gives the file up: nothing of it is to be found later.
+/// Certifies the file's last span and then abandons the file, so that later checks find nothing of it.
 async fn end(calls: &Calls, silent: Silent) -> Result<(), Violation> {
     let Written { eden, certify, .. } = silent.written;
     let file = eden.file;

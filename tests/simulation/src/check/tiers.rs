@@ -1,4 +1,4 @@
-//! The objects that spans name, held against the bucket (TI-1, TI-2).
+//! Compares the objects that spans refer to with the contents of the bucket (TI-1, TI-2).
 
 use eggs_machine::Table;
 use eggs_machine::table::prefix_end;
@@ -10,12 +10,12 @@ use super::facts::Facts;
 use crate::nodes::bucket::Bucket;
 use crate::world::World;
 
-/// Holds at every moment. It is looked at while faults go on, because a later drop or purge would hide what
-/// went wrong.
+/// Checks the invariants that must hold at all times. This runs while faults are being injected, because a
+/// later drop or purge would hide a violation.
 pub(crate) fn watch(world: &World) -> Result<(), String> {
     let Some(bucket) = &world.common.bucket else { return Ok(()) };
     for shard in world.cluster.shards() {
-        // A leader that is behind may still name what has become garbage.
+        // A leader that is behind may still refer to objects that have become garbage.
         let committed = world.kernel.oracle.committed(shard.into());
         if world.leading(shard.into()).is_none_or(|(_, status)| status.applied_index < committed) {
             continue;
@@ -49,8 +49,8 @@ fn object_of(bucket: &Bucket, file: InodeId, span: &pb::Span) -> Result<(), Stri
     }
 }
 
-/// For a world that was worked off: the bucket has the right bytes for every span that names it, and no other
-/// objects.
+/// Checks that the bucket has the correct bytes for every span that refers to it, and no other objects. The
+/// janitor must have finished its work first.
 pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     let Some(bucket) = world.common.bucket.as_ref().map(|bucket| bucket.borrow()) else { return };
     wrong.extend(watch(world).err());
@@ -60,7 +60,7 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
             wrong.push(format!("the bucket does not have the span at {} of {file}", span.offset));
         }
     }
-    // As on a disk, a write that comes after the erasure of its block stays.
+    // A write that arrives after its block was erased stays in the bucket, as it would on a disk.
     let is_known = |id: &BlockId| {
         facts.known_blocks.contains(&(bucket.identity.service.0, id.0)) || bucket.erased.contains(id)
     };

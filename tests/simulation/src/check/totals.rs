@@ -1,5 +1,6 @@
-//! TO-2: the totals of each directory equal a recount of its tree, unless an H row at or below it says that
-//! they may not, or it is not counted yet. This shares no arithmetic with the shards.
+//! Checks TO-2: the totals of each directory equal a recount of its tree, unless an H row at or below it
+//! marks them as possibly stale, or the directory has not been counted yet. The check shares no arithmetic
+//! with the shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +12,16 @@ use prost::Message;
 
 use crate::world::World;
 
-/// Files, symlinks, directories and bytes that live; files and bytes of the past.
+/// The counts of living files, symlinks, directories and bytes, followed by the files and bytes in history.
 type Sums = [u64; 6];
 
 #[derive(Default)]
 struct Rows {
     files: BTreeMap<InodeId, pb::FileRow>,
     directories: BTreeMap<InodeId, pb::DirectoryRow>,
-    /// What each directory owns, and whether that is dead.
+    /// The inodes that each directory owns, and whether each one is dead.
     owned: BTreeMap<InodeId, Vec<(InodeId, bool)>>,
-    /// By anchor.
+    /// The newest version of each anchor's file.
     newest: BTreeMap<InodeId, InodeId>,
     unpropagated: BTreeSet<InodeId>,
     is_worked_off: bool,
@@ -74,7 +75,8 @@ impl Rows {
         sums
     }
 
-    /// Recounts a tree, and compares. Returns its sums, and whether something in it is unpropagated.
+    /// Recounts a tree and compares the result with its stored totals. Returns the sums, and whether anything
+    /// in the tree is unpropagated.
     fn recount(&self, world: &World, directory: InodeId, wrong: &mut Vec<String>) -> (Sums, bool) {
         let mut sums = [0; 6];
         let mut is_unpropagated = self.unpropagated.contains(&directory);
@@ -107,7 +109,8 @@ impl Rows {
     }
 }
 
-/// `is_worked_off`: the janitor has finished, so nothing may be unpropagated.
+/// Checks the totals of all directories. `is_worked_off` means that the janitor has finished, so nothing may
+/// be unpropagated.
 pub(crate) fn check(world: &World, is_worked_off: bool, wrong: &mut Vec<String>) {
     let mut rows = Rows { is_worked_off, ..Rows::default() };
     for shard in world.cluster.shards() {
@@ -116,7 +119,7 @@ pub(crate) fn check(world: &World, is_worked_off: bool, wrong: &mut Vec<String>)
             wrong.extend(rows.add(&key, &value).err().map(|error| error.to_string()));
         }
     }
-    // Other planted bugs make loops, and the check of the tree finds those.
+    // Skip the recount if other planted bugs have created loops. The tree check reports those.
     let owners = rows
         .owned
         .values()

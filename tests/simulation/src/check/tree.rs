@@ -1,4 +1,4 @@
-//! The rows as they are: every directory has one edge and its owner agrees, nothing is orphaned,
+//! Checks the current rows: every directory has one edge that agrees with its owner, nothing is orphaned,
 //! locked or left over from a transaction, and fsck finds nothing.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     coordinator(world, wrong);
 }
 
-/// What holds of the rows alone, once no transaction is under way.
+/// Checks the invariants that need only the rows and hold once no transaction is running.
 pub(super) fn shape(facts: &Facts, wrong: &mut Vec<String>) {
     let mut living: BTreeMap<InodeId, Vec<&Edge>> = BTreeMap::new();
     let mut named: BTreeMap<InodeId, ()> = BTreeMap::new();
@@ -57,7 +57,7 @@ pub(super) fn shape(facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// Every inode is owned by one edge: the one it lives under, or the one it died under.
+/// Checks that every inode is owned by exactly one edge: its living edge, or the edge under which it died.
 fn owned(facts: &Facts, wrong: &mut Vec<String>) {
     let mut owning: BTreeMap<InodeId, usize> = BTreeMap::new();
     for version in facts.versions.values().flatten() {
@@ -73,8 +73,8 @@ fn owned(facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// What was moved had one name at every instant from its first to its last: the old one goes as the new one
-/// comes. What was undeleted had none for a while.
+/// Checks that a moved inode had exactly one name at every instant of its life: the old name dies when the
+/// new name is created. Only an undeleted inode may have had no name for a while.
 fn one_name_at_a_time(facts: &Facts, wrong: &mut Vec<String>) {
     let mut names: BTreeMap<InodeId, Vec<(&Edge, &Version)>> = BTreeMap::new();
     for (edge, versions) in &facts.versions {

@@ -1,8 +1,8 @@
-//! The versions of a key stay, and the newest one shows (S3-10, S3-11, S3-13).
+//! Checks that the versions of a key are kept and that the newest one is visible (S3-10, S3-11, S3-13).
 //!
-//! Clients record in a [`Ledger`] what they are about to send and what was acknowledged. A request without an
-//! answer may take effect at any time, so it only weakens what the ledger demands. This check only reads, and
-//! uses no rule of the collector or of a drop.
+//! Clients record in a [`Ledger`] the requests that they are about to send and the ones that were
+//! acknowledged. A request without a reply may take effect at any time, so it only weakens what the ledger
+//! requires. This check only reads, and uses none of the rules of the collector or of drops.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,17 +21,17 @@ use crate::world::World;
 pub(crate) enum Regime {
     /// `noncurrent` is longer than a run.
     Lasting,
-    /// The same, and living files expire.
+    /// `noncurrent` is longer than a run, and living files expire.
     Expiring,
     /// `noncurrent` is so short that only locked versions are certain to stay.
     Brief,
 }
 
-/// A key, alone in its directory and its bucket.
+/// A key that is the only one in its directory and its bucket.
 pub(crate) struct Key {
     pub regime: Regime,
     pub versioned: Versioned,
-    /// The name of its directory in the bucket.
+    /// The name of the key's directory in the bucket.
     pub prefix: Edge,
     pub edge: Edge,
     pub ledger: RefCell<Ledger>,
@@ -49,21 +49,20 @@ pub(crate) struct Ledger {
     /// Acknowledged files and markers, and when they became versions.
     pub made: BTreeMap<InodeId, Time>,
     pub markers: BTreeSet<InodeId>,
-    /// A drop or a purge was sent for these.
+    /// The versions for which a drop or a purge was sent.
     pub attacked: BTreeSet<InodeId>,
     /// Acknowledged drops, and their instants.
     pub dropped: BTreeMap<InodeId, Time>,
     /// Acknowledged locks that last longer than a run.
     pub locked: BTreeSet<InodeId>,
-    /// Each may add a marker that is not recorded yet.
+    /// Delete requests. Each unanswered one may add a marker that is not recorded yet.
     pub deletes: Requests,
-    /// Drops, and undeletes of the directory. They bring entries back to life, which a listing at that time
-    /// may miss.
+    /// Drops, and undeletes of the directory. Both restore entries, which a concurrent listing may miss.
     pub revivals: Requests,
 }
 
 impl Ledger {
-    /// The newest version that the key certainly had at an instant, and since when.
+    /// Returns the newest version that the key definitely had at an instant, and when it became a version.
     fn floor(&self, at: Time) -> Option<(Time, InodeId)> {
         let stays = |version: &InodeId| !self.attacked.contains(version) || self.locked.contains(version);
         let made = self.made.iter().filter(|(version, since)| **since <= at && stays(version));
@@ -82,7 +81,7 @@ impl Ledger {
 }
 
 impl Key {
-    /// Lists the versions, and compares them with the ledger. `None`: the listing has failed.
+    /// Lists the versions and compares them with the ledger. Returns `None` if the listing failed.
     pub async fn check_listing(&self, calls: &Calls) -> Option<Vec<Violation>> {
         let before = self.ledger.borrow().clone();
         let listed = calls.versions(self).await?;
@@ -147,7 +146,7 @@ pub(crate) fn check(world: &mut World) -> Result<Vec<Violation>, Violation> {
         let calls = Calls::join(port).await;
         let mut wrong = Vec::new();
         for key in keys {
-            // No request is on its way any more.
+            // No request is in flight any more.
             key.ledger.borrow_mut().revivals = Requests::default();
             let unreadable = || vec![key.violated(Check::Progress, "its versions cannot be listed")];
             wrong.extend(key.check_listing(&calls).await.unwrap_or_else(unreadable));

@@ -1,7 +1,8 @@
-//! One client manages who is let in: it adds users, logs in as them, removes them, and uses invitations. As a
-//! reader it tries to change something of each service.
+//! A client that manages access: it adds users, logs in as them, removes them, and uses invitations. With the
+//! reader role, it tries to make a change through each service.
 //!
-//! No other client does. So it knows what each answer must be; below level 3, unless the one before was lost.
+//! No other client manages access, so this client can predict every reply. The exception is below level 3,
+//! when an earlier reply was lost.
 
 use std::rc::Rc;
 
@@ -21,9 +22,9 @@ use crate::WorkloadKind;
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::Check;
 
-/// An answer that takes longer is not waited for.
+/// How long the client waits for a reply.
 const PATIENCE: u64 = 10 * SECOND;
-/// In percent: rounds in which it closes the cluster.
+/// The percentage of rounds in which the client closes the cluster.
 const CLOSES: u32 = 10;
 
 struct Keeper {
@@ -31,7 +32,7 @@ struct Keeper {
     common: Rc<Common>,
 }
 
-/// The task of one life of the client. It ends with the operations of the others.
+/// Runs the client from one start until the other clients have finished their operations.
 pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
     let calls = Calls::join(port).await;
     let keeper = Keeper { calls, common };
@@ -64,14 +65,14 @@ impl Keeper {
         self.common.history.borrow_mut().fail(Check::Access, what);
     }
 
-    /// The secret of a login, or the number of an invitation.
+    /// Returns a random login secret or invitation number.
     fn secret(&self) -> Bytes {
         let mut secret = vec![0; 32];
         self.calls.port.random(|rng| rng.fill_bytes(&mut secret));
         secret.into()
     }
 
-    /// RG-25.
+    /// Adds a user, logs in, removes the user, and checks that the login then fails (RG-25).
     async fn user(&self, name: String) {
         let secret = self.secret();
         let role = pb::UserRole::Reader.into();
@@ -95,11 +96,11 @@ impl Keeper {
         let is_remembered = self.calls.registry_remembers();
         match self.ask(Op::RemoveUser(pb::RemoveUser { name: name.clone() })).await {
             Ok(Answer::Registered(_)) => {}
-            // RG-31.
+            // The registry remembers its replies, so even a retried removal must succeed (RG-31).
             Ok(other) if is_remembered => {
                 return self.fail(format!("the removal of user {name} gives {other:?}"));
             }
-            // The answer before was lost.
+            // The reply to an earlier attempt was lost.
             Ok(Answer::Error(error)) if error.code == RegistryError::NotFound.code() => {}
             Ok(_) | Err(GaveUp) => return,
         }
@@ -110,7 +111,7 @@ impl Keeper {
         }
     }
 
-    /// Makes an area, whose number no restored cluster may give again (BK-4).
+    /// Creates an area, whose number no restored cluster may reuse (BK-4).
     async fn grant(&self, user: &str) {
         let Some(directory) = self.common.directories.borrow().last().copied() else { return };
         let role = pb::UserRole::Writer.into();
@@ -120,8 +121,8 @@ impl Keeper {
         let _ = self.ask(Op::SetGrant(grant)).await;
     }
 
-    /// WI-9: a reader may look at everything, and changes nothing. If it changes a name, the check of the
-    /// history finds that nobody has.
+    /// Checks WI-9: a reader may read everything but change nothing. If a reader does change a name, the
+    /// history check reports an unattributed change.
     async fn reader(&self, pass: &str) {
         let calls = self.calls.with_pass(pass.to_owned());
         let root = InodeId::ROOT;
@@ -149,7 +150,8 @@ impl Keeper {
         }
     }
 
-    /// RG-26. Both requests are made again, as new ones.
+    /// Checks that an invitation admits at most one host (RG-26). The invite and the join are both repeated
+    /// as new requests.
     async fn invitation(&self) {
         let number = self.secret();
         let invite = Op::Invite(pb::Invite { number_hash: hash(&number) });

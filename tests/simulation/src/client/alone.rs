@@ -1,5 +1,5 @@
-//! Operations on directories that one shard can do alone, as `client/src/names/single_shard.rs` does them:
-//! asked of that shard, or of the coordinator.
+//! Directory operations that a single shard can perform. As in `client/src/names/single_shard.rs`, they are
+//! sent either to that shard or to the coordinator.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use super::calls::{Calls, GaveUp};
 use crate::bug::Bug;
 use crate::kernel::MILLISECOND;
 
-/// In percent: calls that go to the shard when their client has the choice.
+/// The percentage of calls that go to the shard when the client has a choice.
 const ALONE: u32 = 65;
 
-/// Whom a client asks when it has the choice.
+/// Where a client sends an operation when it has a choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
     Any,
@@ -28,7 +28,7 @@ pub(crate) enum Way {
 }
 
 impl Calls {
-    /// Runs an operation on directories, and answers as the coordinator does.
+    /// Runs a directory operation and returns the result in the coordinator's format.
     pub async fn cross(&self, op: Op, way: Way, until: u64) -> Result<Result<Answer, CrossdirError>, GaveUp> {
         let alone = way == Way::Alone || (way == Way::Any && self.port.chance(ALONE));
         if alone
@@ -41,7 +41,8 @@ impl Calls {
         self.crossdir(op, until).await
     }
 
-    /// Whether shards do it, by what the last map says. Now and then there is a new one.
+    /// Returns whether shards support local directory operations, according to the cached map. If they do
+    /// not, the map is occasionally refreshed.
     async fn is_raised(&self) -> bool {
         if self.port.cluster.bug == Some(Bug::EarlyCommands) {
             return true;
@@ -53,7 +54,8 @@ impl Calls {
         is_raised
     }
 
-    /// `None`: the shard's log has refused it, so the coordinator may be asked.
+    /// Sends the operation to the shard. Returns `None` if the shard has logged a rejection, in which case
+    /// the coordinator may be asked.
     async fn alone(&self, shard: ShardId, op: Write, until: u64) -> Result<Option<pb::WriteResult>, GaveUp> {
         let mut backoff = Backoff::default();
         let began = self.port.now();
@@ -76,7 +78,8 @@ impl Calls {
     }
 }
 
-/// The shard that has all directories of an operation, and what it is asked for.
+/// Returns the shard that has all directories of an operation, if there is one, and the request to send to
+/// it.
 pub(super) fn on_one_shard(op: &Op) -> Option<(ShardId, Write)> {
     let (directories, op) = match op.clone() {
         Op::Mkdir(pb::Mkdir { parent, name, attributes, more }) => {
@@ -108,7 +111,7 @@ pub(super) fn on_one_shard(op: &Op) -> Option<(ShardId, Write)> {
     (shard == other).then_some((shard, op))
 }
 
-/// The shard's answer in the coordinator's words.
+/// Converts the shard's reply to the coordinator's format.
 pub(super) fn answer(op: &Op, result: pb::WriteResult) -> Result<Answer, CrossdirError> {
     let time = result.time;
     Ok(match (op, result.result) {

@@ -1,8 +1,8 @@
-//! The workload `wide`: a writer places all spans of a file aside, writes them in any order, and has them
-//! join the file (SH-34).
+//! The `wide` workload: a writer stages all spans of a file, writes them in any order, and joins them to the
+//! file (SH-34).
 //!
-//! Each span tries to join as soon as it is written, and again after the others, as those of a writer that
-//! pauses do.
+//! The writer tries to join each span as soon as it is written, and again after the other spans, as a writer
+//! that pauses would.
 
 use eggs_client_core::layout::Rules;
 use eggs_proto::limits::LEVEL_DRIVES;
@@ -20,8 +20,8 @@ impl Calls {
         self.port.cluster.workload == WorkloadKind::Wide && self.map.borrow().level >= LEVEL_DRIVES
     }
 
-    /// As [`Calls::write_spans`]. A file that is abandoned leaves its spans aside to their deadlines, as a
-    /// killed writer does.
+    /// Works like [`Calls::write_spans`], but with staged spans. If the file is abandoned, its staged spans
+    /// are left to expire, as with a killed writer.
     pub(super) async fn write_aside(
         &self,
         new: &NewFile<'_>,

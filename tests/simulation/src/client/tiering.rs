@@ -1,5 +1,5 @@
-//! Spans move between the disks and a bucket. `janitor/core` decides the steps; clients take them, so that
-//! several meet at one span.
+//! Moves spans between the disks and a bucket. `janitor/core` decides the steps and clients carry them out,
+//! so that several clients race on the same span.
 
 use std::time::Duration;
 
@@ -19,18 +19,18 @@ use super::workload::{SMALL_BYTES_MAX, Workload};
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
 
-/// The values of `cloud` and `local`; `None` unsets the word.
+/// Values for the `cloud` and `local` settings. `None` unsets the setting.
 const AGES: [Option<u64>; 6] = [Some(0), Some(0), Some(3 * SECOND), Some(30 * SECOND), Some(NEVER), None];
-/// The spans of a run are small, so each counts as this many times its size. Those under 8 KiB stay on the
+/// Factor applied to span sizes, because spans in the simulation are small. Spans under 8 KiB stay on the
 /// disks.
 const MAGNIFIED: u32 = DROPPED_BYTES_MIN / (8 << 10);
-/// Files that one operation moves.
+/// Number of files that one operation moves.
 const FILES: usize = 3;
-/// In percent: objects that are deleted from the bucket by hand after their proof, before they become a
-/// span's copy.
+/// Percentage of objects that are deleted directly from the bucket after their proof was issued, but before
+/// they become a span's copy.
 const DELETED: u32 = 10;
 
-/// The policy `block=CLOUD`.
+/// Returns `policies` with `block=CLOUD`.
 pub(super) fn in_cloud(policies: &pb::Policies) -> pb::Policies {
     let rules = vec![pb::BlockRule { max_size: BLOCK_BYTES_MAX, storage_class: CLASS_CLOUD.into() }];
     pb::Policies { block: Some(pb::BlockPolicy { rules }), ..policies.clone() }
@@ -52,14 +52,14 @@ impl Calls {
         self.answer(file.shard(), Op::SwapSpan(op), until).await.map(drop)
     }
 
-    /// Stands still now and then, so that others change the span first.
+    /// Occasionally sleeps, so that other clients get to change the span first.
     pub(super) async fn hesitate(&self) {
         if self.port.chance(20) {
             self.port.sleep(self.port.below(1500) as u64 * MILLISECOND).await;
         }
     }
 
-    /// Drops the span from the disks if its copy is there, and else drops the copy.
+    /// Drops the span from the disks if its copy exists in the bucket. Otherwise drops the copy.
     async fn drop_from_disks(&self, file: InodeId, span: &pb::Span, until: u64) -> Result<(), FileError> {
         let object = expected(span).last().unwrap_or_default();
         let silent = || FileError::Blocks("the bucket does not answer".to_owned());
@@ -87,8 +87,8 @@ impl Workload {
         }
     }
 
-    /// Only the root's words move spans here. Those of other directories must not disturb what the
-    /// directories keep.
+    /// Sets the tier settings of a directory. Only the root's settings move spans in this workload. Setting
+    /// them on other directories must not disturb those directories' retention.
     async fn set_tiers(&self) {
         let directory = if self.port().chance(70) { InodeId::ROOT } else { self.directory() };
         let [cloud_ns, local_ns] = [(); 2].map(|()| AGES[self.port().below(AGES.len())]);
@@ -100,17 +100,19 @@ impl Workload {
         self.end_tiered(id, self.calls.answer(directory.shard(), op, self.calls.patience()).await.map(drop));
     }
 
-    /// The age and the spans of a file.
+    /// Returns the age and the spans of a file.
     async fn to_move(&self, calls: &Calls, file: InodeId) -> Result<(Duration, Vec<pb::Span>), FileError> {
         let until = calls.patience();
-        // A nameless lender cannot be opened, and counts as old.
+        // A file that exists only because others reference its bytes has no name and cannot be opened. Treat
+        // it as old.
         let attributes = calls.open(file, until).await.ok().and_then(|opened| opened.attributes);
         let age = self.port().heard().since(Time(attributes.unwrap_or_default().created_at));
         let op = pb::GetSpans { file: file.0, knows_pieces: true, ..Default::default() };
         Ok((age, calls.spans(op, until).await?.spans))
     }
 
-    /// Follows the words of the root for the newest files of a shard, which other clients are likely to use.
+    /// Applies the root's tier settings to the newest files of a shard, which other clients are likely to be
+    /// using.
     async fn follow_tiers(&self) {
         let calls = self.calls.with_secret();
         let until = self.calls.patience();
@@ -171,7 +173,8 @@ impl Workload {
         added
     }
 
-    /// A shard may get its level later than the registry.
+    /// Records the outcome of a tiering operation. `UnsupportedVersion` is an expected refusal, because a
+    /// shard may reach the required level later than the registry.
     fn end_tiered(&self, id: u32, outcome: Result<(), FileError>) {
         match outcome {
             Err(FileError::Refused(ShardError::UnsupportedVersion, _)) => {

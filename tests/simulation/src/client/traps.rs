@@ -1,8 +1,8 @@
-//! Traps for transactions: while the coordinator works on directories, other clients have shards do to them
-//! what no lock of the coordinator forbids.
+//! Provokes races with transactions. While the coordinator works on directories, other clients send the
+//! shards operations on them that the coordinator's locks do not prevent.
 //!
-//! One client makes a few directories on one shard, sets the trap and begins the transaction. Another one
-//! springs it at some moment in the next seconds, while the coordinator may wait for the answer to a step.
+//! One client creates a few directories on one shard, sets a trap and begins the transaction. Another client
+//! springs the trap within the next few seconds, when the coordinator may be waiting for the reply to a step.
 
 use eggs_proto::{InodeId, Time, pb};
 
@@ -12,25 +12,26 @@ use crate::bug::Bug;
 use crate::history::{Death, Edge};
 use crate::kernel::MILLISECOND;
 
-/// A directory where it was made.
+/// A directory and the edge at which it was created.
 type Made = (Edge, InodeId);
 
-/// What the coordinator is doing.
+/// The transaction that the coordinator is running.
 #[derive(Debug, Clone)]
 pub(crate) enum Trap {
-    /// A directory moves into another one, which is in a third.
+    /// Moves the directory `moved` into `into`, whose parent is `above`.
     Move { moved: Made, new: Edge, into: Made, above: Made },
-    /// This directory is removed.
+    /// Removes this directory.
     Remove(InodeId),
 }
 
 impl Workload {
-    /// In percent of all operations.
+    /// Returns the percentage of operations that set a trap.
     fn trapping(&self) -> u32 {
         if self.port().cluster.bug.is_some_and(Bug::is_of_directories) { 35 } else { 5 }
     }
 
-    /// Springs a trap, or sets one. Returns false if it is time for something else.
+    /// Springs a pending trap, or sets a new one. Returns false if the caller should run another operation
+    /// instead.
     pub(super) async fn trap(&self) -> bool {
         let set = self.common.traps.borrow_mut().pop();
         if let Some(trap) = set {
@@ -48,7 +49,7 @@ impl Workload {
         true
     }
 
-    /// A name that neither this client nor others use otherwise.
+    /// Returns a unique name that no client uses for anything else.
     pub(super) fn trap_name(&self, directory: InodeId) -> Edge {
         let n = self.common.trap_names.get();
         self.common.trap_names.set(n + 1);
@@ -61,7 +62,7 @@ impl Workload {
         Some((edge, made))
     }
 
-    /// `mv d/f e/ && rmdir d`: the move is answered before the old name is gone.
+    /// Runs `mv d/f e/ && rmdir d`. The move is acknowledged before the old name is removed.
     async fn move_out_and_remove(&self) {
         let base = self.directory();
         let Some((from, directory)) = self.make_for_trap(base).await else { return };
@@ -100,7 +101,8 @@ impl Workload {
                     self.make(self.trap_name(directory), Way::Alone).await;
                 }
             }
-            // A single try hardly ever comes between the new name and the new owner.
+            // Retry, because a single attempt rarely lands between creating the new name and changing the
+            // owner.
             Trap::Move { moved, new, .. } if self.port().cluster.bug == Some(Bug::RemoveNotOwned) => {
                 for _ in 0..20 {
                     if self.remove((new.clone(), moved.1), Way::Alone).await.is_some() {
@@ -112,7 +114,8 @@ impl Workload {
             Trap::Move { moved, new, into, above } => {
                 self.port().sleep(self.port().below(2500) as u64 * MILLISECOND).await;
                 match self.port().below(3) {
-                    // The new parent and the directory above it go, and that one comes back below what moves.
+                    // Remove the new parent and its own parent, then undelete the latter inside the directory
+                    // being moved.
                     0 => {
                         self.remove(into, Way::Alone).await;
                         self.come_back_in(above, moved.1).await;

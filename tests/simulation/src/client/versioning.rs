@@ -1,10 +1,10 @@
-//! The workload `versions`: clients put, delete, drop, lock and read the versions of a few keys, as S3
+//! The `versions` workload: clients put, delete, drop, lock and read the versions of a few keys, as S3
 //! gateways do. Meanwhile files expire, directories are removed and revived, an admin purges, and the
 //! collector runs.
 //!
-//! Buckets keep no history, so only `noncurrent` and locks keep their dead entries. New keys take over from
-//! old ones, because each request without an answer weakens the checks of its key. Every step returns `None`
-//! if it was refused or got no answer.
+//! The buckets keep no history, so only `noncurrent` and locks retain their dead entries. Old keys are
+//! regularly replaced by new ones, because every unanswered request weakens the checks on its key. Every step
+//! returns `None` if it was refused or got no reply.
 
 use std::rc::Rc;
 
@@ -27,18 +27,18 @@ use crate::history::{Edge, Outcome, contents};
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::{Check, Violation};
 
-/// Keys that clients change at one time.
+/// Maximum number of keys that clients modify at the same time.
 const BUSY_MAX: usize = 3;
-/// New keys get these one after the other.
+/// Regimes assigned to new keys in rotation.
 const REGIMES: [Regime; 4] = [Regime::Lasting, Regime::Expiring, Regime::Lasting, Regime::Brief];
-/// Longer than a run, also with the jumps of its clock.
+/// A duration longer than any run, including its clock jumps.
 const LONG: u64 = 30 * 24 * 3600 * SECOND;
-/// Of [`Regime::Brief`], and of locks that end within a run.
+/// Retention of [`Regime::Brief`], and duration of locks that expire within a run.
 const SHORT: u64 = 2 * SECOND;
 const EXPIRE: u64 = 200 * MILLISECOND;
-/// Enough for spans with copies and with parity.
+/// Large enough to produce both mirrored spans and spans with parity.
 const FILE_BYTES_MAX: usize = 12_000;
-/// How often a drop is planned.
+/// Maximum number of attempts to plan a drop.
 const PLANS_MAX: usize = 3;
 
 impl Workload {
@@ -84,7 +84,7 @@ impl Workload {
         }
     }
 
-    /// Returns the instant of the operation.
+    /// Runs `op` and returns its instant, or `None` if it was refused or got no reply.
     async fn done_at(&self, directory: InodeId, op: Op) -> Option<Time> {
         let result = self.write_at(directory.0, op).await?;
         refusal(&result).is_none().then_some(Time(result.time))
@@ -92,7 +92,7 @@ impl Workload {
 
     // ---- keys ----
 
-    /// Adds a busy key. The one that it takes over from may be left in a removed directory.
+    /// Adds a busy key. The key that it replaces may be left behind in a removed directory.
     async fn change_keys(&self) -> Option<()> {
         Box::pin(self.play_trap()).await;
         let count = self.common.keys.borrow().len();
@@ -138,7 +138,7 @@ impl Workload {
         Some(key)
     }
 
-    /// Plays what a planted bug needs, on a key that no other client changes.
+    /// Runs the scenario that triggers the planted bug, on a key that no other client modifies.
     async fn play_trap(&self) -> Option<()> {
         let bug = self.port().cluster.bug?;
         let regime = if bug == Bug::ExpireAnyVersion { Regime::Expiring } else { Regime::Lasting };
@@ -159,7 +159,7 @@ impl Workload {
         self.read_versions(&key).await
     }
 
-    // ---- what gateways do ----
+    // ---- gateway operations ----
 
     async fn read_versions(&self, key: &Key) -> Option<()> {
         self.report(key.check_listing(&self.calls).await?);
@@ -206,7 +206,8 @@ impl Workload {
 
     async fn delete_key(&self, key: &Key) -> Option<()> {
         let Edge { directory, name } = &key.edge;
-        // The audit finds the contents of a file by its owner, and a marker is an empty file.
+        // Record a separate operation, because the audit derives a file's contents from its owner, and a
+        // marker is an empty file.
         let id = self.begin(format!("mark {:?}", key.edge), Vec::new());
         let ops = deletion(*directory, name, name, Self::attributes(id));
         key.ledger.borrow_mut().deletes.sent += 1;
@@ -224,7 +225,7 @@ impl Workload {
         Some(())
     }
 
-    /// Half of the drops are of the latest version, which brings another one back.
+    /// Drops a random version. Half of the drops pick the latest version, which revives an older one.
     async fn drop_any(&self, key: &Key) -> Option<()> {
         let mut versions = self.calls.versions(key).await?;
         if self.port().chance(50) {
@@ -253,12 +254,13 @@ impl Workload {
             ops = ops.into_iter().flat_map(as_two_commands).collect();
         }
         for op in ops {
-            // An empty part is the implied marker above an entry, whose file stays a version.
+            // An empty part denotes the implied marker above an entry. The entry's file remains a version.
             let is_of_marker = op.part.is_some_and(pb::Interval::is_empty);
             let dropped = op.dropped.as_ref().filter(|_| !is_of_marker).map(|entry| InodeId(entry.target));
             key.ledger.borrow_mut().attacked.extend(dropped);
             key.ledger.borrow_mut().revivals.sent += 1;
-            // A refusal without an instant is not from the log, and says nothing of earlier attempts.
+            // A refusal without an instant did not go through the log, so it says nothing about earlier
+            // attempts.
             let result = self.write_at(op.directory, Op::DropVersion(op)).await.filter(|it| it.time != 0)?;
             key.ledger.borrow_mut().revivals.answered += 1;
             if refusal(&result).is_some() {
@@ -278,7 +280,7 @@ impl Workload {
         self.lock_version(key, &version, self.pick(&[0, SHORT, LONG])?).await
     }
 
-    /// Locks a version for `lasts` nanoseconds. With 0 it gets a legal hold.
+    /// Locks a version for `lasts` nanoseconds, or places a legal hold on it if `lasts` is 0.
     async fn lock_version(&self, key: &Key, version: &KeyVersion, lasts: u64) -> Option<()> {
         let op = pb::LockVersion {
             directory: version.directory.0,
@@ -308,9 +310,9 @@ impl Workload {
         answer.ok().map(drop)
     }
 
-    // ---- what others do meanwhile ----
+    // ---- concurrent operations by the admin and the janitor ----
 
-    /// The admin spares nothing, so only the shard protects a locked version.
+    /// Purges a random dead entry. The admin does not skip locked versions, so only the shard protects them.
     async fn purge_version(&self, key: &Key) -> Option<()> {
         let directory = key.edge.directory.0;
         let op = pb::List { directory, dead: true, with_markers: true, ..Default::default() };
@@ -321,7 +323,8 @@ impl Workload {
         self.done_at(key.edge.directory, Op::Purge(op)).await.map(drop)
     }
 
-    /// As a slow janitor does it: the key may have another version by the time of the unlink (S3-12).
+    /// Expires the key like a slow janitor: the key may have a newer version by the time of the unlink
+    /// (S3-12).
     async fn expire(&self, key: &Key) -> Option<()> {
         let directory = key.edge.directory;
         let op = pb::List { directory: directory.0, want_attributes: true, ..Default::default() };
@@ -352,7 +355,7 @@ impl Workload {
     }
 }
 
-/// [`Bug::DropThenUndelete`]
+/// Splits a drop into a separate drop and undelete, to plant [`Bug::DropThenUndelete`].
 fn as_two_commands(op: pb::DropVersion) -> Vec<pb::DropVersion> {
     if op.dropped.is_none() || op.revive_as.is_empty() {
         return vec![op];

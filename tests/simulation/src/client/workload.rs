@@ -1,7 +1,8 @@
-//! What a client does: random operations on names it shares with the others and on names of its own.
+//! The client workload: random operations on names shared with other clients and on private names.
 //!
-//! Of its own names each client keeps a plain model (what the name leads to now, and since when), and
-//! compares at once. What it cannot know at once it claims in the history, to be checked at the end.
+//! Each client keeps a simple model of its private names (the current target, and since when) and checks
+//! replies against it immediately. Anything that it cannot check immediately is recorded as a claim in the
+//! history and checked at the end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -22,69 +23,71 @@ use crate::kernel::MILLISECOND;
 use crate::nodes::bucket::SharedBucket;
 use crate::violation::Check;
 
-/// Names everybody uses.
+/// Names that all clients use.
 pub(crate) const SHARED_NAMES: &[&str] = &["a", "b", "c", "d", "e"];
-/// Names of its own a client uses in every directory.
+/// Number of private names that a client uses in each directory.
 pub(super) const OWN_NAMES: usize = 4;
-/// Shared names remembered as used lately.
+/// Number of recently used shared names to remember.
 const RECENT_MAX: usize = 24;
-/// In percent: changes that their client looks at right after.
+/// Percentage of changes that the client reads back immediately.
 const LOOKS_AGAIN: u32 = 35;
-/// Directories known to all; beyond them no new one is made.
+/// Maximum number of directories known to all clients. No new ones are created beyond this limit.
 pub(super) const DIRECTORIES_MAX: usize = 24;
 pub(super) const FILE_BYTES_MAX: usize = 100_000;
 pub(super) const SMALL_BYTES_MAX: usize = 256;
 
-/// Bits of a mode.
+/// Mask of the permission bits in a mode.
 pub(crate) const MODE_BITS: u32 = 0o7777;
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 #[derive(Default)]
 pub(crate) struct Common {
     pub seed: u64,
     pub shards: usize,
-    /// Only the workloads `tiers`, `backups` and `offsite` have one.
+    /// The bucket. Only the `tiers`, `backups` and `offsite` workloads have one.
     pub bucket: Option<SharedBucket>,
     pub backups: RefCell<crate::check::backups::Ledger>,
     pub history: RefCell<History>,
-    /// Directories somebody has heard of, removed ones for a while too.
+    /// Directories that some client has seen. Removed directories stay in the list for a while.
     pub directories: RefCell<Vec<InodeId>>,
-    /// Shared names that were given lately, and to what.
+    /// Recently created shared names and their targets.
     pub recent: RefCell<VecDeque<(Edge, InodeId)>>,
-    /// Operations still to be begun by all together.
+    /// Number of operations still to be started, across all clients.
     pub left: Cell<usize>,
-    /// The janitor is to come to an end: what is left to do is done when all is quiet.
+    /// Tells the janitor to stop. Its remaining work is done once the cluster is idle.
     pub janitor_rests: Cell<bool>,
-    /// Files that somebody is moving blocks of: what others do to them meets it.
+    /// Files whose blocks are being moved, so that other operations can race with the move.
     pub moving: RefCell<Vec<InodeId>>,
-    /// Blocks of spans that were not there, although their disks were.
+    /// Blocks of spans that were missing although their disks were available.
     pub missing: RefCell<Vec<(InodeId, BlockServiceId, BlockId)>>,
     pub stamps: RefCell<super::mounting::Stamps>,
     pub witnessed: super::sharing::Witnessed,
     pub leases: RefCell<crate::check::leases::Witness>,
     pub readers: RefCell<crate::check::readers::Witness>,
-    /// Spans it has repaired while faults went on.
+    /// Number of spans that the janitor repaired while faults were being injected.
     pub repaired: Cell<u64>,
-    /// Since when all shards remember what was, in virtual time.
+    /// Virtual time since which all shards have been keeping history.
     pub raised_at: Cell<Option<u64>>,
     pub snapshots: RefCell<Vec<(InodeId, String)>>,
-    /// [`crate::Bug::LateOrder`]: those that the collector has read first.
+    /// The snapshots that the collector read first, for [`crate::Bug::LateOrder`].
     pub first_snapshots: RefCell<Option<Vec<pb::Pin>>>,
-    /// Policies or snapshots have changed: the collector is to look at every directory, whatever is due.
+    /// Set when policies or snapshots have changed. The collector must then visit every directory, due or
+    /// not.
     pub look_at_all: Cell<bool>,
-    /// Entries that it has taken.
+    /// Number of entries that the collector has removed.
     pub collected: Cell<u64>,
-    /// What the coordinator is doing, for others to disturb it.
+    /// Transactions in progress on the coordinator, for other clients to race with.
     pub traps: RefCell<Vec<Trap>>,
-    /// By anchor: the last save that was acknowledged.
+    /// The last acknowledged save for each anchor.
     pub saved: RefCell<BTreeMap<u64, u32>>,
-    /// The workload `needs`: what must stay readable, and the directories that any client may purge.
+    /// Data that must stay readable in the `needs` workload. `purgeable` lists the directories that any
+    /// client may purge.
     pub promises: RefCell<Vec<crate::check::needs::Promise>>,
     pub purgeable: RefCell<Vec<InodeId>>,
-    /// The workload `versions`: all keys, and those that clients still change.
+    /// All keys of the `versions` workload. `busy_keys` lists the ones that clients still modify.
     pub keys: RefCell<Vec<Rc<Key>>>,
     pub busy_keys: RefCell<Vec<Rc<Key>>>,
-    /// How many names traps have used.
+    /// Number of names used by traps so far.
     pub trap_names: Cell<u32>,
     /// Passes of users that were removed.
     pub ended: RefCell<Vec<Pass>>,
@@ -96,8 +99,8 @@ impl Common {
     }
 }
 
-/// What a name of one's own leads to since when. After a lost answer nothing is known of it any more: what
-/// was asked for may still come about.
+/// The model of a private name: its target, and since when. After a lost reply the state is unknown, because
+/// the request may still take effect.
 #[derive(Debug, Clone, Copy)]
 enum Own {
     Known { target: Option<InodeId>, since: Time },
@@ -107,16 +110,16 @@ enum Own {
 #[derive(Clone)]
 pub(super) struct Workload {
     pub(super) client: usize,
-    /// Names of its own begin so: a new life has new ones.
+    /// Prefix of this client's private names. It changes each time the client restarts.
     pub(super) prefix: String,
     pub(super) calls: Calls,
     pub(super) common: Rc<Common>,
     own: Rc<RefCell<BTreeMap<Edge, Own>>>,
-    /// What it changed last.
+    /// The edge that this client changed last.
     last: Rc<RefCell<Option<Edge>>>,
 }
 
-/// The task of one life of a client.
+/// Runs a client from one start until it crashes or finishes.
 pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>) {
     let mut calls = Calls::join(port).await;
     calls.writes_to_bucket = common.bucket.is_some();
@@ -133,7 +136,7 @@ async fn work(workload: Workload) {
     while let Some(left) = workload.common.left.get().checked_sub(1) {
         workload.common.left.set(left);
         workload.one().await;
-        // Who has changed something looks at it.
+        // Sometimes read back the last change.
         let last = workload.last.take();
         if let Some(edge) = last.filter(|_| workload.port().chance(LOOKS_AGAIN)) {
             workload.look_everywhere(&edge).await;
@@ -252,7 +255,7 @@ impl Workload {
         Edge { directory: self.directory(), name: self.name() }
     }
 
-    /// An edge that may well lead to a directory.
+    /// Returns an edge that probably points to a directory.
     pub(super) fn used_directory(&self) -> Edge {
         let recent = self.common.recent.borrow();
         let directories: Vec<&Edge> =
@@ -263,7 +266,7 @@ impl Workload {
         }
     }
 
-    /// An edge that may well exist.
+    /// Returns an edge that probably exists.
     pub(super) fn used_edge(&self) -> Edge {
         let own = self.own.borrow();
         if !own.is_empty() && self.port().chance(40) {
@@ -290,9 +293,10 @@ impl Workload {
         edge.name.starts_with(self.prefix.as_bytes())
     }
 
-    // ---- the record ----
+    // ---- recording the history ----
 
-    /// `claims`: what it may bring about, should its answer never come.
+    /// Records the start of an operation. `claims` lists its possible effects, in case the reply never
+    /// arrives.
     pub(super) fn begin(&self, what: String, claims: Vec<Claim>) -> u32 {
         let now = self.port().now();
         let seen = self.port().heard();
@@ -303,7 +307,8 @@ impl Workload {
         id
     }
 
-    /// The answer is not waited for any longer: all that it may bring about may still come.
+    /// Records that the client stopped waiting for the reply. Any of the operation's possible effects may
+    /// still occur.
     pub(super) fn gave_up(&self, id: u32) {
         let claims = self.common.history.borrow().get(id).map(|operation| operation.claims.clone());
         self.end(id, Outcome::Unknown, claims.unwrap_or_default());
@@ -339,12 +344,12 @@ impl Workload {
         }
     }
 
-    /// It did not happen, for the reason that the claim gives.
+    /// Records that the operation was refused, for the reason given by the claim.
     pub(super) fn refused(&self, id: u32, because: Claim) {
         self.end(id, Outcome::Refused, vec![because]);
     }
 
-    /// Records an answer that operation `id` cannot have.
+    /// Records a failure: operation `id` got an impossible reply.
     pub(super) fn fail(&self, id: u32, what: &str) {
         self.fail_check(Check::Answers, id, what);
     }
@@ -355,7 +360,8 @@ impl Workload {
         history.fail(check, format!("operation {id} ({operation}): {what}"));
     }
 
-    /// Own names are changed by nobody else: what is claimed of them must fit the model here and now.
+    /// Checks a claim about a private name against the model. No other client changes these names, so the
+    /// claim must match immediately.
     pub(super) fn compare(&self, id: u32, outcome: Outcome, claim: &Claim) {
         let now = self.port().heard();
         let mut own = self.own.borrow_mut();
@@ -364,7 +370,8 @@ impl Workload {
             Claim::Died { edge, at, .. } if self.is_own(edge) => (edge, None, at),
             Claim::Saw { edge, expect, at } if self.is_own(edge) => {
                 let Some(Own::Known { target, since }) = own.get(edge) else { return };
-                // It may be a placeholder, which the past does not have. The checkers know which.
+                // The entry may be a placeholder, which does not appear in history. The checkers know which
+                // entries are placeholders.
                 let may_be_hidden =
                     *expect == Expect::Absent && at.is_some() && outcome == Outcome::Acknowledged;
                 if at.is_none_or(|at| at >= *since) && !expect.holds(*target) && !may_be_hidden {
@@ -382,14 +389,15 @@ impl Workload {
         own.insert(edge.clone(), new);
     }
 
-    /// The result of a shard's write as claims, for what has no reply of its own kind.
+    /// Records a shard's refusal of a write as claims.
     pub(super) fn end_refused(&self, id: u32, edge: &Edge, error: ShardError, at: Time) {
         let saw = |expect| vec![Claim::Saw { edge: edge.clone(), expect, at: Some(at) }];
         let claims = match error {
             ShardError::Exists => saw(Expect::Present),
             ShardError::IsDirectory => saw(Expect::Directory),
             ShardError::NotFound => vec![Claim::Gone(edge.directory)],
-            // Answered "later" until the patience was over: it did not happen.
+            // The shard kept replying "later" until the client timed out, so the operation did not take
+            // effect.
             error if error.retry() != Retry::Never => Vec::new(),
             error => return self.fail(id, &format!("refused with {error:?}")),
         };

@@ -1,4 +1,5 @@
-//! Faults of the disks that blocks are on. They never take more than the code of every span bears.
+//! Faults on the disks that store blocks. They never destroy more blocks than each span's erasure code
+//! tolerates.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +26,8 @@ impl World {
         (id, self.kernel.rng.random_range(0..host.disks.len()))
     }
 
-    /// People put the disks of a host into one of two failure domains, so that spans become crowded or
-    /// exposed.
+    /// Assigns a host's disks to one of two failure domains, as an operator would, so that spans become
+    /// crowded or exposed.
     pub(crate) fn move_to_rack(&mut self) {
         let id = self.random_disk().0;
         let rack = self.kernel.rng.random_range(0..2);
@@ -36,7 +37,7 @@ impl World {
         }
     }
 
-    /// Changes what the layouts follow.
+    /// Changes the inputs that determine layouts: the set of drives or the number of tolerated losses.
     pub(super) fn change_drives(&mut self) {
         let disks = self.map().map(|map| map.block_services).unwrap_or_default();
         let staying =
@@ -77,7 +78,7 @@ impl World {
             }
             2..6 => {
                 self.lose_disk(id, at);
-                // Several at once, while the code bears it.
+                // Sometimes lose several disks together, as far as the erasure code tolerates.
                 while self.kernel.chance(400) {
                     let (id, at) = self.random_disk();
                     self.lose_disk(id, at);
@@ -97,7 +98,7 @@ impl World {
         }
     }
 
-    /// All that is on a disk is lost, if the code bears it; later another comes.
+    /// Wipes a disk if the erasure code tolerates the loss, and schedules a replacement.
     fn lose_disk(&mut self, id: NodeId, at: usize) {
         let Some(mut redundancy) = Redundancy::of(self) else { return };
         let Node::Blocks(host) = &mut self.nodes[id.0] else { return };
@@ -113,7 +114,7 @@ impl World {
         self.kernel.fault_after(SECOND..6 * SECOND, Fault::NewDisk(id));
     }
 
-    /// Bits of some blocks of a disk flip, as many as the code bears.
+    /// Flips bits in some blocks of a disk, in no more blocks than the erasure code tolerates.
     fn flip_bits(&mut self, id: NodeId, at: usize) {
         let Some(mut redundancy) = Redundancy::of(self) else { return };
         let Node::Blocks(host) = &mut self.nodes[id.0] else { return };
@@ -121,7 +122,7 @@ impl World {
         let service = disk.identity.service.0;
         let needed: BTreeSet<BlockId> = redundancy.blocks_on(service).collect();
         for block in disk.segments.blocks().collect::<Vec<_>>() {
-            // Some of what nobody needs is spoiled, too.
+            // Some blocks that no span needs are corrupted too.
             if self.kernel.rng.random_range(0..2) == 0
                 && (!needed.contains(&block) || redundancy.take_block(service, block))
             {

@@ -1,4 +1,4 @@
-//! Processes and machines crash or stand still.
+//! Crashes and stalls of processes and machines.
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -17,7 +17,7 @@ impl World {
         self.crash_soon(id);
     }
 
-    /// All that runs on a machine, at once.
+    /// Crashes all stores on one machine at the same time.
     pub(super) fn crash_machine(&mut self) {
         let machine = self.random_machine();
         self.report.fault("crash of a machine");
@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    /// Every machine at once.
+    /// Crashes all machines at the same time.
     pub(super) fn power_cut(&mut self) {
         self.report.fault("power cut");
         for id in self.select(Node::is_store) {
@@ -40,11 +40,12 @@ impl World {
         }
     }
 
-    /// Whoever is elected next is cut off at once, and those that elected it crash.
+    /// Sets up an ambush: the next elected leader is isolated immediately, and the nodes that elected it
+    /// crash.
     pub(super) fn spring_later(&mut self) {
         self.report.fault("ambush");
         self.ambush = true;
-        // Somebody has to be elected.
+        // Force an election.
         if let Some(leader) = self.random_leader(|_| true) {
             let until = self.kernel.now + self.kernel.rng.random_range(SECOND..3 * SECOND);
             if self.kernel.chance(500) {
@@ -63,7 +64,7 @@ impl World {
         let kind = self.nodes[leader.0].kind();
         self.ambush = false;
         self.kernel.note(format_args!("ambush of {leader}"));
-        // Those who were apart hear each other again, but not the new leader.
+        // Heal all existing partitions, then isolate the new leader.
         self.kernel.cut.clear();
         self.kernel.peers_cut.clear();
         let until = self.kernel.now + self.kernel.rng.random_range(SECOND..4 * SECOND);
@@ -79,7 +80,7 @@ impl World {
         }
     }
 
-    /// A process stands still for a while: it was paged out, or its virtual machine was moved.
+    /// Stalls a process for a while, as if it had been paged out or its virtual machine migrated.
     pub(super) fn pause(&mut self) {
         self.report.fault("pause");
         let id = self.random_node(Node::is_store);
@@ -88,7 +89,8 @@ impl World {
         self.paused.insert(id, until);
     }
 
-    /// A leader stands still and hears of nothing for a while after: it goes on as if it led.
+    /// Stalls a leader and keeps it cut off from its peers for a while afterwards, so that it resumes
+    /// believing that it still leads.
     pub(super) fn deafen_leader(&mut self) {
         let shards = self.kernel.chance(800);
         let Some(leader) = self.random_leader(|node| !shards || matches!(node, Node::Shards(_))) else {
@@ -102,7 +104,8 @@ impl World {
         self.paused.insert(leader, resumes);
     }
 
-    /// A leader holds its ticks back and hears no other store. It answers clients long after it was replaced.
+    /// Suppresses a leader's ticks and cuts it off from the other stores. It keeps serving clients long after
+    /// it has been replaced.
     pub(super) fn starve_leader(&mut self) {
         let Some(leader) = self.random_leader(|node| matches!(node, Node::Shards(_))) else { return };
         self.report.fault("starved leader");

@@ -1,9 +1,9 @@
-//! All stores vanish, and the cluster is restored from its disks. The history is cut, and the clients go on
-//! in the new cluster.
+//! Disaster recovery: all stores are lost, and the cluster is restored from its disks. The history is
+//! truncated to the backup, and the clients continue in the new cluster.
 //!
-//! The seed says what else happens: the old hosts run on for a while (BK-5), the same backup is restored
-//! again (BK-4), or the restored cluster is lost, too. At the end, the stores go back to an earlier state
-//! (BK-8).
+//! The seed selects what else happens: the old hosts keep running for a while (BK-5), the same backup is
+//! restored again (BK-4), or the restored cluster is lost too. At the end, the stores are rolled back to an
+//! earlier state (BK-8).
 
 use std::rc::Rc;
 
@@ -35,37 +35,38 @@ use crate::violation::{Check, Violation};
 use crate::world::{Node, World, with_store};
 use crate::{Options, WorkloadKind};
 
-/// For how long the old hosts run on, and the first of two clusters from one backup.
+/// How long the old hosts keep running, and how long the first of two clusters restored from the same backup
+/// runs.
 const INTERLUDE: u64 = 5 * SECOND;
-/// The clients go on for a disaster that finds no backup, until this time.
+/// Time until which the clients keep working while a planned disaster waits for a backup.
 const WAIT_UNTIL: u64 = 150 * SECOND;
-/// The operations that are left to the clients while a disaster waits.
+/// Minimum number of remaining operations while a disaster is pending.
 const OPERATIONS_MIN: usize = 20;
-/// Enough to report a newer backup, and to thin it out wrongly.
+/// Enough janitor rounds to report a newer backup, and for a buggy janitor to prune it.
 const ROUNDS_AFTER_GOING_BACK: usize = 8;
 
 #[derive(Default)]
 pub(crate) struct Disasters {
-    /// The last one comes first.
+    /// Planned disasters, in reverse order.
     planned: Vec<Disaster>,
     /// The restored cluster gets at least this many operations.
     operations_after: usize,
-    /// A disk is drained once the clients have no more operations left than this.
+    /// A disk is drained once the number of remaining operations falls to this value.
     drain_at: Option<usize>,
     are_old_hosts_back: bool,
     pub(super) do_old_hosts_run: bool,
     /// The backup that will be restored again, and when.
     again: Option<(Backup, u64)>,
     pub ids: Ids,
-    /// An early state of the present cluster.
+    /// An early state of the current cluster.
     image: Option<Backup>,
-    /// The stores are of that image, so the checkers of backups no longer apply.
+    /// Whether the stores were rolled back to `image`, after which the backup checkers no longer apply.
     pub has_gone_back: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Disaster {
-    /// It comes once the clients have no more operations left than this.
+    /// The disaster strikes once the number of remaining operations falls to this value.
     operations_left: usize,
     is_restored_twice: bool,
 }
@@ -100,14 +101,16 @@ impl Disasters {
         }
     }
 
-    /// Whether faults must take no block, because a backup that is being restored may need it.
+    /// Returns whether faults must not destroy any block, because a backup that is being restored may need
+    /// it.
     pub fn spares_disks(&self) -> bool {
         self.again.is_some() || self.do_old_hosts_run
     }
 }
 
 impl World {
-    /// Brings the next disaster if it is due, and what people do after the last one.
+    /// Triggers the next disaster if it is due, and performs the operator's follow-up actions for the
+    /// previous one.
     pub(crate) fn strike_if_due(&mut self) -> Result<(), Violation> {
         self.raise_replicas();
         self.review();
@@ -137,7 +140,7 @@ impl World {
         Ok(())
     }
 
-    /// People drain a disk that works, once in a run.
+    /// Drains a healthy disk, once per run.
     fn drain_disk(&mut self) {
         let left = self.common.left.get();
         if self.disasters.drain_at.take_if(|due| left <= *due).is_some() {
@@ -193,7 +196,7 @@ impl World {
         self.late.clear();
         self.select(|node| node.kind().is_some()).into_iter().try_for_each(|id| self.start(id))?;
         self.run_for(INTERLUDE)?;
-        // The image is written as a restore, but nobody knows that it is old.
+        // The image was written like a restore, but nothing marks it as outdated.
         self.review();
         let common = Rc::clone(&self.common);
         self.run_task(async move |port| janitor::back_up(port, common, ROUNDS_AFTER_GOING_BACK).await)?;
@@ -210,7 +213,7 @@ impl World {
         }
     }
 
-    /// A restored cluster has one replica.
+    /// Raises the replica count again, because a restored cluster starts with one replica.
     fn raise_replicas(&mut self) {
         let replicas = self.cluster.replicas;
         if self.cluster.restores > 0 && self.map().is_some_and(|map| map.replicas < replicas) {
@@ -218,8 +221,8 @@ impl World {
         }
     }
 
-    /// The latest cut on the disks. `None`: faults have left no promised one, or have taken too many of its
-    /// blocks.
+    /// Returns the latest cut on the disks. Returns `None` if faults left no cut that is guaranteed to be
+    /// restorable, or destroyed too many of its blocks.
     fn backup_to_restore(&self) -> Result<Option<Backup>, Violation> {
         let ledger = self.common.backups.borrow();
         let is_ours = |cut: &Cut| cut.manifest.cluster_id[..] == self.cluster.id.0[..];
@@ -238,8 +241,8 @@ impl World {
         Ok(cut.spans.iter().all(|(_, span)| self.has_enough_of(span)).then_some(backup))
     }
 
-    /// Faults spare only what the living cluster needs. An erased block counts as there, so that the checkers
-    /// miss it.
+    /// Returns whether enough blocks of the span survived, since faults only spare what the live cluster
+    /// needs. An erased block counts as present, so that the checkers report it as missing.
     fn has_enough_of(&self, span: &pb::Span) -> bool {
         let Some(blocks) = span.blocks.as_ref().filter(|_| !span.is_object()) else { return true };
         let is_taken = |block: &&pb::Block| {
@@ -277,7 +280,7 @@ impl World {
         others.into_iter().try_for_each(|id| self.start(id))
     }
 
-    /// Starts these hosts again, as hosts of `cluster`. They take over the disks that they may.
+    /// Restarts these hosts as members of `cluster`. They adopt the disks that they are allowed to.
     fn move_block_hosts(&mut self, hosts: &[NodeId], cluster: &Cluster) -> Result<(), Violation> {
         for &id in hosts {
             self.crash(id);
@@ -289,8 +292,8 @@ impl World {
         Ok(())
     }
 
-    /// The old cluster was only out of reach. Its stores and clients go on, and half of the disks come back
-    /// to its hosts.
+    /// Simulates an old cluster that was only unreachable. Its stores and clients keep running, and half of
+    /// the disks return to its hosts.
     fn run_old_hosts(&mut self, block_hosts: &[NodeId], restored: &Cluster) -> Result<(), Violation> {
         self.report.fault("old hosts after a restore");
         let changes = |world: &World| -> u64 {
@@ -304,7 +307,7 @@ impl World {
         self.disasters.do_old_hosts_run = true;
         self.run_for(INTERLUDE)?;
         self.disasters.do_old_hosts_run = false;
-        // Its clients could reach no block.
+        // Discard the failures of the old cluster's clients, which could not reach any block.
         self.common.history.borrow_mut().failures.truncate(failures);
         self.common.left.set(left);
         match changes(self) - before {
@@ -315,7 +318,7 @@ impl World {
         }
     }
 
-    /// Gives a node that is down the new cluster's settings, and a store an empty disk.
+    /// Gives a stopped node the new cluster's settings. A store also gets an empty disk.
     fn install_anew(&mut self, id: NodeId) {
         let kernel = &mut self.kernel;
         let cluster = self.cluster.clone();
@@ -330,7 +333,7 @@ impl World {
         }
     }
 
-    /// Writes the stores of the first machine.
+    /// Restores the backup into the stores of the first machine.
     fn restore(&mut self, Backup { folder, cut }: &Backup) -> Result<Tables, String> {
         let manifest = &cut.manifest;
         let bug = self.cluster.bug;
@@ -381,7 +384,7 @@ impl World {
         Ok(tables)
     }
 
-    /// Makes clients and checkers forget what the backup does not have.
+    /// Makes clients and checkers forget everything that is not in the backup.
     fn cut_history(&mut self, cut: &Cut, tables: &Tables) -> Result<(), String> {
         let common = &self.common;
         let facts = Facts::of_tables(&tables.shards)?;
@@ -409,13 +412,13 @@ impl World {
     }
 }
 
-/// A restored registry knows all 256 shards, and a run has fewer.
+/// Removes the shards that this run does not use. A restored registry lists all 256.
 fn drop_other_shards(registry: &mut MemoryTable, shards: usize) {
     let key = |shard| [&b"G"[..], &GroupId::from(shard).0.to_be_bytes()].concat().into();
     registry.apply(Batch { changes: ShardId::all().skip(shards).map(|shard| (key(shard), None)).collect() });
 }
 
-/// [`Bug::NoSkipForAreas`]
+/// Resets the area counter to its backed-up value, to plant [`Bug::NoSkipForAreas`].
 fn keep_area_numbers(backed_up: &MemoryTable, restored: &mut MemoryTable) {
     let meta = |table: &MemoryTable| {
         pb::RegistryMetaRow::decode(table.get(META_KEY).ok().flatten().unwrap_or_default())

@@ -1,4 +1,4 @@
-//! Nodes do not hear each other: partitions of every shape.
+//! Network partitions of all kinds.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -7,16 +7,16 @@ use super::Fault;
 use crate::kernel::{Event, MILLISECOND, NodeId, SECOND};
 use crate::world::{Node, World};
 
-/// Who does not hear whom.
+/// The sender and receiver pairs between which messages are dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
     pairs: Vec<(NodeId, NodeId)>,
-    /// Only what stores say to one another is lost.
+    /// Whether only traffic between stores is dropped.
     peers: bool,
 }
 
 impl Partition {
-    /// Nothing of the `left` reaches the `right`, nor the other way if `both`.
+    /// Drops all messages from `left` to `right`, and in the other direction too if `both` is set.
     pub fn between(left: &[NodeId], right: &[NodeId], both: bool) -> Partition {
         let pairs = left.iter().flat_map(|&a| right.iter().map(move |&b| (a, b))).filter(|(a, b)| a != b);
         let pairs = pairs.flat_map(|(a, b)| [(a, b), (b, a)].into_iter().take(1 + usize::from(both)));
@@ -37,7 +37,7 @@ impl World {
         }
     }
 
-    /// Nobody hears this node, or it hears nobody, or both.
+    /// Cuts a node off from all others, in both directions, until the given time.
     pub(super) fn isolate(&mut self, id: NodeId, until: u64, peers: bool) {
         let others = (0..self.nodes.len()).map(NodeId).filter(|&other| other != id);
         let pairs = others.flat_map(|other| [(id, other), (other, id)]).collect();
@@ -46,9 +46,9 @@ impl World {
         self.kernel.at(until, Event::Fault(Fault::Mend(partition)));
     }
 
-    /// A random partition: of two nodes, of a machine from the rest, of the machines in two halves, of a
-    /// machine from a client or from another machine; both ways or one, of all traffic or of what stores say
-    /// to one another.
+    /// Returns a random partition: between two nodes, between one machine and the rest, between two halves of
+    /// the machines, or between a machine and a client or another machine. It is one-way or two-way, and
+    /// affects either all traffic or only traffic between stores.
     fn random_partition(&mut self) -> Partition {
         let nodes: Vec<NodeId> = (0..self.nodes.len()).map(NodeId).collect();
         let (left, right): (Vec<NodeId>, Vec<NodeId>) = match self.kernel.rng.random_range(0..5) {

@@ -1,4 +1,5 @@
-//! What people do meanwhile: they change members and leaders of groups, drain hosts, and upgrade stores.
+//! Operator actions during a run: changing the members and leaders of groups, draining hosts, and upgrading
+//! stores.
 
 use bytes::Bytes;
 use eggs_consensus_core::GroupId;
@@ -14,7 +15,7 @@ use crate::release::Release;
 use crate::world::{Node, World, with_store};
 
 impl World {
-    /// As people do with `eggsctl`: nobody waits for the answer.
+    /// Sends a request to the registry, as an operator would with `eggsctl`. Does not wait for the reply.
     pub(crate) fn operator(&mut self, op: Op) {
         let Some((registry, _)) = self.leading(GroupId::SHUCKLE) else { return };
         self.kernel.note(format_args!("asked for {op:?}"));
@@ -26,7 +27,7 @@ impl World {
         self.kernel.send(Envelope { from, to: registry, tag, rpc: Rpc::Registry, reply: false, parts });
     }
 
-    /// A change of members or leader, sometimes together with a partition or a snapshot.
+    /// Changes a group's members or leader, sometimes together with a partition or a snapshot.
     pub(super) fn change_members(&mut self) {
         let Some(map) = self.map() else { return };
         if self.kernel.chance(100) {
@@ -66,17 +67,17 @@ impl World {
         let stores: Vec<u64> = of_kind.map(|store| store.id).collect();
         let spare: Vec<u64> = stores.iter().copied().filter(|store| !place.wanted.contains(store)).collect();
         let mut set = pb::SetReplicas { group: place.group, ..pb::SetReplicas::default() };
-        // Nobody forces a group below three while one of its stores is known (to us) to be damaged.
+        // Never force a group below three members while the simulation knows that a store is damaged.
         let whole = !self.nodes.iter().any(Node::is_spoiled);
         let rng = &mut self.kernel.rng;
         match (rng.random_range(0..4), spare.choose(rng)) {
-            // Move.
+            // Move a replica to another store.
             (0 | 1, Some(&new)) => {
                 set.wanted = place.wanted.clone();
                 let at = rng.random_range(0..set.wanted.len().max(1));
                 *set.wanted.get_mut(at)? = new;
             }
-            // Add.
+            // Add a replica.
             (2, Some(&new)) => {
                 set.wanted = place.wanted.clone();
                 set.wanted.push(new);
@@ -95,8 +96,8 @@ impl World {
         Some(set)
     }
 
-    /// People upgrade the stores one by one, and now and then have one go back, for as long as that is
-    /// possible. A store that joins with the old program after the others have closed their directories to it
+    /// Upgrades the stores one at a time, and occasionally rolls one back while that is still possible. A
+    /// store that joins with the old release after the others have closed their directories to that release
     /// is refused until it is upgraded.
     pub(super) fn upgrade(&mut self) {
         if !self.chaos {

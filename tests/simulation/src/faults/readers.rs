@@ -1,4 +1,4 @@
-//! Faults of the workload `readers`: a client stands still or is cut off, often for longer than its lease.
+//! Faults for the `readers` workload: a client is stalled or cut off, often for longer than its lease.
 
 use rand::Rng;
 

@@ -1,4 +1,4 @@
-//! What happens to the disks of stores: they are full, slow, damaged or replaced, and snapshots are written.
+//! Faults on the disks of stores: full, slow, damaged or replaced disks. Also triggers snapshots.
 
 use eggs_consensus_core::GroupId;
 use eggs_proto::StoreId;
@@ -64,7 +64,8 @@ impl World {
         self.kernel.slow_disks.insert(id, until);
     }
 
-    /// A bit of a log flips, or a machine comes back with an empty disk: as long as the others can bear it.
+    /// Flips a bit in a log, or restarts a store with an empty disk, provided that the other replicas
+    /// tolerate the loss.
     pub(super) fn spoil_log(&mut self) {
         let id = self.random_node(Node::is_store);
         if !self.bears_loss_of(id) {
@@ -76,7 +77,7 @@ impl World {
                 with_store!(&mut self.nodes[id.0], |host| host.store.flip_log(kernel, &host.me, None));
             if flipped == Some(true) {
                 self.report.fault("bit of a log");
-                // Noticed when it is read: now and then soon.
+                // The damage is only detected when the log is read, so sometimes force a restart.
                 if self.kernel.chance(600) {
                     self.crash_for(id);
                 }
@@ -91,7 +92,7 @@ impl World {
         self.kernel.fault_after(MILLISECOND..4 * SECOND, Fault::Restart(id));
     }
 
-    /// A store starts again without one of the files of its log, if the others can bear it.
+    /// Restarts a store without one of its log files, provided that the other replicas tolerate the loss.
     pub(super) fn lose_log_file(&mut self) {
         let id = self.random_node(Node::is_store);
         if !self.bears_loss_of(id) {
@@ -105,7 +106,8 @@ impl World {
         }
     }
 
-    /// What is on two of three replicas is lost to one of them while the other does not answer.
+    /// Arranges for entries to exist on only two of three replicas, and for one of the two to lose them while
+    /// the other is unresponsive.
     pub(super) fn bad_luck(&mut self) {
         let Some(map) = self.map() else { return };
         let Some(place) = map.groups.choose(&mut self.kernel.rng) else { return };
@@ -139,8 +141,8 @@ impl World {
         }
     }
 
-    /// Whether every group of this node's kind has three good voters or more, and nothing is left of an
-    /// earlier loss.
+    /// Returns whether every group of this node's kind has at least three healthy voters and has fully
+    /// recovered from any earlier loss.
     fn bears_loss_of(&mut self, id: NodeId) -> bool {
         let Some(kind) = self.nodes[id.0].kind() else { return false };
         let Some(map) = self.map() else { return false };
@@ -161,10 +163,12 @@ impl World {
             let Some((_, status)) = self.leading(group) else { return false };
             let members = &status.membership;
             let good = members.members().all(|store| stores.contains(&store));
-            // All of them are there with all of the log: what the others do not have yet is not lost either.
+            // Every voter must be running and agree on the membership, so that entries which some replicas
+            // lack are not lost either.
             let has_all = |&store: &StoreId| {
                 let there = self.node_of(store).and_then(|id| self.status(id, group));
-                // Founding members are of index 0, as of who was not founded yet.
+                // Compare the whole membership: the founding membership has index 0, and so does a replica
+                // that is not initialized yet.
                 there.is_some_and(|there| there.membership == *members)
             };
             if members.voters.len() < 3 || !good || !members.voters.iter().all(has_all) {

@@ -1,5 +1,5 @@
-//! The faults of a world with a bucket. They come beside the others, so runs without a bucket keep their
-//! seeds.
+//! Faults for runs with a bucket. They are scheduled separately from the other faults, so that runs without a
+//! bucket behave the same for a given seed.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use crate::kernel::{MILLISECOND, SECOND};
 use crate::world::{Node, World};
 
 impl World {
-    /// Ends the last of these faults, and begins another one unless the run is settling.
+    /// Ends the previous bucket fault, and starts a new one unless the run is settling.
     pub(super) fn spoil_tiers(&mut self) {
         let kind = self.chaos.then(|| self.kernel.rng.random_range(0..20));
         let lasts = match kind {

@@ -1,5 +1,5 @@
-//! A host of disks, as `eggs-blockd` is: admission and layout are `blockd/core`'s, the disk is virtual. It
-//! may also serve a bucket.
+//! A simulated `eggs-blockd` host. Admission and layout come from `blockd/core`, and the disks are virtual.
+//! The host may also serve a bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, wh
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer};
 
-/// Enough for a run and its reserve.
+/// Capacity of each disk, enough for a run plus the disk's reserve.
 const DISK_BYTES: u64 = 256 << 20;
 
 pub(crate) struct BlockHost {
@@ -28,14 +28,14 @@ pub(crate) struct BlockHost {
     pub disks: Vec<Disk>,
     pub bucket: Option<SharedBucket>,
     pub folders: SharedFolders,
-    /// The requests to change a disk or the bucket that it has accepted.
+    /// Number of accepted requests that modify a disk or the bucket.
     pub changes: u64,
     line: RegistryLine,
-    /// Writes on their way to the disk.
+    /// Disk writes in progress.
     writing: BTreeMap<u64, Writing>,
-    /// The same for the bucket.
+    /// Bucket writes in progress.
     putting: BTreeMap<u64, Putting>,
-    /// The same for the files of backups.
+    /// Operations on backup files in progress.
     filing: BTreeMap<u64, Filing>,
 }
 
@@ -43,14 +43,14 @@ pub(crate) struct Disk {
     pub identity: Identity,
     pub owner: DiskOwner,
     pub segments: Segments,
-    /// Gone, with all that was on it.
+    /// Whether the disk and all its data are lost.
     pub lost: bool,
-    /// Says that it is full.
+    /// Whether the disk reports that it is full.
     pub full: bool,
-    /// Blocks it had leave to erase. What was written to one of these later came late: its writer had been
-    /// given up.
+    /// Blocks that the disk was authorized to erase. Any later write to one of them is a late write from an
+    /// abandoned writer.
     pub erased: BTreeSet<BlockId>,
-    /// Blocks that faults have damaged: when it starts again it may find that they are none.
+    /// Blocks damaged by faults. After a restart, the disk may no longer recognize them as blocks.
     pub damaged: BTreeSet<BlockId>,
 }
 
@@ -110,7 +110,7 @@ impl BlockHost {
         host
     }
 
-    /// An empty disk in a slot of its own.
+    /// Adds an empty disk in a new slot.
     pub fn add_disk(&mut self, kernel: &mut Kernel) {
         let failure_domain = format!("rack{}-{}", self.me.id, self.disks.len());
         self.disks.push(Disk {
@@ -125,7 +125,7 @@ impl BlockHost {
     }
 
     fn now(&self, kernel: &Kernel) -> Time {
-        // A block service keeps no clock of its own: its times bind nobody.
+        // A block service just uses the wall clock, because nothing depends on its timestamps.
         self.me.wall(kernel)
     }
 
@@ -137,8 +137,8 @@ impl BlockHost {
         fence::decide(owner, self.as_owner(), true) == FenceDecision::Use
     }
 
-    /// Takes over what an earlier cluster had. It tries that with every disk, so only the fence keeps an old
-    /// host out.
+    /// Takes over the disks and bucket of an earlier cluster. It tries every disk, so only the fence keeps an
+    /// old host out.
     fn take_over(&mut self) {
         let (ours, mut bucket) = (self.as_owner(), self.bucket.as_ref().map(|bucket| bucket.borrow_mut()));
         let of_disks = self.disks.iter_mut().map(|disk| &mut disk.owner);
@@ -163,7 +163,7 @@ impl BlockHost {
 
     // ---- writes ----
 
-    /// `Some`: the proof at once, of a block that is there.
+    /// Starts writing a block. Returns the proof immediately if the block is already stored.
     fn begin_write(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<Option<Bytes>, BlockError> {
         let mut parts =
             request.parts.iter().map(|part| decode::<pb::WriteBlockRequest>(std::slice::from_ref(part)));
@@ -195,7 +195,7 @@ impl BlockHost {
             Some(_) if disk.segments.read(admission.block).is_ok() => {
                 return Ok(Some(Bytes::copy_from_slice(&admission.proof)));
             }
-            // A damaged one is written again.
+            // A damaged block is written again.
             Some(_) | None => {}
         }
         if self.writing.values().any(|other| other.disk == at && other.admission.block == admission.block) {
@@ -256,7 +256,7 @@ impl BlockHost {
 
     // ---- backups ----
 
-    /// Its disk does it with its next step.
+    /// Queues an operation on a backup file, to run in the disk's next step.
     fn begin_filing(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<(), BlockError> {
         let message: pb::BackupFilesRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
         check_header(message.header.as_ref(), self.cluster.id)?;
@@ -290,7 +290,8 @@ impl BlockHost {
             bucket.borrow().get(block)?
         } else {
             let segments = &self.disks[self.disk(fetch.block_service)?].segments;
-            // Readers trust nobody: half of the hosts hand out what is damaged as if it were not.
+            // Half of the hosts return damaged data without checking it, so readers must verify it
+            // themselves.
             let blind = self.me.id.0.is_multiple_of(2);
             if blind { segments.read_blindly(block)?.1 } else { segments.read(block)?.1 }
         };
@@ -298,7 +299,7 @@ impl BlockHost {
         Ok(bytes.slice(fetch.offset as usize..(fetch.offset + fetch.length) as usize))
     }
 
-    // ---- the janitor's ----
+    // ---- janitor requests ----
 
     fn erase(&mut self, request: &Envelope) -> Result<Vec<pb::ProvenBlock>, BlockError> {
         let erase: pb::EraseBlocksRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
@@ -385,12 +386,12 @@ impl BlockHost {
 }
 
 impl Disk {
-    /// Whether there is anything known as the block, right or not.
+    /// Returns whether the disk has an entry for the block, intact or not.
     pub fn holds(&self, block: BlockId) -> bool {
         self.segments.place(block).is_some()
     }
 
-    /// Whether the block is there, whole, with this CRC.
+    /// Returns whether the block is stored intact with this CRC.
     pub fn has(&self, block: BlockId, crc: u32) -> bool {
         self.segments.read(block).is_ok_and(|(place, _)| place.crc == crc)
     }
@@ -413,7 +414,7 @@ fn receive(
     Ok(bytes)
 }
 
-/// Results, or why there are none.
+/// Splits a result into the results and error fields of a reply.
 fn answered<R>(result: Result<Vec<R>, BlockError>) -> (Vec<R>, Option<pb::Error>) {
     match result {
         Ok(results) => (results, None),
@@ -459,7 +460,7 @@ impl Process for BlockHost {
 
     fn crash(&mut self, kernel: &mut Kernel) {
         self.writing.clear();
-        // The bucket may finish what it has got, and then no proof follows.
+        // The bucket may complete the writes that it has received, but no proof is sent for them.
         for put in std::mem::take(&mut self.putting).into_values().filter(|_| kernel.chance(500)) {
             let _ = put.bucket.borrow_mut().put(put.admission.block, put.bytes);
         }

@@ -1,4 +1,4 @@
-//! A bucket as a block service. Several hosts serve it, and their crashes take nothing from it.
+//! A bucket that acts as a block service. Several hosts serve it, and it loses no data when they crash.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +16,9 @@ pub(crate) struct Bucket {
     pub identity: Identity,
     pub owner: DiskOwner,
     pub objects: BTreeMap<BlockId, Bytes>,
-    /// Every object that it has ever stored.
+    /// Every object that the bucket has ever stored.
     pub stored: BTreeSet<BlockId>,
-    /// Every block for which it was shown a certificate to erase.
+    /// Every block for which the bucket received an erase certificate.
     pub erased: BTreeSet<BlockId>,
     pub is_away: bool,
 }

@@ -1,4 +1,4 @@
-//! The coordinator of operations on more than one directory, as `eggs-crossdir` is.
+//! A simulated `eggs-crossdir`, the coordinator of operations that involve more than one directory.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, SECOND, Timer};
 use crate::store::{Offered, Store, Turned, Waiter};
 
 pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
-/// How long one replica of a shard may take.
+/// Timeout for a request to one replica of a shard.
 const ATTEMPT_TIMEOUT: u64 = 2 * SECOND;
 
 pub(crate) struct Coordinator {
@@ -45,24 +45,26 @@ pub(crate) struct Coordinator {
     cluster: Cluster,
     pub store: Store<CrossdirMachine>,
     line: RegistryLine,
-    /// While it leads.
+    /// The transaction driver. Only the leader has one.
     pub driver: Option<Driver>,
-    /// It leads, and a driver is made once it is recorded that there is another one.
+    /// Whether this store has become leader and is waiting for its takeover to be logged before it creates a
+    /// driver.
     taking_over: bool,
     callers: Callers<Waiter>,
-    /// Callers that ask for the result of a move. First it must be confirmed that this store leads.
+    /// Callers that asked for the result of a move and are waiting for this store's leadership to be
+    /// confirmed.
     confirming: BTreeMap<ReadTicket, Vec<(TransactionId, Waiter)>>,
-    /// Steps on their way to the shards.
+    /// Transaction steps in flight to the shards.
     steps: Vec<Asking<Stepped>>,
     /// Deadlines of waiting callers.
     deadlines: BTreeMap<u64, (Awaited, Waiter)>,
-    /// It has a cluster map.
+    /// Whether the coordinator has received a cluster map.
     joined: bool,
     balance: Balance,
     full: FullHosts,
     made: u64,
     tick_at: Option<Time>,
-    /// [`Bug::OneLook`]: the parents of directories that were there once.
+    /// The last parent seen for each directory, for [`Bug::OneLook`].
     looked: BTreeMap<u64, u64>,
 }
 
@@ -72,7 +74,7 @@ enum Asked {
     Stat(u64),
 }
 
-/// What came of a step, and the time of the shard's clock.
+/// The result of a step, with the time on the shard's clock.
 struct Stepped {
     asked: Asked,
     received: Received<ShardAnswer>,
@@ -107,7 +109,7 @@ impl Coordinator {
         self.store.view(GROUP)
     }
 
-    /// Nothing is begun, waiting to be recorded or to be forgotten.
+    /// Returns whether no transaction is in progress, or waiting to be recorded or forgotten.
     pub fn is_idle(&self) -> bool {
         self.view().is_some()
             && self.driver.as_ref().is_some_and(Driver::is_idle)
@@ -207,7 +209,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// What half a turn came to.
+    /// Handles the output of one half of a turn.
     fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), String> {
         if let Some((_, role)) = turned.roles.last() {
             self.resign(kernel);
@@ -221,13 +223,13 @@ impl Coordinator {
                 return Err("an entry without session was repeated".to_owned());
             };
             for effect in outcome.effects {
-                // Who leads no more when the turn is over takes nothing up.
+                // A store that has lost leadership by the end of the turn does not resume any transactions.
                 if let Effect::TakenOver(number) = effect
                     && is_own
                     && self.taking_over
                     && self.view().is_some()
                 {
-                    // What the driver takes up is the state after all of this turn.
+                    // The driver recovers from the state at the end of this turn.
                     self.recover(kernel, number)?;
                 }
                 self.step(kernel, Input::Effect(effect))?;
@@ -256,7 +258,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Others go on with what this one had begun.
+    /// Stops driving transactions. The next leader continues the ones in progress.
     fn resign(&mut self, kernel: &mut Kernel) {
         self.driver = None;
         self.taking_over = false;
@@ -285,7 +287,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// The answer to a call whose transaction is over and gone from the driver.
+    /// Returns the stored answer for a call whose transaction has finished and left the driver.
     fn known(&self, waiter: Waiter) -> Result<Answer, String> {
         let Some(view) = self.view() else { return Ok(self.not_leader()) };
         let known = eggs_crossdir_core::answer(view, waiter.session, waiter.sequence);
@@ -322,7 +324,7 @@ impl Coordinator {
                     self.resign(kernel);
                     self.take_over(kernel)?;
                 }
-                // The callers have it already.
+                // The callers have already been answered.
                 Output::Answer { .. } => {}
             }
         }
@@ -349,7 +351,7 @@ impl Coordinator {
         let header = request_header(&self.cluster, now, true);
         let request =
             pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op), share: None };
-        // The first time it may be lost; then it is repeated.
+        // The first attempt may be lost, in which case the step is retried.
         let is_lost = kernel.chance(self.cluster.steps_lost);
         let port = self.line.port.clone();
         self.steps.push(Box::pin(async move {
@@ -359,7 +361,7 @@ impl Coordinator {
         self.me.timer(kernel, 0, Timer::Expired(BEGUN));
     }
 
-    /// What the driver sees of a directory.
+    /// Returns the directory attributes that the driver gets to see, altered by any planted bug.
     fn seen(&mut self, mut received: Received<pb::StatReply>) -> Received<pb::StatReply> {
         if let Received::Answer(pb::StatReply { attributes: Some(attributes) }) = &mut received {
             match self.cluster.bug {
@@ -381,7 +383,7 @@ impl Coordinator {
 
     fn heartbeat(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         if self.taking_over {
-            // What was proposed may have been lost.
+            // Propose the takeover again, because the earlier proposal may have been lost.
             self.take_over(kernel)?;
         }
         let mut register = self.store.register(&self.me, pb::StoreKind::StoreCrossdir);
@@ -395,14 +397,14 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Begins to drive, unless there was another driver since.
+    /// Starts the driver, unless another driver has taken over in the meantime.
     fn recover(&mut self, kernel: &mut Kernel, number: u64) -> Result<(), String> {
         let now = self.now(kernel);
         let mut forgotten = MemoryTable::default();
         let Some(view) = self.view() else { return Err("the coordinator has no leader".to_owned()) };
         let view = match self.cluster.bug {
             Some(Bug::NoRecovery) => {
-                // Only the counters.
+                // Keep only the counters.
                 let row = view.get(b"M").map_err(|error| error.to_string())?;
                 forgotten.apply(Batch { changes: vec![(Bytes::from_static(b"M"), row)] });
                 &forgotten
@@ -448,7 +450,7 @@ impl Process for Coordinator {
         Ok(())
     }
 
-    /// Something has come for what it asks of the registry or the shards.
+    /// Handles a reply or timeout for a request to the registry or a shard.
     fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
         if !self.line.arrived(tag, parts) {
             return Ok(());
@@ -540,10 +542,12 @@ async fn step(
     (received, time.get())
 }
 
-/// [`Bug::UndeleteShares`]: in an undelete, a bit of the directory's counter that no counter reaches.
+/// A counter bit that no real directory id reaches. [`Bug::UndeleteShares`] sets it in the target of an
+/// undelete.
 const ANOTHER: u64 = 1 << 52;
 
-/// The coordinator takes the directory for another one, and the locks of others do not stop it.
+/// Disguises the undeleted directory as a different one, so that other transactions' locks in the coordinator
+/// do not block the undelete.
 fn as_another_directory(op: Op) -> Op {
     match op {
         Op::UndeleteInode(op) if InodeId(op.target).is_directory() => {
@@ -553,7 +557,7 @@ fn as_another_directory(op: Op) -> Op {
     }
 }
 
-/// To the shards it is the directory that it is.
+/// Restores the real directory id before the operation is sent to a shard.
 fn as_it_is(op: &mut pb::WriteOp) {
     use pb::write_op::Op;
     let directory = match &mut op.op {

@@ -1,4 +1,4 @@
-//! The folders `backup` of all disks and of the bucket. A file is there once it is durable.
+//! The `backup` directories of all disks and of the bucket. A file becomes visible once it is durable.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ pub(crate) type SharedFolders = Rc<RefCell<Folders>>;
 #[derive(Debug, Default)]
 pub(crate) struct Folders {
     by_place: BTreeMap<BlockServiceId, Folder>,
-    /// The places that have got a manifest or lost a file since the checker has looked.
+    /// Places that gained a manifest or lost a file since the checker last ran.
     pub changed: BTreeSet<BlockServiceId>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Folder {
 }
 
 impl Folders {
-    /// A copy of the folder as it is now.
+    /// Returns a copy of the directory's current contents.
     pub fn of(&self, place: BlockServiceId) -> Folder {
         self.by_place.get(&place).cloned().unwrap_or_default()
     }
@@ -37,7 +37,7 @@ impl Folders {
         files.map(|file| file.len() as u64).sum()
     }
 
-    /// The disk is gone.
+    /// Discards the directory of a lost disk.
     pub fn lose(&mut self, place: BlockServiceId) {
         self.by_place.remove(&place);
         self.changed.insert(place);
@@ -71,7 +71,7 @@ impl Folders {
     }
 }
 
-/// As a restore reads it: offline, and without changing it.
+/// Offline, read-only access, as used by a restore.
 impl BackupStorage for Folder {
     async fn put(&self, _: &str, _: Bytes) -> Result<(), PlaceError> {
         Err(PlaceError::Failed("it is only read".to_owned()))

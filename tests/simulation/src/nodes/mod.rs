@@ -1,8 +1,9 @@
-//! The daemons: for each the thin glue that its shell has in async code, once more in plain calls.
+//! The simulated daemons. Each one reimplements the thin async glue of the real daemon's shell in plain
+//! calls.
 //!
-//! A request is taken, prepared on the state as it is and proposed; a later turn makes it durable and applies
-//! it; the answer is signed and sent. What is in flight when a node crashes is lost with it. What a daemon
-//! asks of others goes through [`ask`], as in the daemon itself.
+//! A request is accepted, prepared against the current state and proposed. A later turn makes it durable and
+//! applies it, and then the reply is signed and sent. Requests in flight are lost when the node crashes.
+//! Outgoing requests go through [`ask`], as in the real daemons.
 
 pub(crate) mod blocks;
 pub(crate) mod bucket;
@@ -39,30 +40,30 @@ use crate::client::port::Port;
 use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer, wall};
 use crate::release::Release;
 
-/// What every daemon and client knows from its start.
+/// Settings that every daemon and client has at startup.
 #[derive(Debug, Clone)]
 pub(crate) struct Cluster {
     pub id: ClusterId,
     pub secret: Bytes,
-    /// Where a registry may be, the first founder first.
+    /// Nodes that may run a registry, starting with the first founder.
     pub registries: Vec<NodeId>,
-    /// Replicas every group is to have.
+    /// Target number of replicas per group.
     pub replicas: u32,
-    /// Metadata shards, 1 to 256.
+    /// Number of metadata shards, from 1 to 256.
     pub shards: usize,
-    /// Leaders answer reads on a lease.
+    /// Whether leaders serve reads on a lease.
     pub lease: bool,
-    /// How long everything stays after its death, in nanoseconds.
+    /// Grace period for which everything is kept after deletion, in nanoseconds.
     pub grace: u64,
-    /// How long the root directory keeps its past from the beginning; 0: people have to say it first.
+    /// Initial history retention of the root directory. If 0, an operator has to set it first.
     pub keep: u64,
-    /// Of a thousand steps of the coordinator, so many are lost on their way, which holds up the transaction.
+    /// Coordinator steps lost in transit, per thousand. A lost step delays its transaction.
     pub steps_lost: u32,
     pub bug: Option<Bug>,
     pub workload: WorkloadKind,
-    /// The release that founded the cluster. Stores go back to it.
+    /// The release that founded the cluster. Stores roll back to this release.
     pub founder: Release,
-    /// How many restores there were in this run, the one that has made this cluster included.
+    /// Number of restores in this run, including the one that created this cluster.
     pub restores: u32,
 }
 
@@ -71,18 +72,19 @@ impl Cluster {
         ShardId::all().take(self.shards)
     }
 
-    /// A grace that is short takes clocks that are close together: a new snapshot may lie back almost as far.
+    /// Returns whether clocks must stay close together. A short grace period requires this, because a new
+    /// snapshot may be dated almost that far back.
     pub fn has_near_clocks(&self) -> bool {
         self.grace < 60 * SECOND
     }
 
-    /// What passes are signed with.
+    /// Returns the key that signs passes.
     pub fn pass_key(&self) -> Key {
         pass::key(&<[u8; 32]>::try_from(&self.secret[..]).unwrap_or_default())
     }
 
-    /// Who sends a request: the user whose pass comes with it. Requests without a pass are answered as in an
-    /// open cluster.
+    /// Returns the user whose pass accompanies the request. Requests without a pass are handled as in an open
+    /// cluster.
     pub fn caller(&self, parts: &[Bytes]) -> Caller {
         let pass =
             parts.get(1).and_then(|text| Pass::open(std::str::from_utf8(text).ok()?, &self.pass_key()));
@@ -93,44 +95,44 @@ impl Cluster {
     }
 }
 
-/// Who a node is, in this life.
+/// A node's identity and clocks for its current incarnation.
 #[derive(Debug, Clone)]
 pub(crate) struct Me {
     pub id: NodeId,
-    /// Counts its starts: timers of an earlier life mean nothing.
+    /// Number of times that the node has started. Timers from earlier incarnations are ignored.
     pub life: u64,
-    /// How far its wall clock is off, in nanoseconds.
+    /// Offset of the node's wall clock, in nanoseconds.
     pub skew: i64,
-    /// How much faster than others' its clock runs, in millionths.
+    /// How much faster the node's clock runs than the others, in parts per million.
     pub drift: i64,
-    /// The machine it runs on: what fails at once.
+    /// The machine that the node runs on. Nodes on one machine fail together.
     pub machine: usize,
 }
 
 impl Me {
-    /// Its own clock at an instant of the world's.
+    /// Converts simulation time to the node's monotonic clock.
     pub fn monotonic(&self, now: u64) -> u64 {
         let drifted = i128::from(now) * i128::from(1_000_000 + self.drift) / 1_000_000;
         u64::try_from(drifted).unwrap_or(0)
     }
 
-    /// Its wall clock: set right again and again, so it does not drift away.
+    /// Returns the node's wall clock, which is modelled as regularly corrected and so does not drift.
     pub fn wall(&self, kernel: &Kernel) -> Time {
         wall(kernel.now, self.skew)
     }
 
     pub fn now(&self, kernel: &Kernel) -> Now {
-        // No two machines were started at once.
+        // Give each machine a different boot time.
         let since_boot = self.monotonic(kernel.now) + self.machine as u64 * 1000 * SECOND;
         Now { monotonic: Duration::from_nanos(since_boot), wall: self.wall(kernel) }
     }
 
-    /// The host it registers as.
+    /// Returns the host name that the node registers under.
     pub fn host(&self) -> String {
         format!("host{}", self.machine)
     }
 
-    /// A tick when its own clock is there, within a nanosecond.
+    /// Schedules a Raft tick for when the node's own clock reaches `at`, to within a nanosecond.
     pub fn raft_tick(&self, kernel: &mut Kernel, at: Duration) {
         let delay = at.saturating_sub(self.now(kernel).monotonic).as_nanos() as i64;
         let delay = delay - delay * self.drift / 1_000_000;
@@ -150,30 +152,31 @@ impl Me {
     }
 }
 
-/// A daemon or a client, seen from the world. An error says why its storage failed, which ends a daemon.
+/// The interface through which the simulation drives a daemon or client. An error describes a storage
+/// failure, which terminates a daemon.
 pub(crate) trait Process {
-    /// Begins to serve; its stores are as the last crash left them.
+    /// Starts serving, with the stores in the state that the last crash left.
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String>;
     /// Loses everything that is not durable.
     fn crash(&mut self, kernel: &mut Kernel);
     fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String>;
-    /// Takes the reply to one of its own requests, or `None` if that has taken too long.
+    /// Handles the reply to one of the node's own requests. `parts` is `None` if the request timed out.
     fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String>;
     fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String>;
 }
 
-/// Address of a node, as the registry keeps it.
+/// Returns a node's address, as stored in the registry.
 pub(crate) fn address(node: NodeId) -> String {
     format!("10.0.0.1:{}", 5000 + node.0)
 }
 
-/// The node at an address.
+/// Returns the node at an address.
 pub(crate) fn node_at(address: &str) -> Option<NodeId> {
     let port: usize = address.rsplit_once(':')?.1.parse().ok()?;
     port.checked_sub(5000).map(NodeId)
 }
 
-/// How long one fsync of a log takes.
+/// Returns a random duration for one fsync of a log.
 pub(crate) fn turn_delay(kernel: &mut Kernel, node: NodeId) -> u64 {
     if kernel.slow_disks.get(&node).is_some_and(|until| *until > kernel.now) {
         return kernel.rng.random_range(20 * MILLISECOND..400 * MILLISECOND);
@@ -204,7 +207,7 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-/// A request as one attempt of [`ask`] sends it.
+/// Encodes a request for one attempt of [`ask`], setting its `pass_on` flag.
 pub(crate) fn wishing<R: Request + Message>(request: &R, pass_on: bool) -> Bytes {
     let mut request = request.clone();
     if let Some(header) = request.header() {
@@ -213,25 +216,26 @@ pub(crate) fn wishing<R: Request + Message>(request: &R, pass_on: bool) -> Bytes
     encode(&request)
 }
 
-/// One message of one part; `None` for what is none (dropped, as a transport would).
+/// Decodes the first part as a message. Returns `None` for an invalid message, which is dropped as a real
+/// transport would drop it.
 pub(crate) fn decode<M: Message + Default>(parts: &[Bytes]) -> Option<M> {
     M::decode(parts.first()?.clone()).ok()
 }
 
-/// The registry's answer about the purges of a request, if it has one (`client/stealing`).
+/// Returns the registry's purge check attached to a request, if any (see `client/stealing`).
 pub(crate) fn purge_check(parts: &[Bytes]) -> Option<pb::PurgeCheck> {
     decode(parts.get(2..)?)
 }
 
-/// How long one replica of the registry may take.
+/// Timeout for a request to one replica of the registry.
 const ATTEMPT_TIMEOUT: u64 = SECOND;
-/// Longer than a round through all of them.
+/// A timeout longer than trying every replica once.
 const ROUND_MAX: Duration = Duration::from_secs(30);
 
-/// A request to other nodes on its way.
+/// An outgoing request in flight.
 pub(crate) type Asking<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// Lets all of them go on. Returns the results of those that have ended.
+/// Polls all pending requests, and returns the results of those that have completed.
 pub(crate) fn go_on<T>(asking: &mut Vec<Asking<T>>) -> Vec<T> {
     let mut ended = Vec::new();
     let mut context = Context::from_waker(Waker::noop());
@@ -245,12 +249,13 @@ pub(crate) fn go_on<T>(asking: &mut Vec<Asking<T>>) -> Vec<T> {
     ended
 }
 
-/// A daemon's way to the registry, as `eggs-daemon` has it: its reports, and the cluster map.
+/// A daemon's connection to the registry, as in `eggs-daemon`. It sends the daemon's reports and fetches the
+/// cluster map.
 pub(crate) struct RegistryLine {
-    /// For everything that the daemon asks of others.
+    /// The port for all of the daemon's outgoing requests.
     pub port: Port,
     asking: Vec<Asking<Option<(Time, RegistryAnswer)>>>,
-    /// The last request was answered.
+    /// Whether the last request was answered.
     good: bool,
 }
 
@@ -259,13 +264,13 @@ impl RegistryLine {
         RegistryLine { port: daemon_port(me, cluster, 0), asking: Vec::new(), good: false }
     }
 
-    /// Begins a new life.
+    /// Resets the connection when the node starts.
     pub fn start(&mut self, kernel: &mut Kernel, me: &Me, cluster: &Cluster) {
         let port = daemon_port(me, cluster, kernel.rng.next_u64());
         *self = RegistryLine { port, asking: Vec::new(), good: false };
     }
 
-    /// Reports, and asks for the map, unless the last time is not over yet.
+    /// Sends the reports and requests the map, unless earlier requests are still pending.
     pub fn ask(
         &mut self,
         kernel: &mut Kernel,
@@ -286,13 +291,13 @@ impl RegistryLine {
         me.timer(kernel, 0, Timer::Expired(BEGUN));
     }
 
-    /// Something has come for one of the daemon's requests: a reply, or that it took too long (`None`).
-    /// Returns false if nothing waits for it.
+    /// Delivers a reply, or a timeout (`None`), to one of the daemon's requests. Returns false if no request
+    /// is waiting for it.
     pub fn arrived(&self, tag: u64, parts: Option<Vec<Bytes>>) -> bool {
         tag == BEGUN || self.port.arrived(tag, parts)
     }
 
-    /// Lets the requests go on. Returns the cluster map if it has come.
+    /// Polls the pending requests. Returns the cluster map if it has arrived.
     pub fn go_on(&mut self, kernel: &mut Kernel, me: &Me) -> Option<(Time, pb::ClusterMapReply)> {
         self.port.set_now(kernel.now);
         let mut map = None;
@@ -308,15 +313,14 @@ impl RegistryLine {
         map
     }
 
-    /// How long until the next heartbeat.
+    /// Returns the delay until the next heartbeat.
     pub fn pause(&self) -> u64 {
         if self.good { SECOND } else { 100 * MILLISECOND }
     }
 }
 
-/// The last address of the registry in the settings of every daemon. Its host was removed from the cluster,
-/// and belongs to another one now. It is no node of this world: what it says is always the same, and takes no
-/// time.
+/// The last registry address in every daemon's settings. Its host was removed from this cluster and now
+/// belongs to another. It is not a simulated node: it always gives the same reply, instantly.
 const REMOVED: NodeId = NodeId(60_000);
 
 fn daemon_port(me: &Me, cluster: &Cluster, seed: u64) -> Port {
@@ -325,10 +329,10 @@ fn daemon_port(me: &Me, cluster: &Cluster, seed: u64) -> Port {
     Port::new(me, &settings, seed)
 }
 
-/// The tag of a timer that lets new requests begin. No call has it.
+/// Tag of the timer that starts new requests. No call uses this tag.
 pub(crate) const BEGUN: u64 = 0;
 
-/// Asks each replica of the registry at most once. `None`: no answer.
+/// Tries each replica of the registry at most once. Returns `None` if none of them answers.
 async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time, RegistryAnswer)> {
     let until = Duration::from_nanos(port.now()) + ROUND_MAX;
     let question = Question {
@@ -368,7 +372,7 @@ fn refused(time: Time, error: pb::Error) -> Outcome<(Time, RegistryAnswer)> {
     refused_by_registry(error).map(|error| (time, RegistryAnswer::Error(error)))
 }
 
-/// The request for the whole cluster map.
+/// Returns a request for the whole cluster map.
 pub(crate) fn whole_map(with_keys: bool) -> pb::registry_request::Op {
     pb::registry_request::Op::Map(pb::ClusterMap { with_keys, ..Default::default() })
 }

@@ -1,4 +1,4 @@
-//! A store of the registry, as `eggs-shuckle` is.
+//! A simulated `eggs-shuckle`, a store of the registry.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::store::{Offered, Store, Turned, Waiter};
 
 pub(crate) const GROUP: GroupId = GroupId::SHUCKLE;
 
-/// A store that is silent for this long is replaced: runs last a minute.
+/// A store that is silent for this long is replaced. The value is short because runs last about a minute.
 pub(crate) const REPLACE_AFTER: Duration = Duration::from_secs(25);
 
 pub(crate) struct Registry {
@@ -32,19 +32,19 @@ pub(crate) struct Registry {
     cluster: Cluster,
     pub store: Store<RegistryMachine>,
     line: RegistryLine,
-    /// While it leads.
+    /// Health tracking. Only the leader has it.
     health: Option<Health>,
-    /// Requests that wait until the others confirm that this one still leads.
+    /// Requests waiting for the other replicas to confirm that this store is still the leader.
     reading: Vec<(ReadTicket, Waiter, Reading)>,
 }
 
-/// What only a confirmed leader answers.
+/// A request that only a confirmed leader may answer.
 enum Reading {
-    /// The snapshots, and when the request came in.
+    /// Lists the snapshots. Holds the time at which the request arrived.
     Pins(Time),
     Pass(pb::GetPass),
     Rows(pb::ReadRegistry),
-    /// The refusal of a write, which is not in the log.
+    /// Refuses a write without logging it.
     Refusal(pb::Error),
 }
 
@@ -55,7 +55,7 @@ impl Registry {
         Registry { me, cluster, store, line, health: None, reading: Vec::new() }
     }
 
-    /// Once, at the beginning of the world.
+    /// Founds the cluster. Called once at the start of a run.
     pub fn found(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         const TURNS_MAX: usize = 100;
         self.store.open(kernel, &self.me)?;
@@ -82,12 +82,12 @@ impl Registry {
         Ok(())
     }
 
-    /// The registry's even clock.
+    /// Returns the registry's monotonic time.
     fn even(&self, kernel: &Kernel) -> Time {
         Time(u64::try_from(self.me.now(kernel).monotonic.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// Logs what the registry has decided by itself.
+    /// Logs a command that the registry issued on its own.
     fn log(&mut self, kernel: &mut Kernel, command: Command) -> Result<(), String> {
         let command = encode(&pb::RegistryCommand { command: Some(command), ..Default::default() });
         self.store.propose(kernel, &self.me, GROUP, command)
@@ -136,8 +136,8 @@ impl Registry {
         }
     }
 
-    /// A repetition gets its first answer. Of other requests, [`Health`] says whether they are answered at
-    /// once or logged.
+    /// Executes a request. A retry gets the answer of the first attempt. For other requests, [`Health`]
+    /// decides whether they are answered immediately or logged.
     fn run(
         &mut self,
         kernel: &mut Kernel,
@@ -158,7 +158,7 @@ impl Registry {
             return Ok(Some(result_of(first)));
         }
         let prepared = match health.request(view, op, now).map_err(storage)? {
-            // The store holds a refusal back while the first attempt is on its way.
+            // The store delays a refusal while the first attempt is still in flight.
             Step::Answer(Answer::Error(error)) if session.0 != 0 => Err(error),
             Step::Answer(answer) => return Ok(Some(answer)),
             Step::Log(command) => match unlogged(bug, &command) {
@@ -177,7 +177,7 @@ impl Registry {
         })
     }
 
-    /// `None`: the answer comes with a turn.
+    /// Serves a read once leadership is confirmed. Returns `None` if the answer will be sent in a later turn.
     fn read(
         &mut self,
         kernel: &mut Kernel,
@@ -194,7 +194,7 @@ impl Registry {
         }
     }
 
-    /// By the rows that there were when the request came in, and maybe newer ones.
+    /// Computes the answer from rows that are at least as new as the request.
     fn result(&self, reading: &Reading) -> Result<Answer, String> {
         let Some(view) = self.store.view(GROUP) else { return Ok(self.not_leader()) };
         let answer = match reading {
@@ -209,7 +209,7 @@ impl Registry {
         answer.map_err(|error| error.to_string())
     }
 
-    /// What the leader decides by itself, about once a second.
+    /// Makes the leader's own decisions. Runs about once a second.
     fn plan(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let now = self.even(kernel);
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else { return Ok(()) };
@@ -242,7 +242,7 @@ impl Registry {
         self.told(kernel, rest?)
     }
 
-    /// What half a turn came to.
+    /// Handles the output of one half of a turn.
     fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             let Some(waiter) = waiter else { continue };
@@ -280,7 +280,7 @@ impl Registry {
         Ok(())
     }
 
-    /// The map as this registry has it, when it leads.
+    /// Returns this registry's cluster map, if it is the leader.
     pub fn map(&self, kernel: &Kernel) -> Option<pb::ClusterMapReply> {
         let mut map = self.health.as_ref()?.map(self.store.view(GROUP)?, self.even(kernel), false).ok()?;
         if self.cluster.bug == Some(Bug::PassesStay) {
@@ -290,13 +290,13 @@ impl Registry {
     }
 }
 
-/// The answer in a reply of the machine.
+/// Extracts the answer from a reply of the state machine.
 fn result_of(reply: Bytes) -> Answer {
     let result = pb::RegistryReply::decode(reply).ok().and_then(|reply| reply.result);
     result.unwrap_or(Answer::Error(RegistryError::Internal.bare()))
 }
 
-/// [`Bug::UserStays`], [`Bug::NumberStays`]: the answer to a command that is not logged.
+/// Returns a fake answer for a command that [`Bug::UserStays`] or [`Bug::NumberStays`] keeps out of the log.
 fn unlogged(bug: Option<Bug>, command: &pb::RegistryCommand) -> Option<Answer> {
     match (bug?, command.command.as_ref()?) {
         (Bug::UserStays, Command::RemoveUser(_)) => Some(Answer::Registered(pb::Registered::default())),
@@ -327,7 +327,7 @@ impl Process for Registry {
         Ok(())
     }
 
-    /// Something has come for what it asks of the one that leads, which may be itself.
+    /// Handles a reply or timeout for a request to the registry's leader, which may be this store.
     fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
         if !self.line.arrived(tag, parts) {
             return Ok(());

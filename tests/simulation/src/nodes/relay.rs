@@ -1,7 +1,8 @@
-//! Stores pass requests on to their leaders, as `eggs-replica` does: in front of the handlers of all three
-//! services, by the rules that ship ([`relay`]).
+//! Forwards requests from stores to their leaders, as `eggs-replica` does. It sits in front of the handlers
+//! of all three services and uses the production rules ([`relay`]).
 //!
-//! The store's own handler gets such a request from the store itself, so that its reply comes here first.
+//! The store's own handler receives such a request with the store itself as the sender, so that the reply
+//! comes here first.
 
 use eggs_proto::{GroupId, pb};
 use eggs_wire_core::relay::{self, Request};
@@ -14,20 +15,20 @@ use crate::world::{Node, World, with_store};
 
 const ANSWER_MAX: u64 = 15 * SECOND;
 
-/// A request whose asker wants it passed on.
+/// A request whose sender asked for it to be forwarded to the leader.
 pub(crate) struct Passing {
-    /// As the store has received it, without that wish.
+    /// The request as received, with the forwarding flag cleared.
     request: Envelope,
     group: GroupId,
-    /// The life of the store, which forgets the request when it ends.
+    /// The store's incarnation. The store forgets the request when it restarts.
     life: u64,
     until: u64,
-    /// `None`: the store's own handler has it.
+    /// The leader that the request was forwarded to, or `None` while the store's own handler has it.
     leader: Option<NodeId>,
 }
 
 impl World {
-    /// Returns the message that the node's handlers get, if they get one.
+    /// Returns the message to deliver to the node's handlers, if any.
     pub(crate) fn relay(&mut self, envelope: Envelope) -> Option<Envelope> {
         let passes_on = match &self.nodes[envelope.to.0] {
             Node::Shards(host) => host.forwards_requests(),
@@ -63,7 +64,7 @@ impl World {
         if let Some(leader) = passing.leader {
             reply = relay::back::<R>(reply, self.store_of(leader)?);
         } else if let Some(leader) = self.followed(me, passing.group).filter(|_| R::needs_leader(&reply)) {
-            // The caller's pass goes with it.
+            // Forward the caller's pass too.
             let mut parts = passing.request.parts.clone();
             parts[0] = encode(&relay::onward(&decode::<R>(&parts)?));
             let tag = self.kernel.tag();
@@ -81,7 +82,8 @@ impl World {
         with_store!(&mut self.nodes[node.0], |host| host.store.leader_of(group)).flatten()
     }
 
-    /// A store answers those requests itself whose leader it no longer follows.
+    /// Hands forwarded requests back to the store's own handler if the store no longer follows the leader
+    /// that they were sent to.
     pub(crate) fn give_up_passing(&mut self, node: NodeId) {
         let life = self.nodes[node.0].me().life;
         let now = self.kernel.now;

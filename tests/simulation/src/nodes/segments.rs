@@ -1,5 +1,5 @@
-//! The blocks of a virtual disk, in segments and a journal as `eggs-blockd` has them: the same records, the
-//! same recovery, its own small store around them.
+//! Block storage on a virtual disk, with segments and a journal as in `eggs-blockd`. The record format and
+//! recovery are the production code, wrapped in a small simulated store.
 
 use std::collections::BTreeSet;
 
@@ -14,23 +14,23 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::disk::{NoSpace, VirtualDisk};
 
-/// Small: a run fills some of them.
+/// Segment size, kept small so that a run fills several segments.
 const SEGMENT_BYTES: u32 = 1 << 20;
 const JOURNAL: &str = "journal";
 
 pub(crate) struct Segments {
     files: VirtualDisk,
     index: Index,
-    /// The segment being written, and where it ends.
+    /// The segment being written, and its end offset.
     open: Option<(u32, u32)>,
     next_segment: u32,
-    /// Of the journal.
+    /// Number of the next journal entry.
     next_entry: u64,
-    /// Records whose bytes are not durable yet: their segments are not sealed.
+    /// Records that are not durable yet. Segments that contain them are not sealed.
     arriving: BTreeSet<(u32, u32)>,
 }
 
-/// A record ends behind the end of its segment.
+/// Error for a record that extends past the end of its segment.
 struct NoSuchBytes;
 
 fn path(segment: u32) -> String {
@@ -77,12 +77,12 @@ impl Segments {
         (self.index, self.open) = (Index::default(), None);
     }
 
-    /// A block's place and bytes, when they are what was written.
+    /// Returns a block's location and bytes, after verifying their checksums.
     pub fn read(&self, block: BlockId) -> Result<(Location, Bytes), BlockError> {
         self.read_checked(block, true)
     }
 
-    /// As [`Segments::read`], by a host whose memory is bad: what is not what was written it does not notice.
+    /// Like [`Segments::read`], but simulates a host with bad memory that does not detect corruption.
     pub fn read_blindly(&self, block: BlockId) -> Result<(Location, Bytes), BlockError> {
         self.read_checked(block, false)
     }
@@ -100,7 +100,7 @@ impl Segments {
         Ok((place, Bytes::copy_from_slice(bytes)))
     }
 
-    /// Writes a block; it is not durable yet and nobody knows it.
+    /// Writes a block. The block is not durable or indexed yet.
     pub fn append(
         &mut self,
         identity: &Identity,
@@ -137,7 +137,7 @@ impl Segments {
         self.files.sync(&path(place.segment));
     }
 
-    /// The block is durable in its place: it is known from now on.
+    /// Adds a block to the index once it is durable.
     pub fn placed(&mut self, identity: &Identity, block: BlockId, place: Location) {
         self.arriving.remove(&(place.segment, place.offset));
         self.tell(identity, Entry::Put { block, place });
@@ -146,11 +146,11 @@ impl Segments {
         }
     }
 
-    /// The open segment is complete: it may be called so when none of its records is on its way.
+    /// Closes the open segment, and seals it if none of its records is still being written.
     fn seal(&mut self, identity: &Identity) -> Result<(), NoSpace> {
         let Some((segment, end)) = self.open.take() else { return Ok(()) };
         if self.arriving.iter().any(|(of, _)| *of == segment) {
-            // Not sealed: it is looked through at the next start.
+            // Leave the segment unsealed. It is scanned at the next start.
             return Ok(());
         }
         let seal = Record::seal().encode(Seal::from(identity), segment, u64::from(end));
@@ -164,7 +164,7 @@ impl Segments {
     fn mark_erased(&mut self, identity: &Identity, ToErase { block, place }: ToErase) {
         let record = Record::block(block, place.size, place.crc).erased();
         let header = record.encode(Seal::from(identity), place.segment, u64::from(place.offset));
-        // In place: it takes no room.
+        // Overwriting in place needs no free space.
         let _ = self.files.write(&path(place.segment), place.offset, &header);
     }
 
@@ -178,7 +178,7 @@ impl Segments {
         self.next_entry += 1;
     }
 
-    /// Finds out what there is, as after a start. Sometimes without the journal.
+    /// Recovers the index as after a restart. If `lose_journal` is set, the journal is deleted first.
     pub fn open(&mut self, identity: &Identity, lose_journal: bool) {
         if lose_journal {
             self.files.remove(JOURNAL);
@@ -239,8 +239,8 @@ impl Segments {
         }
     }
 
-    /// Removes a block for good: its absence is durable in the journal, and its header says so sooner or
-    /// later.
+    /// Removes a block permanently. The erasure is durable in the journal on return, and reaches the record's
+    /// header eventually.
     pub fn erase(&mut self, identity: &Identity, block: BlockId) {
         let Some(place) = self.index.remove(block) else { return };
         self.mark_erased(identity, ToErase { block, place });

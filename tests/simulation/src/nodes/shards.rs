@@ -1,4 +1,4 @@
-//! A store of metadata shards, as `eggs-shard` is.
+//! A simulated `eggs-shard`, a store of metadata shards.
 
 mod leases;
 mod readers;
@@ -39,34 +39,34 @@ pub(crate) struct ShardStore {
     pub me: Me,
     cluster: Cluster,
     pub store: Store<BuggyShard>,
-    /// Block services as the registry last told.
+    /// The block services, as last reported by the registry.
     services: eggs_shard_core::Cluster,
     line: RegistryLine,
     joined: bool,
-    /// Reads of now that wait to be confirmed.
+    /// Reads of the current state that are waiting for leadership to be confirmed.
     reads: Reads<Reading>,
-    /// Reads of the past that must look again.
+    /// Historical reads that must be retried.
     parked: Vec<(Waiter, ShardId, Op)>,
-    /// Groups whose clock is being moved by an empty command.
+    /// Groups whose clock is being advanced by an empty command.
     settling: BTreeSet<GroupId>,
     leases: leases::Leases,
     readers: readers::Readers,
-    /// The version of its program: stores are upgraded while they serve, and may go back.
+    /// The release that the store runs. Stores are upgraded while they serve, and may be rolled back.
     release: Release,
-    /// The level of that version, for the machines of its groups.
+    /// The level of that release, shared with the state machines of the store's groups.
     program: Arc<AtomicU32>,
-    /// Programs below this level cannot open its directory any more.
+    /// Programs below this level can no longer open the store's directory.
     closed_below: u32,
     pub full: bool,
 }
 
-/// A read of groups led here, and what its last run has found.
+/// A read of groups that this store leads, with the result of its last execution.
 struct Reading {
     waiter: Waiter,
     shard: ShardId,
     op: Op,
     share: Option<pb::Share>,
-    /// `None`: this store does not lead the shard.
+    /// The result, or `None` if this store does not lead the shard.
     found: Option<Result<Answer, TableError>>,
     shared: Option<pb::Shared>,
 }
@@ -175,12 +175,13 @@ impl ShardStore {
         self.release.forwards_requests()
     }
 
-    /// From its next start on it has the new program.
+    /// Installs the new release, effective at the store's next start.
     pub fn upgrade(&mut self) {
         self.install(Release::Today);
     }
 
-    /// From its next start on it has the old program again, if that can open the directory.
+    /// Reinstalls the old release, effective at the store's next start. Returns false if that release cannot
+    /// open the directory.
     pub fn go_back(&mut self) -> bool {
         let old = self.cluster.founder;
         let opens = old.level() >= self.closed_below || self.cluster.bug == Some(Bug::OpenDirectories);
@@ -195,13 +196,13 @@ impl ShardStore {
         self.program.store(release.level(), Ordering::Relaxed);
     }
 
-    /// The level that a group led here has.
+    /// Returns the level of a shard that this store leads.
     pub fn level(&self, shard: ShardId) -> u32 {
         let row = self.view(shard).and_then(|view| view.get(META_KEY).ok().flatten());
         row.and_then(|row| pb::ShardMetaRow::decode(row).ok()).map_or(0, |row| row.level)
     }
 
-    /// A shard led here.
+    /// Returns the table of a shard, if this store leads it.
     pub fn view(&self, shard: ShardId) -> Option<&MemoryTable> {
         self.store.view(shard.into())
     }
@@ -244,7 +245,7 @@ impl ShardStore {
         Answer::Error(pb::Error { leader, ..ShardError::NotLeader.bare() })
     }
 
-    /// `None`: the answer comes with a turn.
+    /// Handles a request. Returns `None` if the answer will be sent in a later turn.
     fn take(
         &mut self,
         kernel: &mut Kernel,
@@ -291,7 +292,7 @@ impl ShardStore {
             ReadKind::Past => return self.look_back(kernel, read.waiter, shard, read.op),
         };
         if present == Present::Old || self.cluster.bug == Some(Bug::StaleReads) {
-            // Who was leader when it last heard of the others is leader still.
+            // Assume that the store is still the leader, without confirming it.
             self.groups(kernel).run(&mut read);
             return self.found(read).map(Some);
         }
@@ -301,7 +302,7 @@ impl ShardStore {
         Ok(None)
     }
 
-    // ---- reads of now ----
+    // ---- reads of the current state ----
 
     fn groups<'a>(&'a mut self, kernel: &'a mut Kernel) -> Groups<'a> {
         let leader = self.leader(kernel);
@@ -315,7 +316,7 @@ impl ShardStore {
         }
     }
 
-    /// Has a read confirmed and run, by the rules that ship. `None`: it waits.
+    /// Confirms and executes a read using the production rules. Returns `None` if the read has to wait.
     fn go_on(
         &mut self,
         kernel: &mut Kernel,
@@ -328,7 +329,7 @@ impl ShardStore {
         ended
     }
 
-    /// Answers a read that waits for consensus no longer.
+    /// Answers a read that is no longer waiting for consensus.
     fn end(&mut self, kernel: &mut Kernel, Ended { mut read, result }: Ended<Reading>) -> Result<(), String> {
         let waiter = read.waiter;
         let shard = read.shard;
@@ -349,9 +350,10 @@ impl ShardStore {
         read.found.unwrap_or_else(|| Ok(self.not_leader(read.shard))).map_err(storage)
     }
 
-    // ---- reads of the past ----
+    // ---- historical reads ----
 
-    /// `None`: it looks again after the next turn, or once the instant has passed.
+    /// Serves a historical read. Returns `None` if it will be retried after the next turn, or once the
+    /// instant has passed.
     fn look_back(
         &mut self,
         kernel: &mut Kernel,
@@ -387,7 +389,7 @@ impl ShardStore {
         self.tick_leases(kernel)
     }
 
-    /// Moves the clock of a group to now with an empty command, unless one is on its way.
+    /// Advances a group's clock to the current time with an empty command, unless one is already in flight.
     fn settle(&mut self, kernel: &mut Kernel, group: GroupId) -> Result<(), String> {
         if self.settling.insert(group) {
             self.store.propose(kernel, &self.me, group, encode(&pb::ShardCommand::default()))?;
@@ -463,7 +465,7 @@ impl ShardStore {
         }
     }
 
-    /// [`Bug::AckBeforeCommit`]: what the answer would be if the entry were applied now.
+    /// Returns the answer that the entry would produce if it were applied now, for [`Bug::AckBeforeCommit`].
     fn guess(&self, shard: ShardId, header: &pb::RequestHeader, now: Time, command: Bytes) -> Option<Answer> {
         let mut tx = Tx::new(self.view(shard)?, StateHash::default());
         let entry = pb::LogEntry { time: now.0, session: header.session, sequence: header.sequence, command };
@@ -495,7 +497,7 @@ impl ShardStore {
         self.look_again(kernel)
     }
 
-    /// What half a turn came to.
+    /// Handles the output of one half of a turn.
     fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             self.settling.remove(&answer.group);
@@ -514,7 +516,7 @@ impl ShardStore {
             };
             self.answer(kernel, waiter, result);
         }
-        // Whether it happens is not known here: the client asks whoever leads now.
+        // The outcome is unknown here, so the client must retry with the current leader.
         for waiter in turned.dropped {
             self.readers.take_flight(waiter);
             let answer = Answer::Error(ShardError::NotLeader.bare());
@@ -537,8 +539,8 @@ impl ShardStore {
         Ok(())
     }
 
-    /// As the daemon's housekeeping: files whose writers are gone, and groups that all stores can do more
-    /// for.
+    /// Runs the daemon's housekeeping: expires files whose writers are gone, and raises the level of groups
+    /// once all stores support it.
     fn tidy(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let now = self.store.clock.now(self.me.wall(kernel));
         for group in self.store.led() {
@@ -612,7 +614,7 @@ impl Process for ShardStore {
         Ok(())
     }
 
-    /// Something has come for what it asks of the registry.
+    /// Handles a reply or timeout for a request to the registry.
     fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
         if !self.line.arrived(tag, parts) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Names that are completed while somebody types: which they are, and how soon the shell has them.
+//! Tests of shell completion: which names are offered, and how quickly the shell gets them.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use eggs_tests::{Ctl, TOO_LONG, Up, binary, run, scratch};
 
-/// What `eggsctl` answers for a line, whose end the shell may replace alone.
+/// Returns the completions that `eggsctl` prints. `words` has the command line and, optionally, the suffix
+/// that the shell will replace.
 fn answer(ctl: &Ctl, words: &[&str]) -> Vec<String> {
     let outcome = ctl.run(["complete", "--"].iter().chain(words)).ok();
     outcome.text().lines().map(str::to_owned).collect()
@@ -45,7 +46,8 @@ fn names_in_the_cluster_are_completed() {
         assert!(nothing.stdout.is_empty() && nothing.stderr.is_empty(), "{nothing:?}");
     }
 
-    // What was deleted, and directories that lead to more of it, but not what only lives or was moved away.
+    // Offer deleted names and directories that may contain more of them, but not files that were never
+    // deleted or were only moved away.
     for name in ["gone", "gone", "moved", "there"] {
         ctl.ok(&format!("touch /documents/{name}"));
         if name == "gone" {
@@ -61,8 +63,8 @@ fn names_in_the_cluster_are_completed() {
     assert_eq!(answer(&ctl, &["eggsctl undelete /doc"]), ["only", "/documents/"]);
     assert_eq!(answer(&ctl, &["eggsctl undelete /x --to /documents/t"]), ["only", "/documents/there"]);
 
-    // More than a shell can show: it must not take what the first of them have in common for all that there
-    // is.
+    // When there are more names than a shell can show, the shell must not mistake the common prefix of the
+    // first names for the common prefix of all of them.
     let many = folder.path().join("many");
     fs::create_dir(&many).unwrap();
     for number in 0..1200 {
@@ -74,14 +76,14 @@ fn names_in_the_cluster_are_completed() {
     up.stop();
 }
 
-/// Prints what bash puts in the place of the last word of `$1`.
+/// Script that prints bash's completions for the last word of `$1`.
 const BASH: &str = r#"
     source <(eggsctl completions bash)
     COMP_LINE=$1 COMP_POINT=${#1} COMP_WORDS=($1) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
     _eggsctl eggsctl "${1##* }" "${COMP_WORDS[COMP_CWORD - 1]}" 2>/dev/null    # compopt works for a person only
     printf '%s\n' "${COMPREPLY[@]}""#;
 
-/// The same for a person who presses Tab in zsh once `$LINE` is typed: all that fits is inserted.
+/// Script that simulates pressing Tab in zsh after typing `$LINE`. All matches are inserted.
 const ZSH: &str = r#"
     fpath=(~ $fpath)
     autoload -Uz compinit && compinit -u -D
@@ -95,7 +97,8 @@ const ZSH: &str = r#"
     }
     zle -N zle-line-init"#;
 
-/// What a shell puts in the place of the last word of `line`, with completions where the manual puts them.
+/// Returns a shell's completions for the last word of `line`. The completion script is installed where the
+/// manual says.
 fn completed(shell: &str, home: &Path, address: SocketAddr, line: &str) -> String {
     let mut path = OsString::from(binary("eggsctl").parent().expect("a folder"));
     path.push(":");
@@ -116,7 +119,7 @@ fn completed(shell: &str, home: &Path, address: SocketAddr, line: &str) -> Strin
         "zsh" => {
             install("_eggsctl");
             fs::write(home.join(".zshrc"), ZSH).unwrap();
-            // It completes only in a terminal.
+            // zsh only completes in a terminal.
             in_home("script", &["-qec", "zsh -i", "/dev/null"]);
             fs::read_to_string(home.join("answer")).unwrap()
         }
@@ -154,9 +157,9 @@ fn shells_complete_names_and_words() {
 #[test]
 fn a_shell_never_waits_long() {
     binary("eggsctl");
-    // A port that is ours and silent, and one where nobody listens.
+    // Use one port that listens but never replies, and one with no listener.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    // It waits for a second, not for as long as other commands.
+    // Completion waits for one second, rather than for the timeout of other commands.
     let usual = eggs_client::DEFAULT_TIMEOUT;
     for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for line in ["eggsctl ls /da", "eggsctl drain "] {

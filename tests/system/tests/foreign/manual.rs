@@ -13,7 +13,7 @@ fn cache() {
 
 fn reader_with_aws() -> Reader {
     let mut reader = Reader::default();
-    // An old `aws` ignores the endpoint. With a proxy that is not there, it fails and does not turn to
+    // Old versions of `aws` ignore the endpoint. A nonexistent proxy makes them fail instead of contacting
     // Amazon.
     reader.set("HTTPS_PROXY", format!("http://{}", reserve_port()));
     reader

@@ -1,10 +1,11 @@
-//! Blocks are made and rebuilt on every x86-64, not only on processors like the one that runs this.
+//! Checks that blocks can be encoded and rebuilt on any x86-64 processor, not only on ones like the test
+//! machine's.
 
 use eggs_client_core::code::Code;
 
 const DATA: usize = 4;
 const PARITY: usize = 2;
-/// Not a whole number of vectors.
+/// Cell size that is not a multiple of the SIMD vector size.
 const CELL_BYTES: usize = 50_001;
 
 #[test]
@@ -19,7 +20,7 @@ fn blocks_are_made_and_rebuilt() {
     assert!(code.rebuild(&there, &[0, 1]).unwrap() == data[..2]);
 }
 
-/// One of 2008, emulated.
+/// Emulates a processor from 2008.
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn so_they_are_on_an_old_processor() {

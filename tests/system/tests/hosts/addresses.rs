@@ -1,4 +1,4 @@
-//! Hosts that come back at other addresses: a renumbered network is an ordinary thing.
+//! Tests of hosts that restart with different addresses, since renumbering a network is routine.
 
 use eggs_tests::{Ctl, Hosts, HostsConfig, bytes, scratch, seed};
 
@@ -29,7 +29,7 @@ fn all_hosts_move_at_once_and_then_one_after_the_other() {
     hosts.wait_until_whole();
     is_there(&hosts.ctl());
 
-    // At once: the registry heard the old ones a moment ago.
+    // Restart each host immediately, so that the registry has only just seen it at its old address.
     for host in 0..hosts.count() {
         hosts.kill_host(host);
         hosts.renumber(host);

@@ -1,4 +1,5 @@
-//! Backups on disks, and restores from them. Those in a bucket are in `foreign/cloud/backups.rs`.
+//! Tests of backups on disks and of restores from them. Backups in a bucket are tested in
+//! `foreign/cloud/backups.rs`.
 
 mod churn;
 mod idle;
@@ -14,12 +15,13 @@ use eggs_proto::Time;
 use eggs_tests::{TOO_LONG, run};
 use serde_json::Value;
 
-/// The instant of a place's newest backup, or of a restore. Unset if there is none.
+/// Returns the instant of a restore, or of the newest backup in a backup location. Returns zero if none
+/// exists.
 fn cut(json: &Value) -> Time {
     Time(json["cut_ns"].as_u64().unwrap_or(0))
 }
 
-/// The disk of a place.
+/// Returns the disk of a backup location.
 fn disk(place: &Value) -> &Path {
     Path::new(place["path"].as_str().unwrap())
 }
@@ -30,7 +32,7 @@ fn copy_disks(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").arg(from.join("disks")).arg(to), b"", TOO_LONG).ok();
 }
 
-/// Moves everything out of a host's folder but its disks, into the new folder `to`.
+/// Moves everything except the disks out of a host's folder, into the new folder `to`.
 fn take_metadata(folder: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in folder.read_dir().unwrap() {

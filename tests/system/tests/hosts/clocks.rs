@@ -1,5 +1,5 @@
-//! The cluster's time: programs of earlier versions send their own clocks, which may be wrong. Health says
-//! so, and everything goes on.
+//! Tests of cluster time. Programs from earlier versions send their own clock readings, which may be wrong.
+//! The health status reports this, and the cluster keeps working.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,14 +12,14 @@ use eggs_tests::{
 };
 use prost::Message;
 
-/// Less than what servers do not believe.
+/// A clock offset small enough for servers to accept.
 pub(crate) const AHEAD: Duration = Duration::from_secs(40);
 
 pub(crate) fn wall() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
 }
 
-/// Asks for the root's attributes as a program does that sends its own clock.
+/// Requests the root's attributes like a program that sends its own clock reading.
 pub(crate) fn ask_at(shard: SocketAddr, cluster: &[u8], time: Duration) -> pb::ShardReply {
     let header = Some(pb::RequestHeader {
         version: PROTOCOL_VERSION,
@@ -57,7 +57,8 @@ fn time_that_an_old_program_has_moved_is_said_and_hinders_nobody() {
 
     up.ctl().ok("mkdir /after");
     up.ctl().ok("ls / --at now");
-    // What a client sees it can look at again, though the clock of its host is behind.
+    // A client can read the state that it sees again at its own `now`, even though its host's clock is
+    // behind.
     let names = |at| {
         let listed: eggs_client::Result<Vec<_>> = runtime.block_on(async {
             let mut listing = client.list("/", ListOptions { at, ..ListOptions::default() }).await?;
@@ -69,8 +70,8 @@ fn time_that_an_old_program_has_moved_is_said_and_hinders_nobody() {
     assert_eq!(names(Time::ZERO), ["after", "before"]);
     assert!(client.now() > Time(wall().as_nanos() as u64), "it follows the servers");
     assert_eq!(names(client.now()), ["after", "before"]);
-    // Ages are counted by the cluster's time, by which the file died a moment ago: by this host's clock it
-    // will in half a minute.
+    // Ages are measured in cluster time, in which the file was deleted a moment ago. According to this host's
+    // clock, the deletion is half a minute in the future.
     up.ctl().ok("create-test-file /gone");
     up.ctl().ok("rm /gone");
     up.ctl().ok("purge --older-than 1ns --yes /gone");

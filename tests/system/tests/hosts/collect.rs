@@ -1,4 +1,5 @@
-//! What no policy and no snapshot keeps any more is collected, and its blocks leave the disks.
+//! Checks that data which no policy or snapshot retains is collected, and that its blocks are erased from the
+//! disks.
 
 use std::time::Duration;
 
@@ -8,16 +9,17 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_tests::{Ctl, Up, blocks, bytes, now, runtime, scratch, until, until_level, until_upgraded};
 use serde_json::Value;
 
-/// Of the collector and the eraser, on a busy machine.
+/// Timeout for the collector and the eraser on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
-/// The count of some ten thousand names pauses for up to nine times as long as each of its requests took.
+/// Timeout for counting tens of thousands of names. The count pauses for up to nine times as long as each of
+/// its requests took.
 const COUNT_LIMIT: Duration = Duration::from_secs(180);
 
 fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
     ctl.run_with(["put", "-", path], contents).ok();
 }
 
-/// Names of what died in a directory, one for each death.
+/// Returns the paths of the deleted entries in a directory, once per deletion.
 fn dead(ctl: &Ctl, directory: &str) -> Vec<String> {
     let listed = ctl.ok(&format!("ls --dead --json {directory}")).json();
     let name = |entry: &Value| entry["path"].as_str().unwrap().to_owned();
@@ -44,10 +46,10 @@ fn what_no_policy_keeps_goes_and_its_blocks_leave_the_disks() {
     assert_eq!(set["text"]["snapshot"], "0s", "{set}");
     until("nothing is left of it", LIMIT, || dead(&ctl, "/data").is_empty().then_some(()));
     until("its blocks are erased", LIMIT, || (blocks(&up) == others).then_some(()));
-    // A reader must not take it for absent.
+    // A reader must be told that the history is not kept, rather than that the files did not exist.
     ctl.refused(&format!("ls /data --at {then}"), &["/data", "not kept"]);
     ctl.refused("undelete -r /data/below", &["/data/below"]);
-    // Elsewhere the policy of new clusters holds.
+    // Other directories still have the default policy of new clusters.
     assert_eq!(dead(&ctl, "/other"), ["/other/f"]);
     until("it is told how much that was", LIMIT, || {
         let status = ctl.ok("gc status --json").json();
@@ -109,7 +111,7 @@ fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
     let at = made["at_ns"].as_u64().unwrap();
     put(&ctl, "/d/below/f", b"second");
     ctl.ok("rm /d/below/f /d/below/g");
-    // Also what was moved away since is in it.
+    // The snapshot also covers files that are moved away later.
     ctl.ok("mv /d/below /e/below");
     ctl.ok("policy set / keep=0s --now");
     until("the second one is gone", LIMIT, || (dead(&ctl, "/e/below").len() == 2).then_some(()));
@@ -122,7 +124,7 @@ fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
     assert_eq!(stat["kept"], "by snapshot before", "{stat}");
 
     ctl.ok("snapshot rm before /d");
-    // The read has written no hold, which would keep the file for an hour.
+    // The read has not recorded a keep-alive, which would retain the file for an hour.
     until("both are gone", LIMIT, || dead(&ctl, "/e/below").is_empty().then_some(()));
     ctl.refused("snapshot rm before /d", &["/d", "no snapshot before"]);
     ctl.assert_clean();
@@ -136,18 +138,19 @@ fn until_due(ctl: &Ctl, directory: &str, names: usize) {
     });
 }
 
-/// What is removed during the count may be missed or counted.
+/// Asserts that a count is approximately right. Names that are removed during the count may or may not be
+/// included.
 fn assert_about(counted: &Value, exact: usize, all: usize, status: &Value) {
     let missed = counted.as_u64().unwrap().abs_diff(exact as u64);
     assert!(missed <= all as u64 / 20, "{exact} are due: {status}");
 }
 
-/// A cluster whose collector begins slowly, so that a test sees it at work.
+/// Starts a cluster whose collector begins slowly, so that a test can observe it working.
 fn start_to_watch(data: &std::path::Path) -> Up {
     Up::start_to_collect_with(data, 6, &[])
 }
 
-/// The collector takes 512 directories of a host at a time.
+/// The collector processes 512 directories of a host at a time.
 #[test]
 fn what_is_due_is_counted_in_all_directories() {
     const DIRECTORIES: usize = 600;
@@ -189,18 +192,18 @@ fn what_is_due_is_counted_in_all_directories() {
     let left = all - usize::try_from(counted["freed_names"].as_u64().unwrap()).unwrap();
     assert_about(&counted["due_names"], left, all, &counted);
     assert_about(&counted["due_bytes"], 10 * left, 10 * all, &counted);
-    // The collector finds nothing of what was counted.
+    // Purge first, so that the collector finds none of the names that were counted.
     drop(ctl.run(["purge", "/d", "--yes"]).code(0));
     until("nothing is due", LIMIT, || (status()["due_names"] == 0).then_some(()));
     up.stop();
 }
 
-/// People pause collection when it removes what they need.
+/// Users pause collection when it is removing data that they need.
 #[test]
 fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     const VERSIONS: usize = 40_000;
-    /// The janitor hears of a pause at once, and reports within two seconds. It looks at the policies of a
-    /// directory again after ten.
+    /// The janitor learns of a pause immediately, and reports within two seconds. It rereads a directory's
+    /// policies after ten seconds.
     const STOPS_WITHIN: Duration = Duration::from_secs(8);
     let folder = scratch();
     let up = start_to_watch(&folder.path().join("data"));
@@ -227,7 +230,7 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     assert!(left > 0, "{stopped}");
     assert_eq!(stopped["freed_names"], VERSIONS - left);
     assert_about(&stopped["due_names"], left, VERSIONS, &stopped);
-    // `gc run` would also begin a new look at every directory.
+    // `gc run` would also start a new scan of every directory.
     let resumed = runtime().block_on(async { up.client().await.pause_collection(false).await });
     resumed.unwrap();
     until("it continues", LIMIT, || (status()["freed_names"] != stopped["freed_names"]).then_some(()));
@@ -252,11 +255,11 @@ fn a_policy_that_keeps_less_waits_for_a_day_and_collection_can_be_paused() {
     assert_eq!(set["still_holds"][0]["policy"], "keep", "{set}");
     let get = ctl.run(["policy", "get", "/guarded"]).code(0);
     assert!(get.stderr.contains("keep=") && get.stderr.contains(" still holds"), "{}", get.stderr);
-    // Also if it is long until anything goes, people hear when.
+    // The user is told when removal starts, even if that is far in the future.
     let set = ctl.ok("policy set /guarded keep=3d").text();
     assert!(set.contains("note: nothing deleted so far will be removed before 2"), "{set}");
     ctl.ok("policy set /guarded keep=0s");
-    // One that keeps more does not wait.
+    // A policy that keeps more applies immediately.
     ctl.ok("policy set /at-once keep=10min --now");
     let set = ctl.ok("policy set --json /at-once keep=2h").json();
     let in_two_hours = now(&up) + 2 * 3_600_000_000_000;
@@ -270,7 +273,7 @@ fn a_policy_that_keeps_less_waits_for_a_day_and_collection_can_be_paused() {
     until("it is due", LIMIT, || (due().as_array().unwrap().len() == 1).then_some(()));
     assert_eq!(due()[0]["path"], "/at-once/f");
     assert_eq!(dead(&ctl, "/at-once").len(), 1);
-    // One word leaves the others as they are.
+    // Setting one policy field leaves the others unchanged.
     put(&ctl, "/guarded/new", b"1");
     let kept = ctl.ok("policy set --json /guarded daily=7").json()["own"]["retention"].clone();
     assert_eq!((&kept["keep_ns"], &kept["versions"], &kept["daily"]), (&0.into(), &9.into(), &7.into()));
@@ -305,19 +308,20 @@ fn a_snapshot_is_of_the_directory_that_was_there_and_can_be_removed_without_it()
     assert_eq!(ctl.ok("snapshot ls --json /d").json()[0]["name"], "before");
     ctl.ok("snapshot rm before /d");
     ctl.refused("snapshot rm before /d", &["/d", "no such file"]);
-    // An empty one is kept, too.
+    // A snapshot also retains an empty directory.
     ctl.ok("mkdir /e");
     ctl.ok("snapshot create before /e");
     ctl.ok("rmdir /e");
     ctl.refused("purge /e --yes", &["/e", "snapshot before"]);
-    // What it does not keep is counted: both directories that were /d, and the file.
+    // Entries that the snapshot does not retain are counted: both directories that were `/d`, and the file.
     let counted = ctl.run(["purge", "/"]).code(1).stderr;
     assert!(counted.contains("snapshot before keeps it"), "{counted}");
     assert!(counted.contains("would purge 1 file, 2 directories, which frees 1 B;"), "{counted}");
     up.stop();
 }
 
-/// What was collected of the time before a removal is not missing from the tree that was removed.
+/// Entries that were deleted before a tree was removed, and have been collected, do not count as missing from
+/// that tree.
 #[test]
 fn only_what_a_removal_took_can_be_missing_from_an_undelete() {
     let folder = scratch();
@@ -357,7 +361,7 @@ fn only_what_a_removal_took_can_be_missing_from_an_undelete() {
     up.stop();
 }
 
-/// Policies make such snapshots, since the janitor knows only the inode.
+/// Policies create snapshots without a path, since the janitor knows only the inode.
 #[test]
 fn a_snapshot_without_a_path_can_be_removed_after_its_directory() {
     let folder = scratch();
@@ -385,7 +389,7 @@ fn a_snapshot_without_a_path_can_be_removed_after_its_directory() {
     ctl.ok(command.strip_prefix("eggsctl ").unwrap());
     ctl.ok("purge /d --yes");
 
-    // The command has the path, unless another directory has taken that.
+    // The suggested command uses the path, unless another directory now has that path.
     for (top, is_taken) in [("/stays", false), ("/taken", true)] {
         ctl.ok(&format!("mkdir -p {top}/p/below"));
         ctl.ok(&format!("snapshot create s {top}/p"));
@@ -402,7 +406,7 @@ fn a_snapshot_without_a_path_can_be_removed_after_its_directory() {
     up.stop();
 }
 
-/// Also if its snapshots have no path, as those that policies make.
+/// The lookup also works for snapshots that have no path, such as those created by policies.
 #[test]
 fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
     let folder = scratch();
@@ -435,13 +439,13 @@ fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
     ctl.ok("snapshot rm daily-1 /above/below");
     assert_eq!(left(), [first.to_string(), first.to_string()], "without {below}");
 
-    // What is there now comes first, since `snapshot ls` prints its path.
+    // The directory that exists now takes precedence, since `snapshot ls` prints its path.
     ctl.ok("mkdir /d");
     let second = create("daily-1", "/d");
     assert_eq!(ctl.ok("snapshot ls --json /d").json().as_array().unwrap().len(), 3);
     ctl.ok("snapshot rm daily-1 /d");
     assert_eq!(left(), [first.to_string(), first.to_string()], "without {second}");
-    // Typed twice, it does not remove that of another directory.
+    // Running the command twice does not remove another directory's snapshot.
     ctl.refused("snapshot rm daily-1 /d", &["/d", "daily-1", &first.to_string()]);
     ctl.ok(&format!("snapshot rm daily-1 {first}"));
 
@@ -454,7 +458,8 @@ fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
     up.stop();
 }
 
-/// The dry run and `stat` know what else the collector looks at, beside the policy of the directory.
+/// The dry run and `stat` account for everything that the collector considers, not only the directory's
+/// policy.
 #[test]
 fn what_is_read_or_has_an_older_name_is_not_called_due() {
     let folder = scratch();
@@ -487,7 +492,7 @@ fn what_is_read_or_has_an_older_name_is_not_called_due() {
     up.stop();
 }
 
-/// One name that has lost an old version hides nothing else.
+/// Losing an old version of one name does not hide the rest of the tree.
 #[test]
 fn a_former_tree_is_read_without_the_versions_that_are_gone() {
     let folder = scratch();
@@ -500,12 +505,12 @@ fn a_former_tree_is_read_without_the_versions_that_are_gone() {
     put(&ctl, "/d/f", b"2");
     put(&ctl, "/d/f", b"3");
     ctl.ok("policy set /d versions=1 --now");
-    // Versions beyond the number may stay for a day, unless somebody asks.
+    // Excess versions may remain for a day unless collection is requested.
     until("the first version is gone", LIMIT, || {
         ctl.ok("gc run /d");
         (dead(&ctl, "/d").len() == 1).then_some(())
     });
-    // It was not the first, but the one before is gone.
+    // The oldest remaining version was not the first, but its predecessor has been collected.
     let log = ctl.ok("log --json /d/f").json();
     assert_eq!((&log[0]["came"], &log[1]["came"]), (&"replaced".into(), &"unknown".into()), "{log}");
     assert!(ctl.ok("log /d/f").text().contains("oldest version that is kept, replaced 2"));

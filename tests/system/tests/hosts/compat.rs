@@ -1,7 +1,7 @@
-//! The commands, options and defaults of every release are still there.
+//! Checks that the commands, options and defaults of every release still exist.
 //!
-//! `tests/compat/RELEASE/programs.txt` has a line for each. A line that does not hold any more is a broken
-//! promise, not a file to be updated. `EGGS_COMPAT_RECORD` writes that of the next release.
+//! `tests/compat/RELEASE/programs.txt` has a line for each of them. A line that no longer holds is a
+//! compatibility break, so do not update the file. `EGGS_COMPAT_RECORD` writes the file for the next release.
 
 mod facts;
 mod help;
@@ -13,14 +13,14 @@ use eggs_tests::checkout;
 use self::facts::Facts;
 use super::reference::{PROGRAMS, help_of};
 
-/// Whose promises hold.
+/// Releases whose compatibility promises are checked.
 const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 fn promised_by(release: &str) -> PathBuf {
     checkout().join("tests/compat").join(release).join("programs.txt")
 }
 
-/// What `--help` of every program and command says.
+/// Collects the facts from `--help` of every program and command.
 fn offered() -> Facts {
     let mut offered = Facts::default();
     let mut waiting: Vec<String> = PROGRAMS.map(str::to_owned).into();
@@ -43,7 +43,7 @@ fn commands_options_and_defaults_are_still_there() {
     for release in RELEASES {
         let mut broken = Facts::read(&promised_by(release)).broken_by(&offered);
         if release == "0.1.0" {
-            // The one exception: since 0.2.0 it asks for sizes that people read, and help is at `--help`.
+            // The only exception: since 0.2.0, `-h` selects human-readable sizes, and help is at `--help`.
             broken.retain(|fact| !["eggsctl ls: -h", "eggsctl df: -h"].contains(&fact.as_str()));
         }
         assert!(broken.is_empty(), "scripts written for {release} rely on:\n{}", broken.join("\n"));

@@ -1,8 +1,8 @@
-//! SIGKILL in the middle of everything, `EGGS_TEST_ROUNDS` times.
+//! Kills the cluster with SIGKILL during a workload, `EGGS_TEST_ROUNDS` times.
 //!
-//! Several writers change directories of their own and note what was acknowledged. Each has one
-//! operation in flight when the cluster dies, so what is found after the restart must be what was
-//! noted, with or without that one operation: nothing acknowledged is missing, nothing half is there.
+//! Several writers modify their own directories and record what was acknowledged. Each writer has one
+//! operation in flight when the cluster dies, so the state after the restart must match the record, with or
+//! without that operation. No acknowledged change may be missing, and none may be partly applied.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,13 +15,13 @@ use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 
 const ROUNDS: u32 = 6;
-/// On a machine that is busy it takes more rounds until enough was written in them.
+/// Maximum number of extra rounds. A busy machine needs more rounds to complete enough operations.
 const EXTRA_ROUNDS_MAX: usize = 40;
 const OPERATIONS_PER_ROUND: usize = 20;
 const WRITERS: usize = 4;
 const SIZES: [usize; 8] = [0, 10, 4096, 4097, 65_537, 300_000, 1 << 20, 2_500_000];
 
-/// What is at a path: a directory, or a file with these contents.
+/// The entry at a path: a directory, or a file with these contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Node {
     Directory,
@@ -30,11 +30,11 @@ enum Node {
 
 type Names = BTreeMap<String, Node>;
 
-/// What one writer knows.
+/// One writer's record of the expected state.
 #[derive(Debug, Clone, Default)]
 struct Notes {
     names: Names,
-    /// The names as they are once the operation in flight is done.
+    /// The operation in flight, and the names as they will be once it completes.
     in_flight: Option<(String, Names)>,
     acknowledged: usize,
     next: u64,
@@ -48,7 +48,7 @@ enum Step {
         number: u64,
     },
     Mkdir(String),
-    /// Each in the one before.
+    /// Creates nested directories, each inside the previous one.
     MkdirAll(Vec<String>),
     Rmdir(String),
     Unlink(String),
@@ -101,7 +101,7 @@ impl Step {
         }
     }
 
-    /// The names after it.
+    /// Returns the names after this step is applied.
     fn done(&self, names: &Names) -> Names {
         let mut names = names.clone();
         match self {
@@ -162,7 +162,7 @@ fn is_below(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Changes its directory until the task is dropped.
+/// Modifies the writer's directory until the task is dropped.
 async fn write(client: Client, home: String, mut rng: ChaCha8Rng, notes: Arc<Mutex<Notes>>) {
     loop {
         let step = {
@@ -177,7 +177,7 @@ async fn write(client: Client, home: String, mut rng: ChaCha8Rng, notes: Arc<Mut
                 notes.names = notes.in_flight.take().map(|(_, names)| names).unwrap_or_default();
                 notes.acknowledged += 1;
             }
-            // The end of the cluster; the outcome stays open.
+            // The cluster was killed, so the outcome of the operation is unknown.
             Err(error) if error.is_unreachable() => return,
             Err(ClientError::WriteFailed { .. }) => return,
             Err(error) => panic!("{step:?}: {error}"),
@@ -185,7 +185,7 @@ async fn write(client: Client, home: String, mut rng: ChaCha8Rng, notes: Arc<Mut
     }
 }
 
-/// What is there, with every byte of every file checked against its size and number.
+/// Returns the entries below `home`, checking every byte of every file against its expected size and number.
 async fn found(client: &Client, home: &str, expected: [&Names; 2]) -> Names {
     let mut found = Names::new();
     let mut waiting = vec![home.to_owned()];
@@ -217,7 +217,7 @@ async fn found(client: &Client, home: &str, expected: [&Names; 2]) -> Names {
     found
 }
 
-/// Compares, and takes what is there as known.
+/// Compares the cluster with the writer's record, then updates the record to the state found.
 async fn verify(client: &Client, home: &str, notes: &Mutex<Notes>) {
     let mut known = notes.lock().unwrap().clone();
     let (step, after) = known.in_flight.take().unwrap_or_else(|| (String::new(), known.names.clone()));
@@ -231,7 +231,7 @@ async fn verify(client: &Client, home: &str, notes: &Mutex<Notes>) {
     *notes.lock().unwrap() = known;
 }
 
-/// The coordinator carries on what it had accepted.
+/// Waits until the coordinator has finished the transactions that it had accepted.
 async fn settled(client: &Client) {
     let deadline = std::time::Instant::now() + TOO_LONG;
     loop {
@@ -291,7 +291,7 @@ fn kills_lose_nothing() {
         let moment = Duration::from_millis(chance.random_range(20..600));
         std::thread::sleep(moment);
         up.kill();
-        // An acknowledgement may still be on its way; a writer that failed says why.
+        // An acknowledgement may still be in transit. If a writer failed, propagate its panic.
         runtime.block_on(async {
             tokio::time::sleep(Duration::from_millis(20)).await;
             for writer in writers {
@@ -324,7 +324,7 @@ fn a_put_cut_off_has_no_name() {
             let name = name.clone();
             std::thread::spawn(move || ctl.run(["put", "--timeout", "300ms", "large", &name]))
         };
-        // At the first blocks, and later and later.
+        // Kill once the first blocks arrive, with a longer delay in each round.
         eggs_tests::until("blocks arrive", TOO_LONG, || {
             (putting.is_finished() || !blocks(&data).is_empty()).then_some(())
         });

@@ -1,4 +1,5 @@
-//! The separate daemons: together, killed one by one, configured, and refusing.
+//! Tests of the separate daemons: running together, being killed one by one, configuration, and refusing to
+//! start.
 
 use std::fs;
 use std::path::Path;
@@ -46,7 +47,7 @@ fn a_cluster_of_daemons_works_like_one_process() {
         assert_eq!(get(address, "/healthz").status, 200, "{name}");
         assert_eq!(get(address, "/metrics").status, 200, "{name}");
     }
-    // An orderly stop of all of them, and up again.
+    // Stop all daemons cleanly, then restart them.
     for name in Daemons::names().into_iter().rev() {
         daemons.stop(name);
     }
@@ -59,7 +60,7 @@ fn a_cluster_of_daemons_works_like_one_process() {
     ctl.assert_clean();
 }
 
-/// Puts, moves and reads back until told to stop; every operation succeeds in the end.
+/// Writes, moves and checks files until `stop` is set. Every operation must eventually succeed.
 async fn work(client: Client, home: String, stop: Arc<AtomicBool>) -> u64 {
     let options = CreateOptions { replace: Replace::File, ..CreateOptions::default() };
     let sizes = [100, 5000, 70_000, 400_000];
@@ -95,10 +96,10 @@ fn each_daemon_is_killed_during_a_workload() {
     let workers: Vec<_> =
         (0..3).map(|n| runtime.spawn(work(client.clone(), format!("/w{n}"), Arc::clone(&stop)))).collect();
     for name in Daemons::names().into_iter().chain(Daemons::names().into_iter().rev()) {
-        // Work is going on …
+        // Wait until the workload makes progress.
         let before = done(&runtime, &client);
         eggs_tests::until("work goes on", TOO_LONG, || (done(&runtime, &client) > before).then_some(()));
-        // … in the middle of it one dies, and comes back.
+        // Kill one daemon in the middle of the workload, and restart it.
         daemons.kill(name);
         daemons.launch(name);
         println!("{name} was killed and is back");
@@ -123,7 +124,7 @@ fn each_daemon_is_killed_during_a_workload() {
     daemons.ctl().assert_clean();
 }
 
-/// How many directories the first worker has made.
+/// Returns the number of directories that the first worker has created.
 fn done(runtime: &tokio::runtime::Runtime, client: &Client) -> usize {
     let listed = runtime
         .block_on(async { client.list("/w0", eggs_client::ListOptions::default()).await?.all().await });
@@ -140,7 +141,7 @@ fn all_at_once_die_and_come_back_in_any_order() {
     for name in Daemons::names() {
         daemons.kill(name);
     }
-    // Shuckle last: the others wait for it.
+    // Start shuckle last, so that the other daemons have to wait for it.
     let mut waiting: Vec<(&str, Process)> = Vec::new();
     for name in ["blockd-b", "crossdir", "shard", "blockd-a"] {
         waiting.push((name, daemons.spawn(name)));
@@ -193,7 +194,7 @@ fn help_names_every_key() {
                 let variable = format!("EGGS_{}", key.to_uppercase().replace('-', "_"));
                 assert!(help.contains(&variable), "{name}: {variable}");
             }
-            // And no key that we forgot here.
+            // Check that the help has no setting that this test omits.
             let named = help.lines().filter_map(|line| line.trim_start().strip_prefix("--"));
             for name in named.map(|line| line.split([' ', '=']).next().unwrap_or_default()) {
                 assert!(keys.contains(&name), "--{name} is not expected");
@@ -206,7 +207,7 @@ fn help_names_every_key() {
     }
 }
 
-/// A shuckle with these settings; the address it took.
+/// Starts a shuckle with this command. Returns the process and the address that it listens on.
 fn shuckle(command: &mut Command) -> (Process, std::net::SocketAddr) {
     let process = Process::spawn("shuckle", command);
     let address = process.wait_for("address", TOO_LONG, |line| {
@@ -231,12 +232,12 @@ fn flags_win_over_environment_over_file() {
         let says_where = line.starts_with('{') && line.contains("\"address\"");
         says_where.then(|| serde_json::from_str::<serde_json::Value>(line))
     };
-    // All from the file.
+    // All settings come from the file.
     let process = Process::spawn("shuckle", &mut base());
     let line = process.wait_for("a line of JSON", TOO_LONG, json_log).unwrap();
     assert!(line.to_string().contains("127.0.0.3:"), "{line}");
     drop(process);
-    // The environment over it; the file keeps what nothing else says.
+    // The environment overrides the file. Settings that are only in the file still apply.
     let env = |command: &mut Command| {
         command
             .env("EGGS_LISTEN", "127.0.0.2:0")
@@ -249,7 +250,7 @@ fn flags_win_over_environment_over_file() {
     assert_eq!(address.ip().to_string(), "127.0.0.2");
     assert!(path("from-env/FORMAT").exists());
     drop(process);
-    // Flags over all.
+    // Flags override everything else.
     let mut command = base();
     env(&mut command);
     command.args(["--listen", "127.0.0.1:0"]).arg("--data").arg(path("from-flag"));
@@ -257,7 +258,7 @@ fn flags_win_over_environment_over_file() {
     assert_eq!(address.ip().to_string(), "127.0.0.1");
     assert!(path("from-flag/FORMAT").exists());
     drop(process);
-    // Even the file itself by environment.
+    // The path of the config file can also come from the environment.
     let (_, address) =
         shuckle(program("eggs-shuckle").env("EGGS_CONFIG", &config).env("EGGS_LOG_FORMAT", "text"));
     assert_eq!(address.ip().to_string(), "127.0.0.3");
@@ -284,7 +285,7 @@ fn flags_win_over_environment_over_file() {
     assert!(!path("x").exists());
 }
 
-/// A daemon that must not run with this.
+/// Asserts that a daemon refuses to start with these options.
 fn refused(name: &str, shuckle: &str, secret: &Path, options: &[&str], words: &[&str]) -> Outcome {
     let mut command = program(name);
     command.args(["--listen", "127.0.0.1:0", "--log", "off", "--shuckle", shuckle]);
@@ -292,7 +293,7 @@ fn refused(name: &str, shuckle: &str, secret: &Path, options: &[&str], words: &[
     run(&mut command, b"", TOO_LONG).refused(words)
 }
 
-/// Of the storage engine, for one, which logs in another way than the daemons do.
+/// The storage engine, for example, uses a different logging mechanism from the daemons.
 #[test]
 fn what_libraries_log_is_logged() {
     let folder = scratch();
@@ -326,7 +327,7 @@ fn what_belongs_to_another_cluster_is_refused() {
     refused("eggs-crossdir", &address, &secret, &["--data", &crossdir], &["cluster", &id]);
     let disk = format!("{}:FLASH", text(&first.disk("blockd-a", 0)));
     refused("eggs-blockd", &address, &secret, &["--failure-domain", "x", "--disk", &disk], &["cluster"]);
-    // The wrong secret, another kind of directory, one in use, a port in use.
+    // Try the wrong secret, another daemon's directory, a directory in use, and a port in use.
     let ours_address = first.shuckle().to_string();
     let ours_secret = first.secret();
     let new = text(&folder.path().join("new"));
@@ -345,7 +346,7 @@ fn what_belongs_to_another_cluster_is_refused() {
     let mut command = program("eggs-crossdir");
     command.args(["--log", "off", "--shuckle", &ours_address, "--listen", &listen, "--data", &new]);
     run(command.arg("--secret-file").arg(&ours_secret), b"", TOO_LONG).refused(&[&listen, "in use"]);
-    // All is as before.
+    // The refused starts have changed nothing.
     for name in ["crossdir", "blockd-a"] {
         first.launch(name);
     }
@@ -362,7 +363,7 @@ fn nothing_empty_takes_the_place_of_the_only_replica() {
     let address = daemons.shuckle().to_string();
     let secret = daemons.secret();
     let empty = daemons.data("empty").display().to_string();
-    // While the one is there, and while it is away.
+    // Try both while the real shard daemon is running and while it is offline.
     refused("eggs-shard", &address, &secret, &["--host", "host-a", "--data", &empty], &["host-a"]);
     daemons.stop("shard");
     let mut command = program("eggs-shard");
@@ -385,13 +386,13 @@ fn a_host_that_is_away_for_long() {
     let ctl = daemons.ctl();
     ctl.run_with(["put", "-", "/f"], &bytes(3_000_000, 1)).ok();
     ctl.run_with(["put", "-", "/small"], b"small").ok();
-    // Half of every span's blocks.
+    // This host has half of every span's blocks.
     daemons.kill("blockd-b");
     assert_eq!(ctl.ok("cat /small").stdout, b"small");
     let cat = ctl.run(["cat", "--timeout", "5s", "/f"]);
     assert_eq!(cat.code, Some(3), "{cat:?}");
     cat.says(&["cat"]);
-    // Without a coordinator, or the shards, what needs them waits, and says so in the end.
+    // Commands that need the missing coordinator or shards wait, and eventually report them as unreachable.
     daemons.kill("crossdir");
     ctl.run(["mkdir", "--timeout", "1s", "/d"]).code(3).says(&["unreachable"]);
     assert_eq!(ctl.names("/").len(), 2);
@@ -406,14 +407,14 @@ fn a_host_that_is_away_for_long() {
     ctl.assert_clean();
 }
 
-/// What `cluster.sh` started, gone when dropped.
+/// A cluster started by `cluster.sh`. Its processes are killed on drop.
 struct Script<'a>(&'a Path);
 
 impl Script<'_> {
     fn run(&self, word: &str, more: &[&str]) -> Outcome {
         let mut command = Command::new(eggs_tests::checkout().join("deploy/local/cluster.sh"));
         let bin = eggs_tests::binary("eggsctl").parent().map(Path::to_owned).unwrap_or_default();
-        // A host, where there is one, comes before the options.
+        // The host argument, if any, comes before the options.
         command.arg(word).args(more).arg("--data").arg(self.0).arg("--bin").arg(bin);
         command.envs([eggs_tests::DISK_BYTES]);
         run(&mut command, b"", 2 * TOO_LONG)
@@ -431,7 +432,7 @@ impl Drop for Script<'_> {
     }
 }
 
-/// Starts a cluster of so many hosts; its first port.
+/// Starts a cluster with `hosts` hosts and returns its first port.
 fn start_script(script: &Script<'_>, hosts: u16) -> u16 {
     let port = reserve_ports([127, 0, 0, 1].into(), 10 * hosts).port();
     let started = script.run("start", &["--port", &port.to_string(), "--hosts", &hosts.to_string()]).code(0);

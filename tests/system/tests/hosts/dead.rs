@@ -1,4 +1,4 @@
-//! Undeletes and purges happen once, whichever daemon is killed meanwhile.
+//! Checks that undeletes and purges happen exactly once, whichever daemon is killed in the meantime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Refusal {
     result.unwrap_err().refusal().unwrap()
 }
 
-/// One thing after another dies and comes back in directories of its own; every answer is what it must be.
+/// Repeatedly deletes, undeletes and purges entries in the worker's own directories, and checks every result.
 async fn revolve(client: Client, n: usize, done: Arc<AtomicBool>, rounds: Arc<AtomicUsize>) {
     let left = format!("/left-{n}");
     let right = format!("/right-{n}");
@@ -66,7 +66,7 @@ async fn revolve(client: Client, n: usize, done: Arc<AtomicBool>, rounds: Arc<At
     }
 }
 
-/// Coordinator and shards are killed again and again: nobody who asks notices more than that it takes longer.
+/// The coordinator and the shards are killed repeatedly. Clients must notice nothing except delays.
 #[test]
 fn whoever_is_killed_each_undelete_and_purge_happens_once() {
     println!("seed {}", seed());

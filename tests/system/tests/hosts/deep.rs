@@ -1,5 +1,5 @@
-//! Trees that are deeper than paths are long, here and in the cluster: every command that walks gets to their
-//! ends.
+//! Checks that every recursive command reaches the bottom of local and cluster trees that are deeper than the
+//! maximum path length.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,20 +7,20 @@ use std::process::Command;
 
 use eggs_tests::{Ctl, Outcome, TOO_LONG, Up, assert_same_tree, program, run, scratch, sized};
 
-/// Two chains of directories are moved into each other. Each has a path of this length, and both together are
-/// too long for one.
+/// Path length of one chain of directories. The test moves one chain into another, so that the combined path
+/// is too long.
 const CHAIN_BYTES: usize = 2500;
 /// Directories that `mkdir -p` makes in one request.
 const AT_ONCE: usize = 250;
-/// Longer than what is kept in the metadata.
+/// File size, too large to be stored inline in the metadata.
 const BYTES: usize = 10_000;
 
-/// The directories in a chain: 250, or 1250 in a long run.
+/// Returns the number of directories in a chain: 250, or 1250 in a long run.
 fn depth() -> usize {
     sized("EGGS_TEST_DEPTH", 250) as usize
 }
 
-/// The name of each directory in a chain.
+/// Returns the name of each directory in a chain.
 fn name() -> String {
     "d".repeat(CHAIN_BYTES / depth() - 1)
 }
@@ -33,12 +33,12 @@ fn long(up: &Up, words: &str) -> Outcome {
     run(&mut command, b"", 10 * TOO_LONG)
 }
 
-/// It says how far it is.
+/// Runs a long command that must succeed. The command may print its progress.
 fn done(up: &Up, words: &str) -> Outcome {
     long(up, words).code(0)
 }
 
-/// A chain of directories below `root`; its deepest.
+/// Creates a chain of directories below `root`, and returns the deepest one.
 fn chain(ctl: &Ctl, root: &str) -> String {
     let mut path = root.to_owned();
     for _ in 0..depth() / AT_ONCE {
@@ -48,7 +48,7 @@ fn chain(ctl: &Ctl, root: &str) -> String {
     path
 }
 
-/// Removed without a stack as deep as it.
+/// A local tree that is removed on drop, without recursing as deep as the tree.
 struct Local(PathBuf);
 
 impl Drop for Local {
@@ -70,7 +70,8 @@ fn every_command_walks_a_tree_deeper_than_paths() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let above = chain(&ctl, "/a");
-    // Its history stays below `/a`, so no other policy keeps the restripe from lowering its redundancy.
+    // The file's history stays below `/a`, so no other policy keeps the restripe from lowering its
+    // redundancy.
     let below = chain(&ctl, "/a/b");
     let all = 2 * depth() + 2;
     ctl.run_with(["put", "-", &format!("{below}/file")], &[b'x'; BYTES]).ok();
@@ -94,7 +95,7 @@ fn every_command_walks_a_tree_deeper_than_paths() {
     let gone = done(&up, "purge /copy --yes --json").json();
     assert_eq!((&gone["directories"], &gone["files"]), (&all.into(), &1.into()), "{gone}");
 
-    // What is inherited comes all the way down.
+    // Inherited policies reach the bottom of the tree.
     assert_eq!(verified("/a")["blocks"], 3);
     done(&up, "policy set /a span=64K:mirror2,1M:2+1");
     done(&up, "restripe /a --wait");

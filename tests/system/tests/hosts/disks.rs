@@ -1,4 +1,4 @@
-//! Disks that vanish, lie, or are full.
+//! Tests of disks that vanish, return corrupt data, or are full.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use eggs_tests::{
 };
 use rand::Rng as _;
 
-/// Files stored in all ways, many of them in blocks.
+/// Creates a local tree with files for every storage layout, many of them large enough for blocks.
 fn local_tree(folder: &Path) -> PathBuf {
     let root = folder.join("source");
     fs::create_dir_all(root.join("below")).unwrap();
@@ -27,14 +27,14 @@ fn local_tree(folder: &Path) -> PathBuf {
     root
 }
 
-/// Everything reads right, out of `ctl`'s cluster.
+/// Asserts that `/data` reads back correctly from `ctl`'s cluster.
 fn check(ctl: &Ctl, folder: &Path, source: &Path, name: &str) {
     ctl.ok(&format!("get -r /data {name}"));
     assert_same_tree(source, &folder.join(name));
     remove_folder(folder.join(name));
 }
 
-/// The folders of the disks that are said to be lost, here and there.
+/// Returns the folders of the lost disks, as reported by the API and by `eggsctl status`.
 fn lost(up: &Up) -> (BTreeSet<String>, BTreeSet<String>) {
     let name = |path: &serde_json::Value| path.as_str().unwrap().rsplit('/').next().unwrap().to_owned();
     let disks = json(up.address(), "/api/v1/block-services")["block_services"].clone();
@@ -64,7 +64,7 @@ fn two_disks_vanish_while_it_runs() {
     for disk in ["02", "05"] {
         remove_folder(up.data().join("disks").join(disk));
     }
-    // At once, before anybody can know.
+    // Read immediately, before the cluster can have noticed the loss.
     check(&ctl, folder.path(), &source, "back");
     ctl.run_with(["put", "-", "/new"], &bytes(3_000_000, 1)).ok();
     assert_eq!(ctl.ok("cat /new").stdout, bytes(3_000_000, 1));
@@ -77,7 +77,7 @@ fn two_disks_vanish_while_it_runs() {
     assert_eq!(json(up.address(), "/api/v1/status")["health"]["state"], "degraded");
     assert_eq!(eggs_tests::get(up.address(), "/healthz").status, 200, "the process is well");
     ctl.assert_clean();
-    // Nothing is made in their place, now or at the next start.
+    // The missing disks are not recreated, either now or at the next start.
     let data = up.data().to_owned();
     up.stop();
     let up = Up::start(&data);
@@ -104,7 +104,7 @@ fn two_disks_vanish_while_it_is_down_and_come_back() {
     check(&ctl, folder.path(), &source, "back");
     ctl.run_with(["put", "-", "/new"], &bytes(3_000_000, 1)).ok();
     assert_eq!(ctl.ok("cat /new").stdout, bytes(3_000_000, 1));
-    // Somebody finds them and puts them back, without a restart.
+    // Put the disks back without restarting the cluster.
     for disk in ["00", "07"] {
         let _ = fs::remove_dir_all(data.join("disks").join(disk));
         fs::rename(folder.path().join(disk), data.join("disks").join(disk)).unwrap();
@@ -124,12 +124,12 @@ fn three_disks_are_too_many_and_it_says_so() {
     for disk in ["00", "01", "02"] {
         remove_folder(up.data().join("disks").join(disk));
     }
-    // Until it is noticed, what is open can be read.
+    // Open segment files remain readable until the loss is noticed.
     wait_for_lost(&up, &["00", "01", "02"]);
     ctl.refused("cat /f", &["/f", "input/output error", "data lost"]);
     ctl.ok("stat /f");
     ctl.run_with(["put", "-", "/narrower"], &bytes(1_000_000, 3)).ok();
-    // Small files need no disk; large ones in an exact layout have nowhere to go, and say that.
+    // Small files need no disk. Large files with an exact layout cannot be placed, and the error says so.
     let _ = ctl.run(["policy", "set", "/", "span=4K:inline,64M:4+2"]).code(0);
     ctl.run_with(["put", "-", "/small"], b"small").ok();
     ctl.run_with(["put", "-", "/large"], &bytes(1_000_000, 2)).refused(&[
@@ -145,14 +145,14 @@ fn three_disks_are_too_many_and_it_says_so() {
 
 #[derive(Debug, Clone, Copy)]
 enum Harm {
-    /// One bit in the block's bytes.
+    /// Flips one bit in the block's data.
     Flip,
-    /// One bit in its checksums.
+    /// Flips one bit in the block's checksums.
     FlipSums,
-    /// Its second half.
+    /// Zeroes the second half of the block.
     Half,
     Zero,
-    /// All there is of it.
+    /// Zeroes the block's whole extent.
     Wipe,
 }
 
@@ -183,13 +183,13 @@ fn damaged_blocks_are_read_around_and_reported() {
     let mut rng = rng("harm");
     let folder = scratch();
     let source = local_tree(folder.path());
-    // So that what is reported stays so.
+    // Run without a janitor, so that reported damage is not repaired.
     let up = Up::start_with(&folder.path().join("data"), &["--no-janitor"]);
     let ctl = up.ctl().in_folder(folder.path());
     ctl.ok("put -r source /data");
     let status = || json(up.address(), "/api/v1/status");
     assert_eq!(status()["health"]["state"], "healthy");
-    // Every block of two disks: no span loses more than it can.
+    // Damage every block on two disks, so that no span loses more blocks than it can tolerate.
     let mut harmed = 0;
     for disk in ["01", "04"] {
         let blocks = stored_blocks(&up.data().join("disks").join(disk));
@@ -219,7 +219,7 @@ fn damaged_blocks_are_read_around_and_reported() {
     let state = status();
     assert_eq!(state["health"]["state"], "degraded");
     assert!(state["health"]["reasons"].to_string().contains("missing or corrupt"), "{state}");
-    // Parts of files too, wherever they begin.
+    // Partial reads also work, at any offset.
     let whole = fs::read(source.join("2500000-1")).unwrap();
     for _ in 0..10 {
         let offset = rng.random_range(0..whole.len());
@@ -230,7 +230,7 @@ fn damaged_blocks_are_read_around_and_reported() {
     up.stop();
 }
 
-/// What the cluster says is wrong.
+/// Returns the problems that the cluster reports.
 fn said(daemons: &Daemons) -> String {
     json(daemons.shuckle(), "/api/v1/status")["health"]["reasons"].to_string()
 }
@@ -244,7 +244,7 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     let disk = daemons.disk("blockd-a", 1);
     let away = folder.path().join("away");
     let identity = fs::read(disk.join("identity")).unwrap();
-    // What a mount point looks like while its disk is not there, at a boot.
+    // Simulate booting with the disk not mounted, which leaves an empty mount point.
     daemons.stop("blockd-a");
     fs::rename(&disk, &away).unwrap();
     fs::create_dir(&disk).unwrap();
@@ -260,13 +260,14 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     ctl.run_with(["put", "-", "/g"], &bytes(3_000_000, 2)).ok();
     assert!(ctl.ok("cat /f").stdout == bytes(3_000_000, 1));
     assert_eq!(fs::read_dir(&disk).unwrap().count(), 0);
-    // It is mounted.
+    // Simulate mounting the disk.
     fs::remove_dir(&disk).unwrap();
     fs::rename(&away, &disk).unwrap();
     daemons.wait_until_healthy();
     assert_eq!(fs::read(disk.join("identity")).unwrap(), identity);
 
-    // It is gone for good: once it is repaired and people have it forgotten, there is a new one.
+    // The disk is lost permanently. Once its data is repaired and an operator runs `disk forget`, a new disk
+    // is created.
     let id = |identity: &[u8]| Identity::decode(identity).unwrap().service.to_string();
     remove_folder(&disk);
     fs::create_dir(&disk).unwrap();
@@ -279,7 +280,8 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     let second = fs::read(disk.join("identity")).unwrap();
     assert_ne!(id(&second), id(&identity));
 
-    // Or people say so at once. The next time that it is not there this says nothing.
+    // Alternatively, the operator declares the replacement immediately with `--replaced`. That flag has no
+    // effect the next time the disk is missing.
     daemons.stop("janitor");
     daemons.stop("blockd-a");
     remove_folder(&disk);
@@ -325,7 +327,8 @@ fn a_full_disk_is_passed_by() {
     let folder = scratch();
     let data = folder.path().join("data");
     Up::start_with(&data, &["--disks", "7"]).stop();
-    // Disk 03 moves to a file system of its own, the others to another of that size: all look alike.
+    // Move disk 03 to its own file system, and the other disks to a second one of the same size, so that all
+    // disks look alike.
     let (disks, disk) = (data.join("disks"), data.join("disks/03"));
     let aside = folder.path().join("aside");
     fs::rename(&disks, &aside).unwrap();
@@ -338,7 +341,7 @@ fn a_full_disk_is_passed_by() {
 
     let up = Up::start(&data);
     let ctl = up.ctl();
-    // The default would refuse to have all blocks on the other drive.
+    // The default policy would refuse to put all blocks on the other drive.
     let _ = ctl.run(["policy", "set", "/", "span=1M:4+2"]).code(0);
     let mut files = 0;
     let mut put = |count: u64| {
@@ -349,10 +352,10 @@ fn a_full_disk_is_passed_by() {
         files
     };
     let blocks = || stored_blocks(&disk).len();
-    // It takes its share …
+    // The disk receives its share of the blocks.
     put(5);
     assert!(blocks() > 0);
-    // … and is full from one moment to the next; for a second only its host knows.
+    // Fill the disk suddenly. For a second, only its host knows that it is full.
     let room = rustix::fs::statvfs(&disk).unwrap();
     let filler = usize::try_from(room.f_bavail * room.f_frsize - (64 << 10)).unwrap();
     fs::write(disk.join("filler"), vec![1; filler]).unwrap();
@@ -370,14 +373,15 @@ fn a_full_disk_is_passed_by() {
     for n in 0..files {
         assert!(ctl.ok(&format!("cat /{n}")).stdout == bytes(600_000, n), "/{n}");
     }
-    // Room again: it is used again.
+    // Once space is freed, the disk is used again.
     fs::remove_file(disk.join("filler")).unwrap();
     until("the registry knows that it is not", TOO_LONG, || (available() != 0).then_some(()));
     let mut more = files;
     until("it is used again", TOO_LONG, || {
         ctl.run_with(["put", "-", &format!("/{more}")], &bytes(600_000, more)).ok();
         more += 1;
-        // The shards hear of it later; meanwhile the others must not run full.
+        // The shards learn of the free space later. Pause so that the other disks do not fill up in the
+        // meantime.
         std::thread::sleep(Duration::from_millis(200));
         (blocks() > before).then_some(())
     });

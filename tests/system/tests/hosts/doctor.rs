@@ -1,4 +1,4 @@
-//! `eggsctl doctor` on a real cluster: it names faults that are really there, and no others.
+//! Checks that `eggsctl doctor` on a real cluster reports the faults that exist, and no others.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -25,14 +25,14 @@ fn until_named(ctl: &Ctl, faults: &[&str]) {
     }
 }
 
-/// What `doctor` finds problems with.
+/// Returns the subjects of the problems that `doctor` finds.
 fn problems(ctl: &Ctl) -> Vec<String> {
     let report = ctl.run(["doctor", "--json"]).json();
     let about = report["problems"].as_array().unwrap().iter().map(|problem| &problem["about"]);
     about.map(|about| about.as_str().unwrap().to_owned()).collect()
 }
 
-/// A port that says that it is a service of another version.
+/// Starts a server that claims to be a service of another version, and returns its address.
 fn other_version() -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
@@ -47,12 +47,12 @@ fn other_version() -> SocketAddr {
     address
 }
 
-/// An address where nothing listens.
+/// Returns an address with no listener.
 fn closed_port() -> String {
     reserve_port().to_string()
 }
 
-/// Another service of the cluster, at a port of its own.
+/// Starts another service of the cluster on its own port.
 fn join(daemons: &Daemons, name: &str, words: &[&str]) -> Process {
     let mut command = program(&format!("eggs-{name}"));
     command.args(["--listen", "127.0.0.1:0"]).args(words);
@@ -60,7 +60,7 @@ fn join(daemons: &Daemons, name: &str, words: &[&str]) -> Process {
     Process::spawn(name, command.arg("--shuckle").arg(daemons.shuckle().to_string()))
 }
 
-/// The folders of the disks with the blocks of a file.
+/// Returns the folders of the disks that store a file's blocks.
 fn holders(ctl: &Ctl, file: &str) -> Vec<PathBuf> {
     let stat = ctl.run(["stat", "--json", file]).ok().json();
     let disks = ctl.ok("disk ls --json").json();
@@ -87,14 +87,14 @@ fn real_faults_are_named_and_nothing_else() {
         &["janitor: no janitor is running", "this cluster is open", "metadata: there is only one copy"],
     );
 
-    // A directory wants disks that are not there, and somebody has forgotten a pause.
+    // A directory's policy requires disks that do not exist, and collection was left paused.
     ctl.ok("mkdir -p /w/h");
     drop(ctl.run(["policy", "set", "/w/h", "block=HDD"]).code(0));
     until("a pause", TOO_LONG, || (ctl.run(["gc", "pause"]).code == Some(0)).then_some(()));
     until_named(&ctl, &["/w/h: no HDD disk takes blocks", "collection is paused"]);
     drop(ctl.run(["gc", "run"]).code(0));
 
-    // Of the six blocks of a file, one is damaged and two are on disks that vanish.
+    // Damage one of a file's six blocks, and remove the disks of two others.
     ctl.run_with(["put", "-", "/f"], &bytes(1_000_000, 1)).ok();
     let holders = holders(&ctl, "/f");
     stored_blocks(&holders[2]).iter().for_each(flip_block);
@@ -105,14 +105,14 @@ fn real_faults_are_named_and_nothing_else() {
     until_named(&ctl, &[&vanished[..], &["disks: 2 disks lost"]].concat());
     daemons.launch("janitor-patient");
 
-    // A host takes the coordinator over, and ends.
+    // Move the coordinator to another host, then kill that host.
     let mut other_host = join(&daemons, "crossdir", &["--host", "host-b", "--data", &path("host-b")]);
     until("the coordinator is on another host", TOO_LONG, || {
         let moved = ctl.run(["shard", "move-replica", "crossdir", "host-a", "host-b"]);
         (moved.code == Some(0)).then_some(())
     });
     other_host.kill();
-    // Disks that are full, at an address that nobody reaches, or of another version.
+    // Add disks that are full, at an unreachable address, or of another version.
     let closed = closed_port();
     let old = other_version().to_string();
     let disks = [(path("small/disk:HDD"), &closed), (path("old:4"), &old)];
@@ -149,7 +149,7 @@ fn real_faults_are_named_and_nothing_else() {
     drop(ask_at(daemons.address("shard"), &client.cluster_id().0, wall() + AHEAD));
     until_named(&ctl, &["s ahead of its hosts' clocks"]);
 
-    // The registry hears the shards, and this machine does not reach them.
+    // The shards still report to the registry, but this machine cannot reach them.
     daemons.stop("shard");
     let hidden = closed_port();
     let data = path("shard");
@@ -167,7 +167,7 @@ fn a_file_of_each_layout_is_stored_and_read_back() {
     assert!(report.contains(&format!("stored and read back: {}\n", usual.join(", "))), "{report}");
     assert!(ctl.run(["doctor", "--json"]).json().get("written").is_none());
 
-    // No name, living or dead, and no block stays.
+    // The write test leaves no living or dead name, and no block, behind.
     assert_eq!(ctl.ok("ls -a /").text() + &ctl.ok("ls --dead /").text(), "");
     let disks = ctl.ok("disk ls --json").json();
     let disks = disks.as_array().unwrap().iter().map(|disk| PathBuf::from(disk["path"].as_str().unwrap()));
@@ -177,8 +177,7 @@ fn a_file_of_each_layout_is_stored_and_read_back() {
     });
     ctl.assert_clean();
 
-    // One directory has a layout of its own, and another one wants disks that are not there for its larger
-    // blocks.
+    // One directory has its own layout, and another requires disks that do not exist for its larger blocks.
     ctl.ok("mkdir /own /cold");
     drop(ctl.run(["policy", "set", "/own", "span=64M:2+1"]).code(0));
     drop(ctl.run(["policy", "set", "/cold", "block=1M:FLASH,HDD"]).code(0));

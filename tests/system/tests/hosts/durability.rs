@@ -1,7 +1,7 @@
-//! Rounds of harm under a load: block services killed, disks deleted, bits flipped. After each the janitor
-//! makes everything whole again, and in the end every file that was acknowledged is there, byte for byte.
+//! Injects rounds of faults under load: killed block services, deleted disks and flipped bits. After each
+//! round the janitor repairs everything, and at the end every acknowledged file must be intact.
 //!
-//! A short run belongs to every test run; `EGGS_TEST_ROUNDS=20` is the long one.
+//! Every test run includes a short run. Set `EGGS_TEST_ROUNDS=20` for the long one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -19,19 +19,19 @@ use eggs_tests::{
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 
-/// Rounds of a run that nobody asked to be longer.
+/// Default number of rounds.
 const ROUNDS: u32 = 3;
 const WRITERS: u64 = 4;
-/// Files a writer keeps: it removes the oldest for each new one, so that a look at all of them takes as long
-/// in every round.
+/// Number of files that a writer keeps. A writer removes its oldest file for each new one, so that verifying
+/// all files takes equally long in every round.
 const FILES_KEPT: usize = 60;
-/// A disk that is gone is given up after this.
+/// Time after which a missing disk is written off.
 const LOST_AFTER: &str = "2s";
 const SIZES: [usize; 6] = [700, 5_000, 60_000, 70_000, 600_000, 3_000_000];
 const HOSTS: [&str; 2] = ["blockd-a", "blockd-b"];
 const DISKS: usize = 4;
 
-/// Files that must be there, and what their bytes are made from.
+/// Files that must exist, with the size and seed of their contents.
 type Acknowledged = Arc<Mutex<BTreeMap<String, (usize, u64)>>>;
 
 #[test]
@@ -74,7 +74,8 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
                 let identity = fs::read(disk.join("identity")).unwrap();
                 let identity = Identity::decode(&identity).unwrap().service.to_string();
                 remove_folder(&disk);
-                // Noticed, given up, and made anew from the others; then there is another disk in its place.
+                // Wait until the disk is found missing, written off and rebuilt from the others. Then put a
+                // new disk in its place.
                 whole(&daemons, &written);
                 fs::create_dir(&disk).unwrap();
                 until("it can be forgotten", 2 * TOO_LONG, || {
@@ -97,7 +98,7 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
     for writer in writers {
         runtime.block_on(writer).unwrap();
     }
-    // Files that were in writing when bits flipped have been looked at by nobody yet.
+    // Files that were being written when bits were flipped have not been verified yet.
     mended(&daemons);
     // The writers remove their oldest files, so a damaged file may have gone without a repair. Now only the
     // janitor can help.
@@ -128,8 +129,8 @@ fn janitor(daemons: &Daemons) -> Process {
     Process::spawn("janitor", &mut command)
 }
 
-/// Writes files of all sizes, and reads what it wrote before, until it is told to stop. Whoever may read may
-/// not read wrong.
+/// Writes files of all sizes and reads back earlier ones, until `stop` is set. A read may fail, but must
+/// never return wrong data.
 async fn write(
     client: Client,
     writer: u64,
@@ -144,7 +145,8 @@ async fn write(
         let size = SIZES[number as usize / WRITERS as usize % SIZES.len()];
         let path = format!("/load/file-{number}");
         let contents = Bytes::from(bytes(size, number));
-        // Too few disks for a moment: then it is not acknowledged.
+        // The write can fail while there are briefly too few disks. The file then does not count as
+        // acknowledged.
         if client.put_bytes(&path, contents, &CreateOptions::default()).await.is_ok() {
             lock(&acknowledged).insert(path.clone(), (size, number));
             written.fetch_add(1, Ordering::Relaxed);
@@ -164,14 +166,15 @@ async fn write(
     }
 }
 
-/// Waits until every block of every file is there, and right: what is not is found by this, and mended.
+/// Waits until every block of every file is present and correct. The verification itself reports damaged
+/// blocks, which are then repaired.
 fn mended(daemons: &Daemons) {
     until("everything is whole again", 2 * TOO_LONG, || {
         (daemons.ctl().run(["verify", "-r", "/"]).code == Some(0)).then_some(())
     });
 }
 
-/// Waits until everything is whole again, and written to.
+/// Waits until everything is repaired and the writers make progress again.
 fn whole(daemons: &Daemons, written: &AtomicU64) {
     let before = written.load(Ordering::Relaxed);
     mended(daemons);
@@ -187,7 +190,7 @@ fn flip_bits(disk: &Path, random: &mut impl rand::Rng) -> u32 {
         .filter(|(_, length)| *length > 0)
         .collect();
     files.sort();
-    // Of a disk that is new nothing can flip.
+    // A new disk has no segment files in which to flip bits.
     let flips = if files.is_empty() { 0 } else { random.random_range(1..20) };
     for _ in 0..flips {
         let (path, length) = files.choose(random).unwrap();

@@ -1,4 +1,4 @@
-//! A call that is repeated, because its answer got lost, happens once and is answered the same.
+//! Checks that a call which is retried after a lost reply is executed once and gets the same reply.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ fn put(cluster: &[u8], sequence: u64, name: &str) -> Vec<u8> {
     write(cluster, sequence, InodeId::ROOT, Op::PutSmall(put))
 }
 
-/// An operation for the shard of a directory.
+/// Encodes a write operation for the shard of a directory.
 fn write(cluster: &[u8], sequence: u64, directory: InodeId, op: Op) -> Vec<u8> {
     let shard = u32::from(directory.shard().0);
     let op = Some(pb::shard_request::Op::Write(pb::Write {
@@ -51,7 +51,8 @@ fn write(cluster: &[u8], sequence: u64, directory: InodeId, op: Op) -> Vec<u8> {
     pb::ShardRequest { header: header(cluster, sequence), shard, op, share: None }.encode_to_vec()
 }
 
-/// The result without the header, whose time is another one each time.
+/// Sends a request and returns the reply. Compare only its result, because the time in the header differs on
+/// every call.
 fn call<R: Message + Default>(up: &Up, path: &str, request: &[u8]) -> R {
     let mut connection = Connection::open(up.address());
     let stream = connection.post(path, &grpc_message(request)).expect("sent");
@@ -59,7 +60,7 @@ fn call<R: Message + Default>(up: &Up, path: &str, request: &[u8]) -> R {
     R::decode(answer_bytes(&answer).expect("a message")).expect("a reply")
 }
 
-/// The coordinator's answer, asked for until it is one.
+/// Returns the coordinator's reply, retrying while it is busy or the call is in progress.
 fn crossdir(up: &Up, request: &[u8]) -> pb::crossdir_reply::Result {
     until("the coordinator's answer", TOO_LONG, || {
         let reply: pb::CrossdirReply = call(up, CROSSDIR, request);
@@ -80,7 +81,7 @@ fn cluster(up: &Up) -> Vec<u8> {
     runtime().block_on(async { up.client().await.cluster_id().0.to_vec() })
 }
 
-/// Calls until there is no space; answers the last call that was done, and its answer.
+/// Repeats `call` until the disk is full. Returns the sequence number and reply of the last successful call.
 fn until_full<R>(call: impl Fn(u64) -> R, is_full: impl Fn(&R) -> bool) -> (u64, R) {
     let mut last = (1, call(1));
     assert!(!is_full(&last.1), "the first call was done before the disk was full");
@@ -96,7 +97,7 @@ fn until_full<R>(call: impl Fn(u64) -> R, is_full: impl Fn(&R) -> bool) -> (u64,
     last
 }
 
-/// Its answer got lost, and the disk filled up meanwhile.
+/// Simulates a lost reply, with the disk filling up before the retry.
 #[test]
 fn what_was_done_is_answered_the_same_from_a_full_disk() {
     let folder = scratch();
@@ -135,11 +136,12 @@ fn a_mkdir_cut_off_is_carried_on_and_answered_once() {
     for round in 1..=8u64 {
         let name = format!("d{round}");
         let request = mkdir(&cluster, round, &name);
-        // Asked, and nobody waits for the answer.
+        // Send the request without waiting for the reply.
         let mut connection = Connection::open(up.address());
         connection.post(CROSSDIR, &grpc_message(&request)).expect("sent");
         if round % 2 == 0 {
-            // It is accepted by now, or not at all: both are fine, but nothing between.
+            // The request may or may not have been accepted by now. Either is fine, but a partial result is
+            // not.
             connection.answer(1, Duration::from_millis(round));
             up.kill();
             up = Up::start(&data);
@@ -149,14 +151,14 @@ fn a_mkdir_cut_off_is_carried_on_and_answered_once() {
         let pb::crossdir_reply::Result::Mkdir(made) = &first else { panic!("{name}: {first:?}") };
         let found = up.ctl().ok(&format!("stat --json /{name}")).json();
         assert_eq!(found["inode"], InodeId(made.inode).to_string());
-        // Again and again, and after a restart.
+        // Retries get the same reply, even after a restart.
         assert_eq!(crossdir(&up, &request), first);
         if round % 3 == 0 {
             up.kill();
             up = Up::start(&data);
         }
         assert_eq!(crossdir(&up, &request), first);
-        // The same wish in another call is another matter.
+        // Sending the operation in another session makes it a new call, not a retry.
         let other = pb::CrossdirRequest::decode(&request[..]).map(|mut request| {
             request.header =
                 request.header.map(|header| pb::RequestHeader { session: SESSION + round, ..header });
@@ -167,7 +169,7 @@ fn a_mkdir_cut_off_is_carried_on_and_answered_once() {
         };
         assert_eq!(CrossdirError::from_code(error.code), Some(CrossdirError::Exists));
     }
-    // One that the session has left behind.
+    // Retry a sequence number that the session has already moved past.
     let late = crossdir(&up, &mkdir(&cluster, 1, "d1"));
     let pb::crossdir_reply::Result::Error(error) = late else { panic!("{late:?}") };
     assert_eq!(CrossdirError::from_code(error.code), Some(CrossdirError::StaleSession));
@@ -190,7 +192,7 @@ fn a_write_to_a_shard_happens_once() {
         let first = result(&up);
         let pb::shard_reply::Result::Write(written) = &first else { panic!("{first:?}") };
         assert!(matches!(written.results[0].result, Some(pb::write_result::Result::Link(_))), "{first:?}");
-        // It is removed; the repeated call does not bring it back.
+        // Remove the file. The retried call must not recreate it.
         up.ctl().ok(&format!("rm /{name}"));
         assert_eq!(result(&up), first);
         if round % 2 == 0 {
@@ -211,7 +213,8 @@ fn a_directory_that_a_shard_makes_alone_is_made_once() {
     let mut up = Up::start(&data);
     let cluster = cluster(&up);
     let parent = runtime().block_on(async { up.client().await.mkdir("/d", None).await.unwrap() });
-    // When, and the inode; `None`: the shard has not heard yet that all hosts can do it.
+    // Returns the creation time and the inode, or `None` if the shard has not yet learned that all hosts
+    // support the operation.
     let made = |up: &Up, sequence: u64| {
         let mkdir =
             pb::LocalMkdir { parent: parent.0, names: vec!["made".into()], ..pb::LocalMkdir::default() };
@@ -239,7 +242,7 @@ fn a_directory_that_a_shard_makes_alone_is_made_once() {
         });
         let found = up.ctl().ok("stat --json /d/made").json();
         assert_eq!(found["inode"], InodeId(first.1).to_string());
-        // It is removed; the repeated call does not bring it back.
+        // Remove the directory. The retried call must not recreate it.
         up.ctl().ok("rmdir /d/made");
         assert_eq!(made(&up, sequence), Some(first));
         if round % 2 == 0 {

@@ -1,4 +1,4 @@
-//! A secret or login that `eggsctl` finds by itself counts only for its own cluster.
+//! Checks that a secret or login which `eggsctl` discovers by itself is used only for its own cluster.
 
 use std::fs;
 
@@ -27,11 +27,11 @@ fn having_tried_up_changes_no_answer_of_another_cluster() {
     up.stop();
     assert_eq!(answers(), before);
 
-    // A secret that is named is used, even if it is the wrong one.
+    // An explicitly named secret is used, even if it is the wrong one.
     let named = ctl.with_secret(&secret).run(["dashboard"]).code(1);
     assert!(named.stderr.contains("another cluster secret"), "{}", named.stderr);
 
-    // Without this file, only the cluster can tell that the secret is not its own.
+    // Once `FORMAT` is removed, only the cluster can detect that the secret is not its own.
     fs::remove_file(data.join("FORMAT")).unwrap();
     assert_eq!(answers(), before);
 

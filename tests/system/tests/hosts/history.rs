@@ -1,4 +1,4 @@
-//! What the registry records: activity, events and the audit log.
+//! Tests of the registry's records: activity, events and the audit log.
 
 use eggs_client::{Cache, CacheSettings, Client, HistoryRange, Login, Program, Refusal};
 use eggs_tests::{
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const FILE_BYTES: u64 = 3 << 20;
 
-/// One field of each event, or entry of the audit log, the oldest first.
+/// Returns one field of each event or audit log entry, oldest first.
 fn listed(ctl: &Ctl, command: &str, field: &str) -> Vec<String> {
     let answer = ctl.ok(command).json();
     let items = answer.get("events").or(answer.get("entries")).and_then(Value::as_array).unwrap();
@@ -67,7 +67,7 @@ fn traffic_events_and_the_audit_log_are_recorded_and_survive_a_kill() {
     assert_eq!(page("growth")["forecast"]["outlook"], "too_early");
     assert_eq!(get(up.address(), "/api/v1/activity?range=year").status, 400);
 
-    // An event takes the traffic into the log with it.
+    // Recording an event also writes the traffic counters to the log.
     let disk = page("block-services")["block_services"][0].clone();
     remove_folder(disk["path"].as_str().unwrap());
     await_event(&ctl, "is lost");

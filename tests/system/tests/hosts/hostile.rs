@@ -1,4 +1,4 @@
-//! Bytes from people who mean no good, on every port: the daemon lives, and serves as before.
+//! Sends malicious input to every port, and checks that the daemon survives and keeps serving.
 
 mod requests;
 
@@ -33,10 +33,10 @@ pub const BLOCKS: [&str; 8] = [
     "/eggs.v1.BlockService/Stats",
     "/eggs.v1.BlockCalls/OpenWrites",
 ];
-/// However much is announced or sent, a daemon does not hold it.
+/// Limit on a daemon's peak memory, however much data is announced or sent.
 const MEMORY_MAX_KIB: u64 = 1 << 20;
 
-/// What a port is for.
+/// The address under test and the process that listens on it.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
     address: SocketAddr,
@@ -47,7 +47,7 @@ pub fn target(address: SocketAddr, process: &Process) -> Target {
     Target { address, process: process.id() }
 }
 
-/// The process answers, and has not grown without bounds.
+/// Asserts that the process still responds and that its memory has stayed within the limit.
 pub fn assert_lives(target: Target, after: &str) {
     assert_eq!(get(target.address, "/healthz").status, 200, "after {after}");
     let status = std::fs::read_to_string(format!("/proc/{}/status", target.process)).expect("it lives");
@@ -56,10 +56,10 @@ pub fn assert_lives(target: Target, after: &str) {
     assert!(peak < MEMORY_MAX_KIB, "{peak} KiB after {after}");
 }
 
-/// The cluster does all it should.
+/// Asserts that basic file operations still work.
 fn assert_serves(ctl: &Ctl, round: &str) {
     let path = |name: &str| format!("/{name}-{round}");
-    // One of the random requests may have been a valid quota.
+    // One of the random requests may have set a valid quota.
     let _ = ctl.run(["quota", "remove", "/"]);
     ctl.ok(&format!("mkdir {}", path("served")));
     ctl.run_with(["put", "-", &path("large")], &bytes(1_000_000, 5)).ok();
@@ -72,7 +72,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     Frame { kind, flags, stream, payload: payload.to_vec() }.bytes()
 }
 
-/// Bytes sent on connections of their own.
+/// Returns named malformed byte sequences, each to be sent on its own connection.
 pub fn garbage() -> Vec<(String, Vec<u8>)> {
     let mut rng = rng("garbage");
     let mut random = |length: usize| {
@@ -152,7 +152,7 @@ pub fn garbage() -> Vec<(String, Vec<u8>)> {
 
 fn throw_garbage(target: Target) {
     let all = garbage();
-    // Eight at a time.
+    // Send on eight connections at a time.
     for some in all.chunks(8) {
         std::thread::scope(|scope| {
             for (_, bytes) in some {
@@ -164,7 +164,7 @@ fn throw_garbage(target: Target) {
     }
 }
 
-/// Bodies of gRPC requests that are not what they say.
+/// Returns malformed gRPC request bodies.
 fn bodies(path: &str) -> Vec<(String, Vec<u8>)> {
     let mut rng = rng(path);
     let mut random = |length: usize| {
@@ -211,7 +211,7 @@ fn bodies(path: &str) -> Vec<(String, Vec<u8>)> {
     all
 }
 
-/// Each on a connection of its own where the last one broke it.
+/// Sends each malformed body, reconnecting whenever the previous one broke the connection.
 pub fn throw_bodies(target: Target, path: &str) {
     let mut connection = Connection::open(target.address);
     for (name, body) in bodies(path) {
@@ -226,7 +226,7 @@ pub fn throw_bodies(target: Target, path: &str) {
         }
         assert_lives(target, &format!("{name} to {path}"));
     }
-    // A request that never ends, and one that is left alone.
+    // Send one incomplete request that is reset, and one that is abandoned.
     for cut in [true, false] {
         let mut connection = Connection::open(target.address);
         let stream = connection.begin(path).expect("a stream");
@@ -243,7 +243,7 @@ fn call<R: Message + Default>(connection: &mut Connection, path: &str, request: 
     call_with(connection, path, &request.encode_to_vec())
 }
 
-/// The same, of a request that is encoded already.
+/// Sends an already encoded request and reads its reply.
 fn call_with<R: Message + Default>(connection: &mut Connection, path: &str, request: &[u8]) -> R {
     let stream = connection.post(path, &grpc_message(request)).expect("sent");
     let answer = connection.answer(stream, TOO_LONG).expect("an answer");
@@ -251,7 +251,7 @@ fn call_with<R: Message + Default>(connection: &mut Connection, path: &str, requ
     R::decode(message).expect("a reply")
 }
 
-/// What is known of the cluster under fire.
+/// Identifiers of the cluster under test.
 #[derive(Debug, Clone)]
 struct Known {
     cluster: Vec<u8>,
@@ -268,7 +268,7 @@ fn known(ctl_address: SocketAddr) -> Known {
     })
 }
 
-/// Requests that make sense as messages: every one gets an answer, and the words of a refusal.
+/// Sends random well-formed requests. Each must get a reply, and a rejection must come as an error message.
 fn throw_requests(target: Target, paths: &[&str], known: &Known, count: usize) {
     let mut requests = Requests { rng: rng(&format!("requests {paths:?}")), cluster: known.cluster.clone() };
     let mut connection = Connection::open(target.address);
@@ -282,7 +282,8 @@ fn throw_requests(target: Target, paths: &[&str], known: &Known, count: usize) {
         };
         let body: Vec<u8> = message.iter().flat_map(|message| grpc_message(message)).collect();
         let answer = connection.post(path, &body).and_then(|stream| connection.answer(stream, TOO_LONG));
-        // A stream may be reset when the answer came before its end, or it is too much by far.
+        // A stream may be reset if the reply is sent before the request ends, or if the request is far too
+        // large.
         let too_large = body.len() > MESSAGE_BYTES_MAX;
         if answer.is_none() {
             connection = Connection::open(target.address);
@@ -297,14 +298,14 @@ fn throw_requests(target: Target, paths: &[&str], known: &Known, count: usize) {
     assert_lives(target, &format!("{count} requests to {paths:?}"));
 }
 
-/// Streams as between stores: without the secret every one is ended, most with a reason.
+/// Opens random store-to-store streams. They lack the secret, so each must be closed, most with a reason.
 fn throw_streams(target: Target, known: &Known, count: usize) {
     let mut requests = Requests { rng: rng("streams"), cluster: known.cluster.clone() };
     let mut farewells = 0;
     for n in 0..count {
         let mut stream = TcpStream::connect(target.address).expect("connect");
         stream.set_read_timeout(Some(TOO_LONG)).expect("timeout");
-        // It may be ended before it is all sent.
+        // The server may close the stream before everything is sent.
         let _ = stream.write_all(&requests.peer());
         let _ = stream.shutdown(Shutdown::Write);
         let mut answer = Vec::new();
@@ -317,7 +318,7 @@ fn throw_streams(target: Target, known: &Known, count: usize) {
     assert_lives(target, &format!("{count} streams"));
 }
 
-/// Requests that are wrong in one way get the answer for that.
+/// Checks that a request with a single defect gets the matching error.
 fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAddr, known: &Known) {
     let header = pb::RequestHeader {
         version: PROTOCOL_VERSION,
@@ -374,7 +375,7 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
         let Some(pb::crossdir_reply::Result::Error(error)) = reply.result else { panic!("{why}: {reply:?}") };
         assert_eq!(CrossdirError::from_code(error.code), Some(code), "{why}: {error:?}");
     }
-    // Nobody is told the disks' keys without the secret.
+    // The registry must not reveal the disks' keys to a caller without the secret.
     let mut registry = Connection::open(registry);
     let op = pb::registry_request::Op::Map(pb::ClusterMap {
         with_keys: true,
@@ -388,10 +389,10 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
     }
 }
 
-/// Numbers of operations, in the messages of the shards, the coordinator and the registry, and of the writes
-/// of a shard.
+/// Protobuf field numbers of the operations of the shards, the coordinator, the registry, and shard writes,
+/// in that order.
 type Operations = [&'static [u32]; 4];
-/// What everybody may ask for in an open cluster. All others need the cluster secret.
+/// Operations that anyone may request in an open cluster. All others need the cluster secret.
 const OPEN: Operations = [
     &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182, 320],
     &[2, 3, 4, 5, 6, 20, 21, 40, 41],
@@ -401,7 +402,7 @@ const OPEN: Operations = [
         91, 92, 94, 95, 96, 110, 111, 150, 151, 153, 170, 180, 320, 321, 520, 521, 522,
     ],
 ];
-/// What the local user may ask for who runs a closed cluster: all but what only daemons ask for.
+/// Operations that the local user who runs a closed cluster may request: all except the daemon-only ones.
 const CLOSED: Operations = [
     OPEN[0],
     OPEN[1],
@@ -412,11 +413,11 @@ const CLOSED: Operations = [
     ],
     OPEN[3],
 ];
-/// The registry's `GetPass` and `Join`. Everybody may ask for them, but what is asked here shows no login and
-/// no invitation.
+/// The registry's `GetPass` and `Join`. Anyone may request them, but the requests in this test carry no login
+/// or invitation.
 const WAYS_IN: [u32; 2] = [21, 26];
 
-/// The encoded request with an empty operation of that number; `None`: there is no such operation.
+/// Encodes the request with an empty operation of that number. Returns `None` if no such operation exists.
 fn with_operation<M: Message + Default>(
     request: &M,
     number: u32,
@@ -428,8 +429,8 @@ fn with_operation<M: Message + Default>(
     M::decode(&bytes[..]).is_ok_and(is_known).then_some(bytes)
 }
 
-/// Every operation there is, without the secret and with a wrong one. Only those in `allowed` are not
-/// refused.
+/// Sends every operation without the secret and with a wrong one. Asserts that all are refused except those
+/// in `allowed`.
 fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, allowed: &Operations) {
     let [mut shards, mut coordinator, mut registry] = [shard, crossdir, registry].map(Connection::open);
     for secret in [&b""[..], &[1; 32], &[0; 4096]] {
@@ -495,7 +496,7 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, a
     }
 }
 
-/// Connections that say nothing, or half of something, and stay.
+/// Opens connections that send nothing or only part of the preface, and then stay open.
 fn idlers(address: SocketAddr) -> Vec<TcpStream> {
     let mut rng = rng("idlers");
     let mut open = Vec::new();
@@ -543,7 +544,7 @@ fn on_the_port_of_a_cluster_in_one_process() {
     assert!(up.process().is_running());
     let data = up.data().to_owned();
     up.kill();
-    // What they wrote is in the log now: it must read back.
+    // The hostile writes are now in the log, which must still replay.
     let up = Up::start(&data);
     up.ctl().assert_clean();
     assert_serves(&up.ctl(), "restart");

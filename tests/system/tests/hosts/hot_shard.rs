@@ -11,10 +11,10 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-/// Each has one file.
+/// Number of readers. Each reader has one file.
 const READERS: usize = 32;
 
-/// Looks each path up again and again, until the result is dropped.
+/// Looks up each path repeatedly, until the returned set is dropped.
 fn read(runtime: &Runtime, client: &Client, path: impl Fn(usize) -> String) -> JoinSet<()> {
     let mut readers = JoinSet::new();
     for reader in 0..READERS {

@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM end a command, whatever it waits for.
+//! Checks that Ctrl-C and SIGTERM end a command, whatever it is waiting for.
 
 use std::fs;
 use std::io::Read as _;
@@ -8,12 +8,12 @@ use eggs_tests::{Ctl, TOO_LONG, Up, bytes, scratch, until};
 use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A pipe with this many bytes has no room for what a command writes at once.
+/// Number of buffered bytes at which a pipe has no space for a command's next write.
 const FULL_BYTES: u64 = 60_000;
-/// The names of so many files do not fit into a pipe and the buffer of a command.
+/// Number of files whose names overflow both a pipe and the command's output buffer.
 const FILES: usize = 1500;
 
-/// A command whose output nobody reads, unless the test does. Killed when dropped.
+/// A command whose output is not read unless the test reads it. Killed when dropped.
 struct Unread(Child);
 
 impl Unread {

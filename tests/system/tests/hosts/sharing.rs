@@ -11,15 +11,16 @@ use serde_json::Value;
 
 const JANITORS: [&str; 6] = ["janitor-a", "janitor-b", "janitor-c", "janitor-d", "janitor-e", "janitor-f"];
 const HOSTS: [&str; 6] = ["blockd-a", "blockd-b", "blockd-c", "blockd-d", "blockd-e", "blockd-f"];
-/// Stored as 4+2.
+/// A file size that is stored as 4+2.
 const FILE_BYTES: usize = 70_000;
 
-/// Hosts with four disks and a janitor each, and one directory of files. So all files are on one shard.
+/// A cluster whose hosts each have four disks and a janitor. All files are in one directory, and therefore on
+/// one shard.
 struct Cluster {
     daemons: Daemons,
     ctl: Ctl,
     janitors: &'static [&'static str],
-    /// File systems in `folder`, which are unmounted after the daemons have ended.
+    /// File systems mounted in `folder`. They are unmounted after the daemons have exited.
     mounts: Vec<SlowDisk>,
     folder: tempfile::TempDir,
 }
@@ -46,7 +47,7 @@ impl Cluster {
         let ctl = daemons.ctl().with_secret(daemons.secret()).in_folder(folder.path());
         let disks = || ctl.ok("disk ls --json").json().as_array().unwrap().len();
         until("all disks are there", TOO_LONG, || (disks() == 4 * hosts).then_some(()));
-        // The shards hear of new disks a moment later.
+        // The shards learn of new disks with a short delay.
         until("blocks go to all hosts", TOO_LONG, || {
             ctl.ok("put source/0 /trial");
             let domains: BTreeSet<String> = blocks(&ctl.ok("stat --json /trial").json())
@@ -60,7 +61,8 @@ impl Cluster {
         Cluster { daemons, ctl, janitors: &JANITORS[..hosts], mounts, folder }
     }
 
-    /// Starts the janitors, and waits until each has a share. They do not spread, since that moves bytes too.
+    /// Starts the janitors and waits until each has a share of the work. Spreading is disabled, because it
+    /// also moves bytes.
     fn launch_janitors(&mut self, options: &[&str]) {
         for janitor in self.janitors {
             self.daemons.launch_with(janitor, &[options, &["--spread-interval", "0s"]].concat());
@@ -79,7 +81,7 @@ impl Cluster {
         });
     }
 
-    /// A counter of each janitor.
+    /// Returns each janitor's value of the counter `name`.
     fn counters(&self, name: &str) -> Vec<u64> {
         let counter = |janitor: &&str| {
             let page = get(self.daemons.address(janitor), "/metrics").body;
@@ -93,14 +95,15 @@ impl Cluster {
         disks.as_array().unwrap().iter().filter(|disk| disk["failure_domain"] == host).cloned().collect()
     }
 
-    /// The blocks that the files have on the disks of a host.
+    /// Counts the blocks that the files have on the disks of `host`.
     fn blocks_on(&self, host: &str) -> usize {
         let files = self.ctl.run(["stat", "--json", "/data/*"]).code(0).json();
         blocks(&files).filter(|block| block["failure_domain"] == host).count()
     }
 
-    /// Purges the files that would be lost with a host, and returns how many blocks the others have there. On
-    /// a busy machine, a writer may have taken a host for silent and put its blocks elsewhere.
+    /// Purges the files that would be lost with `host`, and returns how many blocks the remaining files have
+    /// there. On a busy machine, a writer may have considered a host unresponsive and put its blocks
+    /// elsewhere.
     fn prepare_to_lose(&self, host: &str) -> u64 {
         let mut left = 0;
         for file in self.ctl.ok("stat --json /data/*").json().as_array().unwrap() {
@@ -117,18 +120,18 @@ impl Cluster {
         left
     }
 
-    /// Kills a host's disks, and gives them up.
+    /// Kills a host's disks and decommissions them.
     fn lose(&mut self, host: &'static str) {
         let ids: Vec<String> =
             self.disks_of(host).iter().map(|disk| disk["id"].as_str().unwrap().into()).collect();
         self.daemons.kill(host);
         (0..ids.len()).for_each(|n| remove_folder(self.daemons.disk(host, n)));
-        // It warns that fewer failure domains are left than the policies need.
+        // The command warns that fewer failure domains are left than the policies need.
         let command = ["disk", "decommission", "--yes"].into_iter().chain(ids.iter().map(String::as_str));
         let _ = self.ctl.run(command).code(0);
     }
 
-    /// Waits until the disks of a host are called empty, and checks that they are.
+    /// Waits until the disks of `host` are reported as empty, and checks that they really are.
     fn until_empty(&self, host: &str, limit: std::time::Duration) {
         let is_empty = |disk: &Value| disk["emptying"] == "empty";
         until("the disks are empty", limit, || self.disks_of(host).iter().all(is_empty).then_some(()));
@@ -142,15 +145,15 @@ impl Cluster {
     }
 }
 
-/// The blocks in what `stat --json` prints of one file or of several.
+/// Returns the blocks in the output of `stat --json` for one or several files.
 fn blocks(stat: &Value) -> impl Iterator<Item = &Value> {
     let files = stat.as_array().map_or(std::slice::from_ref(stat), Vec::as_slice);
     let spans = files.iter().filter_map(|file| file["spans"].as_array()).flatten();
     spans.filter_map(|span| span["blocks"].as_array()).flatten()
 }
 
-/// No janitor has done more than 1.6 times an equal part, nor less than 0.4 times. With 100 files for each,
-/// that is six standard deviations.
+/// Asserts that each janitor did between 0.4 and 1.6 times an equal share of the work. With 100 files per
+/// janitor, that is six standard deviations.
 fn assert_shared(what: &str, bytes: &[u64]) {
     let all = bytes.iter().sum::<u64>();
     let count = bytes.len() as u64;
@@ -159,7 +162,7 @@ fn assert_shared(what: &str, bytes: &[u64]) {
     assert!(bytes.iter().all(|bytes| (4 * all..=16 * all).contains(&(10 * count * bytes))), "{bytes:?}");
 }
 
-/// A host is lost. `EGGS_TEST_FILES` sets the number of files.
+/// Loses one host and checks that all janitors share the repair. `EGGS_TEST_FILES` sets the number of files.
 fn a_lost_host_is_repaired_by_all(hosts: usize) {
     let files = std::env::var("EGGS_TEST_FILES").map_or(100 * hosts, |files| files.parse().unwrap());
     let mut cluster = Cluster::start(hosts, files, FILE_BYTES);
@@ -188,7 +191,7 @@ fn each_janitor_scrubs_its_share() {
     let files = 300;
     let mut cluster = Cluster::start(3, files, FILE_BYTES);
     cluster.launch_janitors(&["--scrub-period", "10s"]);
-    // Rounds repeat, so whatever was checked before all had their shares soon counts for little.
+    // Scrub rounds repeat, so any work done before all janitors had their shares soon becomes negligible.
     let before = cluster.counters("eggs_janitor_scrubbed_bytes_total");
     let checked = until("all files were checked twice", 4 * TOO_LONG, || {
         let now = cluster.counters("eggs_janitor_scrubbed_bytes_total");
@@ -199,7 +202,7 @@ fn each_janitor_scrubs_its_share() {
     assert!(cluster.ctl.ok("scrub --json").json()["shards_done"].as_u64() <= Some(256));
 }
 
-/// Needs root: disks differ in fullness only on file systems of their own.
+/// This test needs root, because disks only differ in fullness when they are on separate file systems.
 #[test]
 fn all_janitors_move_blocks_to_a_new_empty_host() {
     let folder = scratch();
@@ -210,18 +213,20 @@ fn all_janitors_move_blocks_to_a_new_empty_host() {
     cluster.mounts[..3].iter().for_each(|mount| mount.fill("filler", 400 << 20));
     cluster.daemons.launch("blockd-d");
     cluster.launch_janitors(&[]);
-    // The first plan comes after a minute. It empties one disk, which has a block of every other file.
+    // The first balancing plan is made after a minute. It empties one disk, which holds a block of every
+    // other file.
     until("each janitor has moved blocks to the new host", 3 * TOO_LONG, || {
         let moved = cluster.counters("eggs_janitor_repaired_blocks_total");
         (moved.iter().all(|&blocks| blocks >= 5) && cluster.blocks_on("blockd-d") >= files / 4).then_some(())
     });
-    // Nothing may move while the blocks are checked.
+    // Kill the janitors so that no blocks move during verification.
     cluster.janitors.iter().for_each(|janitor| cluster.daemons.kill(janitor));
     cluster.ctl.ok("verify -r /data");
     cluster.assert_files_read();
 }
 
-/// One of three janitors repairs a third of 1 MB a second.
+/// Starts a cluster and loses one of its hosts. One of the three janitors repairs at only a third of 1 MB per
+/// second.
 fn losing_a_host_with_a_slow_janitor() -> Cluster {
     let mut cluster = Cluster::start(3, 90, 1 << 20);
     cluster.prepare_to_lose("blockd-b");

@@ -1,4 +1,4 @@
-//! Snapshots that the command line of an earlier release has made.
+//! Tests of snapshots created by the command line of an earlier release.
 
 use eggs_tests::{Up, old_programs, scratch};
 

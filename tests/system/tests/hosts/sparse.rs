@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 
 use eggs_tests::{Up, scratch};
 
-/// Nobody could wait for all its zeros to be read.
+/// The file is so large that reading all its zeros would take far too long.
 #[test]
 fn a_file_that_is_nearly_all_hole_is_copied_at_once() {
     const BYTES: u64 = 300 << 30;

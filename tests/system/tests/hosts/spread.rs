@@ -1,4 +1,5 @@
-//! Spans that are under-spread because the cluster was small: they are shown, and spread when it has grown.
+//! Tests of spans that are under-spread because the cluster was small. Such spans are reported, and are
+//! spread once the cluster has grown.
 
 use std::fs;
 use std::time::Duration;
@@ -6,12 +7,13 @@ use std::time::Duration;
 use eggs_tests::{Ctl, Daemons, assert_same_tree, bytes, get, json, problems, scratch, seed, until};
 use serde_json::Value;
 
-/// Of spreading, on a busy machine.
+/// Time limit for spreading on a busy machine.
 const LIMIT: Duration = Duration::from_secs(180);
-/// As many as a span of the default policies has blocks, with the two that are there from the beginning.
+/// Together with the two initial hosts, these give one host per block of a span under the default policies.
 const NEW_HOSTS: [&str; 4] = ["blockd-c", "blockd-d", "blockd-e", "blockd-f"];
 
-/// Of files, what `stat` says: spans that are under-spread, all that have blocks, and their blocks.
+/// Uses `stat` to count the under-spread spans of `files`, all their spans that have blocks, and those
+/// blocks.
 fn counted(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
     let mut under_spread = 0;
     let mut spans = 0;
@@ -29,7 +31,7 @@ fn counted(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
     (under_spread, spans, blocks)
 }
 
-/// What `repairs` and the dashboard say, once they say this.
+/// Waits until `repairs` and the dashboard both report the given span counts, and returns the spread task.
 fn wait_until_propagated(daemons: &Daemons, ctl: &Ctl, (spans, of): (u64, u64)) -> Value {
     let is_wanted = |told: &Value| told["under_spread"]["spans"] == spans && told["under_spread"]["of"] == of;
     until("the under-spread spans are counted", LIMIT, || {
@@ -101,7 +103,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     daemons.stop("janitor-spread");
 }
 
-/// The file is only crowded, so that no command waits for it.
+/// The file is only crowded, not exposed, so no command waits for it.
 #[test]
 fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
     seed();

@@ -1,5 +1,5 @@
-//! Daemons that start: as their units say, in any order, where others can reach them, and with few files
-//! open.
+//! Tests of daemon startup: from the systemd units, in any order, on addresses that other hosts can reach,
+//! and with a low limit on open files.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,10 +13,10 @@ use eggs_tests::{
 };
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
-/// In an order in which nobody finds those it looks for: shuckle comes last.
+/// The daemons, ordered so that each starts before the services it depends on. Shuckle comes last.
 const DAEMONS: [&str; 5] = ["janitor", "blockd", "crossdir", "shard", "shuckle"];
 
-/// A unit for systemd: the words after its program, and the settings that its file recommends.
+/// A systemd unit: its program's arguments and the settings that its settings file recommends.
 struct Unit {
     name: &'static str,
     flags: Vec<String>,
@@ -46,7 +46,8 @@ impl Unit {
         Unit { name, flags: words.collect(), settings }
     }
 
-    /// With what systemd and an administrator provide in `folder`. Returns when it says that it is ready.
+    /// Starts the unit, with the files that systemd and an administrator would provide in `folder`. Returns
+    /// once the daemon reports that it is ready.
     fn start(&self, settings: &str, folder: &Path) -> Process {
         let config = folder.join(format!("{}.toml", self.name));
         let settings = settings.replace("/etc/eggsfs", &folder.display().to_string());
@@ -68,7 +69,7 @@ impl Unit {
     }
 }
 
-/// The folder of a host, with the secret that all have.
+/// Creates a host's folder, containing the shared cluster secret.
 fn folder_with_secret(folder: &Path) {
     fs::create_dir_all(folder).unwrap();
     let secret = folder.join("secret");
@@ -102,7 +103,8 @@ fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
             running.push(network.on_host(host, || unit.start(&settings, &folder)));
         }
     }
-    // The files recommend a closed cluster. On its hosts it answers us, because we run the services.
+    // The settings files recommend a closed cluster. On its own hosts the cluster accepts our requests,
+    // because we are the user who runs the services.
     let login = folder.path().join("login");
     network.on_host(0, || {
         let ctl = Ctl::new("10.77.0.1:5000").with_secret(folder.path().join("eggs1/secret"));
@@ -110,7 +112,7 @@ fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
         write_private(&login, &ctl.add_user("tester", "writer"));
         write_private(&folder.path().join("s3.login"), &ctl.ok("user add gateway --gateway").text());
     });
-    // A gateway on another machine. Without a key, it refuses.
+    // Start a gateway on another machine. It refuses requests without a key.
     network.on_client(|| {
         let tool = |words: &str| {
             let words = words.split(' ').collect::<Vec<_>>();
@@ -147,7 +149,7 @@ fn on_one_machine_the_units_need_nothing_but_disks() {
     });
 }
 
-/// A daemon on a host of the network, with these words.
+/// Builds the command that runs a daemon with the given arguments on a host of the network.
 fn on_host(host: usize, name: &str, folder: &Path, words: &[&str]) -> Command {
     let mut command = program(&format!("eggs-{name}"));
     command
@@ -193,14 +195,15 @@ fn where_no_other_host_can_reach_it_a_daemon_does_not_start() {
             &[&shuckle[..], &["--listen", &all, "--advertise", "localhost:9"]].concat(),
             &["localhost:9", &own],
         );
-        // It was told what to say, and not where to listen.
+        // The daemon is given an address to advertise, but no address to listen on.
         let told = format!("10.77.0.2:{port}");
         refused(name, &[&shuckle[..], &["--advertise", &told]].concat(), &[&format!("--listen {told}")]);
     }
     refused("shuckle", &["--peers", "10.77.0.1:5000,127.0.0.1:5000"], &["--listen 10.77.0.2:5000"]);
     assert!(!folder.path().join("disk-1-0").exists());
 
-    // As it said. Nothing connects to a janitor.
+    // Follow the advice in the error messages. The janitor needs no address, because no service connects to
+    // it.
     for (name, listen) in
         [("shard", "10.77.0.2:5001"), ("crossdir", "10.77.0.2:5002"), ("blockd", "10.77.0.2:5003")]
     {
@@ -218,7 +221,7 @@ fn hosts_of_the_loopback_are_one_machine() {
     hosts.ctl().ok("mkdir /d");
 }
 
-/// Lets a process open no file more.
+/// Prevents a process from opening any more files, and returns its previous limit.
 fn open_nothing(process: &mut Process) -> Rlimit {
     let pid = Pid::from_raw(i32::try_from(process.id()).unwrap());
     prlimit(pid, Resource::Nofile, Rlimit { current: Some(3), maximum: limits(process).maximum }).unwrap()
@@ -248,7 +251,7 @@ fn a_disk_is_not_lost_because_no_file_can_be_opened() {
         assert!(disks.iter().all(|disk| disk["flags"] == serde_json::json!([])), "{disks:?}");
         disks.iter().map(|disk| disk["last_seen_ns"].as_u64().unwrap()).min().filter(|&seen| seen > since)
     };
-    // Its disks are looked at every second, and heard of as often.
+    // The block service probes its disks and sends their heartbeats once per second.
     let mut seen = heard(0).unwrap();
     for _ in 0..4 {
         seen = until("another heartbeat of all disks", TOO_LONG, || heard(seen + 1_000_000_000));
@@ -268,7 +271,7 @@ fn a_crowd_of_connections_leaves_files_to_the_disks() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     daemons.stop("blockd-a");
-    // A low hard limit, which nothing can raise.
+    // Set a low hard limit, which the daemon cannot raise.
     let command = daemons.command("blockd-a");
     let mut limited = Command::new("sh");
     limited
@@ -288,7 +291,7 @@ fn a_crowd_of_connections_leaves_files_to_the_disks() {
     assert!(daemons.ctl().ok("cat /f").stdout == bytes(3_000_000, 1));
 }
 
-/// People wait for an answer as long as they were told that it may come.
+/// The first message must come early and state the timeout, so that users know how long to wait.
 #[test]
 fn without_a_cluster_the_first_word_comes_soon() {
     // This listener accepts connections and never replies, like a cluster that is short of CPU.

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use eggs_tests::{Up, bytes, scratch, sized};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The cluster gets one part in this many of a core. The soak sets `EGGS_TEST_CORE_PARTS=10`. A development
-/// build needs several times the CPU of a release build, so a tenth of a slow core would be too close to its
-/// limit for a test that must never fail by chance.
+/// The cluster gets `1 / CORE_PARTS` of a core. The soak sets `EGGS_TEST_CORE_PARTS=10`. A development build
+/// needs several times the CPU of a release build, so a tenth of a slow core would be too close to its limit
+/// for a test that must never fail by chance.
 const CORE_PARTS: u64 = 5;
 /// The unit of the CPU times in /proc.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Only ends a test that hangs. A development build starts in about a minute.
+/// Startup timeout, which only serves to end a hung test. A development build starts in about a minute.
 const START_MAX: Duration = Duration::from_secs(600);
 
 /// Limits the CPU time of a process with SIGSTOP and SIGCONT, until it is dropped. Unlike a cgroup, this
@@ -61,7 +61,7 @@ fn throttle(process: u32, is_done: &AtomicBool) {
     }
 }
 
-/// User and system time of all threads. `None` once the process is gone.
+/// Returns the user and system time of all threads, or `None` once the process is gone.
 fn cpu_time(process: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);

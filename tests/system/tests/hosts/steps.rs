@@ -13,7 +13,7 @@ use eggs_tests::{Up, get, runtime, scratch};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-/// More than the stream takes at once.
+/// Number of concurrent transactions. This is more than the stream accepts at a time.
 const AT_ONCE: usize = 3 * STREAM_CALLS_MAX;
 
 fn joint_steps(up: &Up) -> u64 {
@@ -49,7 +49,7 @@ fn transactions_that_share_calls_get_their_own_answers() {
     up.stop();
 }
 
-/// The answers with the indexes of their requests, as they come.
+/// Sends `requests` in one call. Returns the replies in order of arrival, each with the index of its request.
 async fn call(up: &Up, requests: Vec<pb::ShardRequest>) -> Result<Vec<(u32, Answer)>, Status> {
     let channel = channel::connect(&up.address().to_string(), None).expect("an address");
     let mut replies = StepServiceClient::new(channel).call(pb::Steps { requests }).await?.into_inner();
@@ -81,7 +81,8 @@ fn each_step_is_answered_by_itself_within_the_limits_of_a_call() {
         };
         let stat = stat_at(0);
 
-        // The first request waits for its instant, and the refusal of the second does not wait for that.
+        // The first request waits for its instant. The error for the second request must not be delayed by
+        // that wait.
         let soon = client.now().saturating_add(CLOCK_OFFSET_MAX / 2);
         let wrong = pb::ShardRequest { shard: 256, ..stat.clone() };
         let answers = call(&up, vec![stat_at(soon.0), wrong]).await.expect("answers");

@@ -1,5 +1,5 @@
-//! What systemd and people rely on to end a service: the watchdog, a second signal, and the abort after a
-//! panic.
+//! Tests of the ways in which systemd and users terminate a service: the watchdog, a second signal, and the
+//! abort after a panic.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -18,8 +18,8 @@ use rustix::process::Signal;
 
 const IS_STUCK: &str = "makes no progress";
 
-/// systemd's end of the watchdog. Like systemd it reads all the time: the socket holds only ten messages, and
-/// a daemon waits to say that it is ready.
+/// Mock of systemd's side of the watchdog. Like systemd it reads continuously, because the socket holds only
+/// ten messages and a daemon would otherwise block while reporting readiness.
 struct Supervisor(Arc<AtomicUsize>);
 
 impl Supervisor {
@@ -38,12 +38,12 @@ impl Supervisor {
         (supervisor, Process::spawn("supervised", command))
     }
 
-    /// How often it was fed since the last call.
+    /// Returns how many times the watchdog was fed since the last call.
     fn take(&self) -> usize {
         self.0.swap(0, Ordering::Relaxed)
     }
 
-    /// Waits until it was fed for several of its periods from now on.
+    /// Waits until the watchdog has been fed for several more periods.
     fn is_fed(&self) {
         self.take();
         let mut fed = 0;
@@ -59,7 +59,7 @@ fn services_that_wait_for_others_feed_the_watchdog() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     Daemons::names().into_iter().rev().for_each(|name| daemons.kill(name));
-    // The registry comes last. A block service with new disks has not even finished its start without it.
+    // The registry comes last. Without it, a block service with new disks does not even finish starting.
     for name in ["janitor", "blockd-a", "blockd-new", "crossdir", "shard", "shuckle"] {
         let socket = folder.path().join(format!("{name}.notify"));
         let (supervisor, _process) = Supervisor::spawn(&socket, &mut daemons.command(name));
@@ -101,7 +101,7 @@ fn a_hung_consensus_thread_starves_the_watchdog() {
     disk.slow_down("20", "0");
     let writer = daemons.ctl();
     let complaints = || shard.said().matches(IS_STUCK).count();
-    // Each look either feeds or complains.
+    // Each watchdog check either feeds the watchdog or logs a complaint.
     until("the watchdog starves", TOO_LONG, || {
         supervisor.take();
         let before = complaints();
@@ -143,12 +143,13 @@ fn has_frozen_thread(process: &Process) -> bool {
     })
 }
 
-/// Sends two signals to a process, while a request keeps it from draining.
+/// Sends two signals to a process while an open request keeps it from draining, and checks that the second
+/// one terminates it.
 fn ends_at_the_second_signal(process: &mut Process, address: SocketAddr, signals: [Signal; 2]) {
     let mut connection = Connection::open(address);
     let path = "/eggs.v1.RegistryService/Call";
     connection.begin(path).expect("sent");
-    // Once a later request is answered, the port has the first one, too.
+    // Once a later request has been answered, the server has also received the first one.
     let later = connection.post(path, &[]).expect("sent");
     connection.answer(later, TOO_LONG).expect("an answer");
     process.signal(signals[0]);

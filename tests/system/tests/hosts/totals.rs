@@ -1,4 +1,4 @@
-//! Totals while a shard stands still, and with several janitors.
+//! Tests of totals with a stalled shard and with several janitors.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 const JANITORS: [&str; 3] = ["janitor-a", "janitor-b", "janitor-c"];
-/// Directories in the root get the shards in turn.
+/// Number of directories to create. Directories in the root are assigned to shards round-robin.
 const DIRECTORIES: u64 = 12;
 
 /// Puts a file of ten bytes into each directory.
@@ -20,7 +20,7 @@ async fn add_files(client: &Client, name: u64) {
     }
 }
 
-/// A host that alone has some shard, but not that of the root.
+/// Finds a host that is the only voter of some shard, but does not hold the root's shard.
 fn host_without_the_root(map: &pb::ClusterMapReply) -> Option<String> {
     let is_settled = |place: &&pb::GroupPlace| place.voters.len() == 1 && place.voters == place.wanted;
     let shards = map.groups.iter().filter(|place| place.group < 256).filter(is_settled).collect::<Vec<_>>();
@@ -71,7 +71,8 @@ fn du_gives_stored_totals_while_a_host_stands_still() {
     let host = (0..2).find(|&host| hosts.name(host) == name).unwrap();
     hosts.process(host, "shard").hold();
 
-    // Without a janitor, a directory has stored only its own files. A walk would find the others.
+    // No janitor runs, so a directory's stored totals cover only its own files. A tree walk would also find
+    // the others.
     let outcome = hosts.ctl().run(["du", "-d", "1", "--json", &top]).code(0);
     outcome.says(&["stored totals", "their age is not known"]);
     let rows = outcome.json();
@@ -109,7 +110,7 @@ fn a_quota_counts_new_files_while_another_host_stands_still() {
     let host = (0..2).find(|&host| hosts.name(host) == name).unwrap();
     hosts.process(host, "shard").hold();
 
-    // This is refused only if both trees are counted in full.
+    // The rename is refused only if both trees are counted in full.
     let moving = other.rename(format!("{top}/new"), format!("{top}/limited/new"), Replace::Refuse);
     let error = runtime.block_on(moving).unwrap_err();
     assert!(error.is_over_quota(), "{error}");

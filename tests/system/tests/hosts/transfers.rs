@@ -16,7 +16,8 @@ struct Gateway {
 }
 
 impl Gateway {
-    /// Sends `body` once the gateway has begun to read it. `framing` is the header that says where it ends.
+    /// Starts an upload, and sends `body` once the gateway has begun to read it. `framing` is the header that
+    /// says where the body ends.
     fn put(self, name: &str, framing: &str, body: &str) -> BufReader<TcpStream> {
         let Gateway { address, prefix } = self;
         let mut stream = TcpStream::connect(address).unwrap();
@@ -68,7 +69,7 @@ fn an_upload_that_is_cut_publishes_nothing() {
     let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());
     let ctl = ctl.with_variables(&[("EGGS_CACHE_DIR", "cache".to_owned())]);
     ctl.ok("mkdir /uploads");
-    // It may report progress.
+    // The command may report progress.
     let _ = ctl.run(["grant", "anonymous", "/uploads", "writer"]).code(0);
     let serving = Process::spawn("cache", &mut ctl.command(["cache", "serve", "--listen=127.0.0.1:0"]));
     let address = serving

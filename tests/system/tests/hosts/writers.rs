@@ -1,5 +1,5 @@
-//! Files in writing: their writers are told to end, are killed, or say nothing while disks are emptied under
-//! them.
+//! Tests of files that are being written, whose writers are asked to terminate, are killed, or stay idle
+//! while their disks are drained.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -14,11 +14,12 @@ use eggs_proto::{InodeId, ShardId, pb};
 use eggs_tests::{Process, Up, bytes, program, remove_folder, runtime, scratch, until};
 use rustix::process::Signal;
 
-/// A client pushes the deadlines of its files out every quarter of an hour.
+/// Interval at which a client extends the deadlines of its files.
 const KEEP_AFTER: Duration = Duration::from_secs(15 * 60);
-/// Of what takes a moment, on a busy machine.
+/// Time limit for normally quick operations on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
-/// A disk is emptied of what a killed writer left long before its deadline, which is an hour.
+/// Time limit for draining a disk. Blocks left by a killed writer must be moved long before the file's
+/// deadline of one hour.
 const DRAIN_LIMIT: &str = "--timeout 55s";
 
 struct Cluster {
@@ -27,7 +28,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Files are cut into spans of 1 MiB: a writer soon has some.
+    /// Starts a cluster with spans of 1 MiB, so that a writer completes some spans quickly.
     fn start(options: &[&str]) -> Cluster {
         let folder = scratch();
         let up = Up::start_with(&folder.path().join("data"), options);
@@ -47,11 +48,11 @@ impl Cluster {
         Process::spawn("put", command.current_dir(self.folder.path()))
     }
 
-    /// A pipe that never ends by itself.
+    /// Creates a named pipe that never reaches end-of-file on its own.
     fn pipe(&self, name: &str) -> (PathBuf, File) {
         let path = self.folder.path().join(name);
         assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
-        // Opened both ways: neither end waits for the other.
+        // Open for both reading and writing, so that neither end waits for the other.
         let file = File::options().read(true).write(true).open(&path).unwrap();
         (path, file)
     }
@@ -65,7 +66,7 @@ impl Cluster {
     }
 }
 
-/// The files that have a writer, as far as the cluster knows.
+/// Returns the pending files that, as far as the cluster knows, still have a writer.
 async fn in_writing(client: &Client) -> Vec<pb::EdenFile> {
     let mut files = Vec::new();
     for shard in ShardId::all() {
@@ -81,7 +82,7 @@ fn wait_until_writing(client: &Client, runtime: &tokio::runtime::Runtime, bytes:
     });
 }
 
-/// Waits until all blocks of files in writing are on their disks.
+/// Waits until all blocks of pending files are on their disks.
 fn wait_until_written(client: &Client, runtime: &tokio::runtime::Runtime) {
     let upkeep = Upkeep::new(client);
     let verdicts = async || {
@@ -122,7 +123,7 @@ fn a_command_that_is_told_to_end_leaves_nothing_in_writing() {
         let (path, mut pipe) = cluster.pipe(&format!("pipe-{expected}"));
         let mut put = cluster.put(&[path.to_str().unwrap(), "/streamed"]);
         pipe.write_all(&bytes(3 << 20, 1)).unwrap();
-        // The third span is being written, or is.
+        // The third span is either in progress or already written.
         wait_until_writing(&client, &runtime, 2 << 20);
         put.signal(signal);
         assert_eq!(code(&mut put), Some(expected), "{}", put.said());
@@ -140,12 +141,12 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
     fs::write(&contents, bytes(32 << 20, 1)).unwrap();
     for directory in 0..4 {
         fs::create_dir_all(tree.join(directory.to_string())).unwrap();
-        // More than is written before the signal comes.
+        // Create more data than can be written before the signal arrives.
         for name in 0..32 {
             fs::hard_link(&contents, tree.join(format!("{directory}/{name}"))).unwrap();
         }
     }
-    // So that each name is copied.
+    // Disable sharing so that each name is copied separately.
     cluster.up.ctl().ok("policy set / share=off");
     let mut put = cluster.put(&["-r", "tree", "/tree"]);
     wait_until_writing(&client, &runtime, 4 << 20);
@@ -154,8 +155,8 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
     assert_eq!(runtime.block_on(in_writing(&client)), []);
 }
 
-/// By the real clock: the machines that decide it are tested on virtual time (`client/core/src/keepalive.rs`,
-/// the shard's tests).
+/// This test uses the real clock. The state machines involved are tested on virtual time
+/// (`client/core/src/keepalive.rs` and the shard's tests).
 #[test]
 #[ignore = "takes a quarter of an hour"]
 fn a_silent_writer_is_kept() {
@@ -169,14 +170,14 @@ fn a_silent_writer_is_kept() {
     // by minutes.
     let extended = deadline() + KEEP_AFTER / 2;
     until("its deadline is pushed out", KEEP_AFTER + LIMIT, || {
-        // Not in a hurry.
+        // Poll slowly, since the wait is long.
         std::thread::sleep(Duration::from_secs(1));
         (deadline() > extended).then_some(())
     });
     runtime.block_on(silent.finish()).unwrap();
 }
 
-/// The blocks of files in writing on a disk.
+/// Counts the blocks that pending files have on a disk.
 async fn blocks_of_writers(client: &Client, service: u64) -> u32 {
     let mut blocks = 0;
     let upkeep = Upkeep::new(client);
@@ -201,15 +202,15 @@ fn a_disk_is_emptied_without_waiting_for_writers() {
     let runtime = runtime();
     let client = runtime.block_on(cluster.client());
     let contents = bytes((4 << 20) + 77_777, 5);
-    // One lives, and says nothing for as long as it takes.
+    // The first writer stays alive, but is idle throughout the drain.
     let mut silent = runtime.block_on(client.create("/silent", &CreateOptions::default())).unwrap();
     runtime.block_on(silent.write(&contents[..3 << 20 | 1])).unwrap();
-    // One is killed.
+    // The second writer is killed.
     let (path, mut pipe) = cluster.pipe("pipe");
     let mut put = cluster.put(&[path.to_str().unwrap(), "/killed"]);
     pipe.write_all(&bytes(3 << 20, 1)).unwrap();
     wait_until_writing(&client, &runtime, 4 << 20);
-    // What nobody can make again is waited for.
+    // Wait for all blocks before the kill, because a drain waits for blocks that cannot be rebuilt.
     wait_until_written(&client, &runtime);
     put.kill();
     let names = |files: Vec<pb::EdenFile>| files.into_iter().map(|file| file.note).collect::<Vec<_>>();

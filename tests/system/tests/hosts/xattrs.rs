@@ -1,4 +1,4 @@
-//! Extended attributes and times before 1970 go with every copy.
+//! Tests that every kind of copy preserves extended attributes and times before 1970.
 
 use std::fs::{self, File, FileTimes};
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,7 +14,7 @@ fn old() -> SystemTime {
     SystemTime::UNIX_EPOCH - Duration::new(3_000_000, 123_456_789)
 }
 
-/// What each file and directory has of `user.is`.
+/// Returns the `user.is` attribute of each file and directory.
 fn marks(tree: &Path) -> Vec<String> {
     let mark = |name: &str| {
         let mut value = [0; 100];
@@ -38,7 +38,7 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     }
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
-    // Nothing is said not to be kept.
+    // The commands must not warn about metadata that was not preserved.
     ctl.ok("put -r tree /tree");
     ctl.ok("sync eggs:/tree eggs:/twin");
     ctl.ok("sync tree eggs:/third");
@@ -53,7 +53,8 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     let report = ctl.ok("sync --json tree eggs:/tree").json();
     assert_eq!((&report["copied_files"], &report["changed_attributes"]), (&0.into(), &0.into()), "{report}");
 
-    // Within the cluster, in one file and in whole trees, and when a copy comes to an old place.
+    // Copies within the cluster also preserve metadata: single files, whole trees, and copies restored to a
+    // former path.
     ctl.ok("cp /tree/small /copy");
     assert!(ctl.ok("stat /copy").text().contains("xattr.user.is=small"));
     let then = ctl.ok("stat --json /copy").json()["created_at_ns"].to_string();
@@ -64,13 +65,13 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     assert_eq!(stat["mtime_ns"], -3_000_000_123_456_789_i64);
     assert!(ctl.ok("stat /tree/small").text().contains("xattr.user.is=small"));
 
-    // Only what has changed is set, without a copy.
+    // `sync` sets only the changed attribute and does not copy the file.
     setxattr(tree.join("small"), "user.is", b"another", XattrFlags::empty()).unwrap();
     let report = ctl.ok("sync --json tree eggs:/third").json();
     assert_eq!((&report["copied_files"], &report["changed_attributes"]), (&0.into(), &1.into()), "{report}");
     assert!(ctl.ok("stat /third/small").text().contains("xattr.user.is=another"));
 
-    // People see when it was.
+    // Human-readable output shows the old time.
     assert!(ctl.ok("ls -l /tree").text().contains("1969-11-27 06:39:59"));
     ctl.ok("touch /new");
     assert_eq!(ctl.ok("find / --type file --older 1970-01-01 --name small").text().lines().count(), 3);
@@ -78,8 +79,8 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     up.stop();
 }
 
-/// Trees that an earlier version stored have no attributes in the cluster, while people tag and rate their
-/// files.
+/// Trees stored by an earlier version have no attributes in the cluster, while users may have tagged and
+/// rated their local files.
 #[test]
 fn attributes_that_only_the_destination_has_stay() {
     let folder = scratch();
@@ -103,7 +104,7 @@ fn attributes_that_only_the_destination_has_stay() {
     ctl.run(["get", "-r", "/tree", "tree"]).code(0).says(&["overwritten"]);
     assert!(has(&below, "user.tag"));
 
-    // The same in the cluster, also when something else is set.
+    // A destination in the cluster also keeps its attributes, even when other metadata is updated.
     ctl.ok("sync tree eggs:/tree");
     removexattr(&below, "user.tag").unwrap();
     fs::set_permissions(&below, fs::Permissions::from_mode(0o700)).unwrap();

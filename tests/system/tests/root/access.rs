@@ -1,7 +1,7 @@
-//! Who gets in: a closed cluster answers those that it knows, and refuses strangers.
+//! Tests of access control: a closed cluster serves known users and refuses strangers.
 //!
-//! For most of these tests the stranger is another user of this machine: that user runs either some of the
-//! programs, or the cluster. This needs root.
+//! In most of these tests the stranger is another user of this machine, who runs either some of the programs
+//! or the cluster. This needs root.
 
 mod areas;
 mod closing;
@@ -26,5 +26,5 @@ mod slow;
 mod ways;
 mod web_pages;
 
-/// What a person reads who is not let in, and what to type then.
+/// Expected parts of the message for a user who is refused: the reason, and the command to run next.
 const NOT_LET_IN: [&str; 2] = ["closed", "eggsctl login"];

@@ -1,7 +1,7 @@
-//! `eggsctl chaos`, with real mounts over a scratch folder.
+//! Tests of `eggsctl chaos`, with real mounts over a scratch folder.
 //!
-//! Where an answer must be stale, the delay is an hour, and `chaos settle` ends it. So no test depends on the
-//! speed of the machine.
+//! When a test needs a stale reply, it sets the delay to an hour and ends it with `chaos settle`. This keeps
+//! the tests independent of the machine's speed.
 
 mod hunts;
 mod mounts;
@@ -15,11 +15,11 @@ use std::process::Command;
 use eggs_tests::{Outcome, TOO_LONG, Watchdog, program, run, scratch};
 use tempfile::TempDir;
 
-/// Knobs with which nothing becomes visible by itself.
+/// Options under which no change becomes visible on its own.
 const LATE: &str = "--meta-ttl 1h --write-delay 1h --rename-delay 1h";
 
-/// A scratch folder with a `backing`. Commands run in it, and all that they have mounted there is removed
-/// with it.
+/// A scratch folder with a `backing` directory. Commands run in the folder, and all their mounts there are
+/// removed along with it.
 struct Scene {
     folder: TempDir,
     watchdogs: Vec<Watchdog>,
@@ -41,7 +41,7 @@ impl Scene {
         self.path(name)
     }
 
-    /// `eggsctl chaos` with words that are separated by blanks.
+    /// Builds an `eggsctl chaos` command from space-separated arguments.
     fn command(&self, words: &str) -> Command {
         let mut command = program("eggsctl");
         command.arg("chaos").args(words.split_whitespace());
@@ -49,7 +49,7 @@ impl Scene {
         command
     }
 
-    /// Lets a command run here, without the knobs of whoever runs the tests.
+    /// Makes a command run in this folder, without the chaos settings from the test runner's environment.
     fn prepare(&self, command: &mut Command) {
         let variables = std::env::vars_os()
             .map(|(name, _)| name)
@@ -92,7 +92,7 @@ impl Scene {
         read(self.path(&format!("logs/{client}.log")))
     }
 
-    /// Whether something is mounted anywhere in it.
+    /// Returns whether anything is mounted inside the folder.
     fn has_mounts(&self) -> bool {
         read("/proc/self/mountinfo").contains(self.path("").to_str().unwrap())
     }
@@ -112,7 +112,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))
 }
 
-/// The process that `mount` has named.
+/// Extracts the id of the server process from the output of `mount`.
 fn server_in(said: &str) -> Option<i32> {
     said.lines().next()?.split_once("by process ")?.1.parse().ok()
 }

@@ -13,15 +13,15 @@ use std::process::Command;
 use eggs_tests::{TOO_LONG, checkout, run};
 use node::{Container, Node};
 
-/// What a tool prints when it runs at the top of the checkout.
+/// Runs a tool at the top of the checkout and returns its standard output.
 fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Vec<u8> {
     let outcome = run(Command::new(tool).args(arguments).current_dir(checkout()), input, TOO_LONG);
     assert_eq!(outcome.code, Some(0), "{}: {}", outcome.command, outcome.stderr);
     outcome.stdout
 }
 
-/// Makes a key in the container of a host, and stores an object from there. `gateway` has options of curl,
-/// and then its URL.
+/// Creates an access key in a host's container, and stores an object from there. `gateway` holds curl options
+/// followed by the gateway's URL.
 fn store_over_s3(node: &Node, host: &Container, gateway: &str) {
     let exec = |words: &str| node.exec_ok(host, &words.split(' ').collect::<Vec<_>>());
     exec("eggsctl mkdir /bucket");

@@ -1,4 +1,4 @@
-//! Copies of other users' files and of devices, which only root can make.
+//! Tests of copying other users' files and devices, which only root can create.
 
 use std::fs::{self, File, FileTimes, Permissions};
 use std::os::unix::fs::{
@@ -18,11 +18,12 @@ use eggs_tests::{
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
 
-/// Somebody who is not root.
+/// The id of an unprivileged user.
 const SOMEBODY: u32 = 65534;
 const SPARSE_BYTES: u64 = 300 << 20;
 
-/// A folder as homes are: names, modes, owners, times, links and holes of every kind.
+/// Creates a folder that resembles a home directory, with all kinds of names, modes, owners, times, links and
+/// holes.
 fn home(root: &Path) {
     let owned = |path: &Path, mode: u32, owner: (u32, u32)| {
         chown(path, Some(owner.0), Some(owner.1)).unwrap();
@@ -65,7 +66,7 @@ fn home(root: &Path) {
     }
 }
 
-/// Type, mode, owner, time, target and size of everything, with its name.
+/// Lists the name, type, mode, owner and link target of every entry below `root`.
 fn told(root: &Path) -> Vec<String> {
     let mut find = Command::new("find");
     find.current_dir(root).args([".", "-printf", r"%P\t%y %m %U:%G %l\0"]);
@@ -103,7 +104,8 @@ fn a_home_comes_back_as_it_was() {
     let blocks = fs::metadata(back.join("sparse")).unwrap().blocks();
     assert!(blocks * 512 < 1 << 20, "{blocks} blocks for a hole");
 
-    // Who is not root gets files of their own, and no program that would run as them by mistake.
+    // A non-root user owns the copied files, so setuid and setgid are cleared. Otherwise programs would
+    // accidentally run as that user.
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
     let theirs = folder.path().join("theirs");
     let program = folder.path().join("eggsctl");
@@ -137,7 +139,7 @@ fn a_home_comes_back_as_it_was() {
     up.stop();
 }
 
-/// Only root can make them on a host, and what is beside them is copied all the same.
+/// Only root can create devices on a host. For other users, the remaining files are still copied.
 #[test]
 fn devices_are_kept() {
     let folder = scratch();
@@ -178,7 +180,7 @@ fn devices_are_kept() {
     up.stop();
 }
 
-/// `/d` has a device.
+/// Checks that a non-root user's copies skip devices. `/d` must contain a device.
 fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
     let theirs = ctl.run_by(user);
     let back = user.home().join("back");
@@ -190,7 +192,7 @@ fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
     theirs.run(["sync", "--delete", "eggs:/d", "back"]).code(0).says(&said);
     assert_eq!(files_below(&back), [back.join("file")]);
 
-    // What cannot be read is another matter, also in a dry run.
+    // An unreadable source, by contrast, is an error, even in a dry run.
     fs::create_dir(back.join("private")).unwrap();
     fs::set_permissions(back.join("private"), Permissions::from_mode(0o700)).unwrap();
     let planned = theirs.run(["sync", "--dry-run", "--delete", "back", "eggs:/d"]).code(1);

@@ -30,8 +30,8 @@ struct Node {
     folder: TempDir,
 }
 
-/// Makes a call of the node service twice, as a kubelet does that has missed the answer. Repeats it while it
-/// is told to.
+/// Calls the node service twice, like a kubelet that missed the first reply. Each call is retried while it
+/// returns `Unavailable`.
 macro_rules! call {
     ($node:expr, $name:literal, $request:expr => $reply:ty) => {{
         let caller = Caller::new(&$node.path("csi.sock"));
@@ -231,8 +231,8 @@ fn every_call_can_be_repeated_and_a_pod_without_root_writes() {
 
 #[test]
 fn a_writer_outlives_restarts_of_the_plugin_and_of_the_mounter() {
-    // It is a process of its own: while no mounter runs, a process with an open file there could not start
-    // another one.
+    // The writer is a separate process, because while no mounter runs, a process with an open file in the
+    // mount could not spawn another process.
     const WRITER: &str = "n=0; while [ ! -e stop ]; do n=$((n+1)); \
                           echo $n | dd of=pod/$n conv=fsync status=none 2>>errors && echo $n >>synced; done; true";
     let mut node = Node::start();
@@ -255,7 +255,7 @@ fn a_writer_outlives_restarts_of_the_plugin_and_of_the_mounter() {
     open.write_all(b"still open").unwrap();
     open.sync_all().unwrap();
     drop(open);
-    // From this call on, the new plugin has the connection.
+    // This call hands the connection over to the new plugin.
     assert!(!node.is_abnormal("a", "pod"));
     assert_eq!(read("errors"), "");
 
@@ -266,7 +266,7 @@ fn a_writer_outlives_restarts_of_the_plugin_and_of_the_mounter() {
     node.mounter.kill();
     node.mounter = start_mounter(&folder);
     goes_on();
-    // When both are asked to end, one waits for the successor of the other.
+    // When both are asked to terminate, the plugin waits for the mounter's successor.
     node.mounter.stop();
     node.plugin.signal(Signal::TERM);
     node.mounter = start_mounter(&folder);

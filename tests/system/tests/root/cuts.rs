@@ -1,7 +1,7 @@
-//! Half a network: a client does not reach one host of three, or two hosts do not reach each other (CL-18,
-//! RG-30, WI-15).
+//! Tests of partial network partitions: a client cannot reach one of three hosts, or two hosts cannot reach
+//! each other (CL-18, RG-30, WI-15).
 //!
-//! Needs root and network namespaces. `EGGS_TEST_SECONDS` says how long each cut lasts at least.
+//! Needs root and network namespaces. `EGGS_TEST_SECONDS` sets the minimum duration of each cut.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,11 +18,13 @@ use tokio::runtime::Runtime;
 
 const HOSTS: usize = 3;
 const CLIENTS: usize = 8;
-/// New directories of the root go to shard after shard, so these are led by all hosts.
+/// Number of directories to create. New directories in the root are assigned to shards round-robin, so every
+/// host leads some of them.
 const DIRECTORIES: usize = 6;
-/// Cut into blocks on all hosts.
+/// A file size that is split into blocks on all hosts.
 const FILE_BYTES: usize = 300_000;
-/// Names that such files have in turn, and the pause between them, which keeps long runs small.
+/// Number of names that these files cycle through, and the pause between files. Both limit the data written
+/// by long runs.
 const FILES: u64 = 4;
 const FILE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -71,7 +73,7 @@ impl Cluster {
         })
     }
 
-    /// The requests that all replicas have passed on so far.
+    /// Returns the total number of requests that the replicas have forwarded so far.
     fn passed_on(&self) -> u64 {
         let of = |host, part| {
             let page = self.network.on_host(host, || get(self.hosts.address(host, part), "/metrics"));
@@ -81,9 +83,9 @@ impl Cluster {
         (0..HOSTS).flat_map(|host| ["shuckle", "shard", "crossdir"].map(|part| of(host, part))).sum()
     }
 
-    /// Cuts `from` (`None`: the clients) from host `to`, runs `meanwhile`, and mends the cut. Beside the
-    /// load, a program at `from` writes and reads files with blocks. Every operation that has begun ends
-    /// before the cut does.
+    /// Cuts `from` (the clients, if `None`) off from host `to`, runs `meanwhile`, and then repairs the cut.
+    /// In addition to the load, a program at `from` writes and reads files with blocks. Every operation that
+    /// has started finishes before the cut is repaired.
     fn cut(
         &self,
         load: &Load,
@@ -167,7 +169,7 @@ fn contents() -> Vec<u8> {
     (0..FILE_BYTES).map(|at| (at % 251) as u8).collect()
 }
 
-/// Commands that start during the cut use shards of all hosts, the coordinator and blocks.
+/// Checks that commands started during the cut can use blocks, the coordinator, and shards on all hosts.
 fn commands_work(ctl: &Ctl, name: &str) {
     let directories: Vec<String> = (0..DIRECTORIES).map(|number| format!("/{name}-{number}")).collect();
     ctl.ok(&format!("mkdir {}", directories.join(" ")));
@@ -219,7 +221,7 @@ fn one_host_cannot_connect_to_another() {
     hosts_are_cut(Loss::Refused);
 }
 
-/// The host of the janitor does not reach the leader of the registry.
+/// Runs the load while the janitor's host cannot reach the registry's leader.
 fn hosts_are_cut(loss: Loss) {
     seed();
     let folder = scratch();
@@ -227,7 +229,7 @@ fn hosts_are_cut(loss: Loss) {
     let hosts = &cluster.hosts;
     let load = cluster.load();
     let to = cluster.leader(GroupId::SHUCKLE);
-    // The coordinator is on one of the two, so some of its steps go to shards on the other.
+    // The coordinator is on one of the two hosts, so some of its steps go to shards on the other.
     let from = Some(cluster.leader(GroupId::CROSSDIR)).filter(|&host| host != to).unwrap_or((to + 1) % HOSTS);
     cluster.cut(&load, (Some(from), to, loss), || {
         let mut janitor = program("eggs-janitor");
@@ -241,7 +243,8 @@ fn hosts_are_cut(loss: Loss) {
     cluster.finish(load);
 }
 
-/// A cut is named only when it has lasted for longer than a host may be silent.
+/// Waits until the cut is reported. That only happens once it has lasted longer than a host may be
+/// unresponsive.
 fn the_cut_is_named(hosts: &Hosts, from: usize, to: usize) {
     let ctl = hosts.ctl();
     let words = format!("{} does not reach {}", hosts.name(from), hosts.name(to));
@@ -290,7 +293,7 @@ fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
         walt.refused("ls /", &["walt"]);
     });
 
-    // The local user shows no pass, and only the daemon on that host knows who it is.
+    // The local user presents no pass, so only the daemon on that host knows the caller's identity.
     let own = hosts.address(near, "shuckle").to_string();
     let passed_to = network.on_host(near, || runtime().block_on(remove_user_through(&own, "rita")));
     assert_eq!(format!("{passed_to:016x}"), hosts.store(leader, "shuckle"));
@@ -303,7 +306,7 @@ fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
     }
 }
 
-/// Asks a replica to pass the removal of a user on. Returns the store that has answered.
+/// Asks a replica to forward the removal of a user. Returns the store that replied.
 async fn remove_user_through(address: &str, name: &str) -> u64 {
     let channel = eggs_daemon::channel::connect(address, None).expect("an address");
     let hello = eggs_daemon::registry::greet(address, channel.clone()).await.expect("a greeting");

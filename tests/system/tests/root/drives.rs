@@ -1,5 +1,5 @@
-//! Clusters on file systems of their own, with no policy: from one drive to three hosts, and until unequal
-//! drives are full (ADR 0084).
+//! Tests of clusters on dedicated file systems without a policy, growing from one drive to three hosts and
+//! filling unequal drives (ADR 0084).
 
 pub(super) mod health;
 mod model;
@@ -16,8 +16,8 @@ use eggs_tests::{
 const MIB: u64 = 1 << 20;
 const LARGE_BYTES: usize = 700_000;
 
-/// A tmpfs, which is a device of its own. One that is mounted over another takes that away until it is
-/// dropped.
+/// A tmpfs, which counts as a separate device. Mounting one over another hides the lower one until the upper
+/// one is dropped.
 struct Drive(PathBuf);
 
 impl Drive {
@@ -57,12 +57,12 @@ fn start(data: &Path, flags: &[String]) -> (Up, Ctl) {
     (up, ctl)
 }
 
-/// Files `/0`, `/1`, …: the even ones are large.
+/// The contents of the files `/0`, `/1`, …. Even-numbered files are large.
 #[derive(Default)]
 struct Files(Vec<Vec<u8>>);
 
 impl Files {
-    /// Returns the layout of the large one.
+    /// Adds a large and a small file, and returns the layout of the large one.
     fn add_two(&mut self, ctl: &Ctl) -> String {
         for size in [LARGE_BYTES, 20_000] {
             let contents = bytes(size, self.0.len() as u64);
@@ -89,7 +89,7 @@ fn layout(ctl: &Ctl, path: &str) -> String {
     said.split_whitespace().find_map(|word| word.strip_prefix("layout=")).unwrap().to_owned()
 }
 
-/// What a cluster says once it is healthy.
+/// Waits until the cluster is healthy, and returns how many hosts or devices it reports that it can lose.
 fn can_lose(ctl: &Ctl, what: &str) -> u64 {
     ctl.run(["status", "--wait", "--timeout=110s", "--json"]).code(0).json()["can_lose"][what]
         .as_u64()
@@ -122,12 +122,12 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
     let (mut up, ctl) = start(&data, &[drives[0].flag("0")]);
     up.process().wait_for("a word on it", TOO_LONG, |line| line.contains("one copy").then_some(()));
     assert_eq!(files.add_two(&ctl), "mirror1");
-    // With one drive, `status --wait` does not wait for the counts.
+    // `status --wait` does not wait for the counts when there is only one drive.
     let counted = || ctl.run(["status", "--json"]).json()["can_lose"]["devices"].as_u64();
     assert_eq!(until("the counts", TOO_LONG, counted), 0);
     up.stop();
 
-    // Several directories on a drive are no more drives.
+    // Several directories on one drive still count as one drive.
     let (up, ctl) = start(&data, &["0", "1", "2"].map(|directory| drives[1].flag(directory)));
     assert_eq!(can_lose(&ctl, "devices"), 1);
     let away = take_away(&ctl, &drives[..1]);
@@ -230,7 +230,8 @@ fn unequal_drives_take_what_df_has_promised_and_then_are_full() {
     let (up, ctl) = start(&folder.path().join("data"), &drives.each_ref().map(|drive| drive.flag("0")));
     can_lose(&ctl, "hosts");
     let promised = ctl.ok("df --json").json()["can_store"]["bytes"].as_u64().unwrap();
-    // All but the two largest drives, of which blocks may take three quarters.
+    // The expected space is three quarters, the share that blocks may use, of all drives except the two
+    // largest.
     assert!(promised.abs_diff(168 * MIB) < 8 * MIB, "{promised}");
     fs::create_dir(folder.path().join("mount")).unwrap();
     let mount = MountedDirectory::start(up.address(), &folder.path().join("mount"), &[]);

@@ -1,4 +1,5 @@
-//! What passes between hosts is encrypted. `upgrade/plain_text.rs` has the exception: hosts of 0.1.0.
+//! Tests that traffic between hosts is encrypted. `upgrade/plain_text.rs` covers the exception, which is
+//! hosts running 0.1.0.
 //!
 //! Needs root and network namespaces.
 
@@ -11,7 +12,7 @@ use eggs_daemon::Secret;
 use eggs_tests::{Hosts, HostsConfig, Network, scratch, seed};
 
 const HOSTS: usize = 3;
-/// Enough that every host leads some of their shards.
+/// Enough directories that every host leads some of their shards.
 const DIRECTORIES: usize = 12;
 
 /// Stores files, small and large ones, with `word` in their names and contents.
@@ -19,7 +20,7 @@ pub fn store(network: &Arc<Network>, hosts: &Hosts, secret: Option<&Secret>, wor
     let secret = secret.map(|secret| ClusterSecret::new(secret.to_bytes()));
     let options = Options { shuckle: hosts.shuckles(), secret, ..Options::default() };
     let runtime = network.client_runtime();
-    // The runtime's own threads are where the clients are.
+    // The runtime's worker threads run in the clients' network namespace.
     let stored = runtime.spawn(async move {
         let client = Client::connect(options).await.expect("connect");
         for number in 0..DIRECTORIES {
@@ -46,7 +47,7 @@ fn nobody_on_the_network_reads_what_hosts_say() {
     let network = Arc::new(network);
     let folder = scratch();
     let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(HOSTS) };
-    // The bytes of the secret are text, too.
+    // The raw bytes of the secret are also valid text.
     let secret = "^U\x10N".repeat(8);
     let tap = network.tap(&["quiet", "loud", &secret]);
     let hosts = Hosts::start(folder.path(), config);
@@ -60,7 +61,7 @@ fn nobody_on_the_network_reads_what_hosts_say() {
     let seen = tap.finish();
     assert_eq!(seen[0], BTreeSet::new(), "a client with the secret encrypts, and so do the hosts");
     assert_eq!(seen[2], BTreeSet::new(), "the secret itself");
-    // A client without the secret is one of those that 0.1.0 knows.
+    // A client without the secret uses plain text, like the clients of 0.1.0.
     let hosts = (0..HOSTS).map(|host| network.address(host)).collect::<BTreeSet<Ipv4Addr>>();
     assert!(!seen[1].is_empty());
     assert!(seen[1].iter().all(|(from, to)| !hosts.contains(from) || !hosts.contains(to)), "{:?}", seen[1]);

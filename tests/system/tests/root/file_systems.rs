@@ -89,7 +89,7 @@ fn files_are_read_back_after_a_kill_and_a_remount(file_system: FileSystem) {
     let scratch = scratch();
     let folder = scratch.path();
     let data = scratch.path().join("data");
-    // Hard disks are written through the page cache, and flash is written past it.
+    // Writes to hard disks use the page cache, while writes to flash bypass it.
     let classes = ["HDD", "FLASH"];
     let drives = classes.map(|class| LoopDrive::mount(file_system, &folder.join(class), DRIVE_BYTES));
     let flags = [0, 1].map(|number| disk_flag(&drives[number].make_directory("disk"), classes[number]));
@@ -127,7 +127,7 @@ fn a_purge_frees_the_space_that_it_reports(file_system: FileSystem) {
         drive.used_bytes().saturating_sub(512 * backup_blocks)
     };
 
-    // The file system's own metadata changes, too, so the test allows a fifth less.
+    // The file system's own metadata also changes, so accept up to a fifth less than reported.
     let until_freed = |before: u64, reported: u64| {
         until(&format!("{reported} bytes are free"), TOO_LONG, || {
             (before.saturating_sub(used_bytes()) >= reported / 10 * 8).then_some(())
@@ -169,7 +169,7 @@ fn eggsctl_without_device_nodes() -> Command {
     command
 }
 
-/// The registry's view of these disks, once each has reported its capacity.
+/// Waits until each disk has reported its capacity, and returns the registry's view of the disks.
 fn disks_of<const N: usize>(up: &Up, directories: &[PathBuf; N]) -> [BlockServiceInfo; N] {
     let runtime = runtime();
     let client = runtime.block_on(up.client());
@@ -235,7 +235,7 @@ fn a_full_drive_rejects_files_until_a_purge(file_system: FileSystem) {
     assert_is_stored(&ctl, folder, "files");
 }
 
-/// Two drives of a mirror, and their disks.
+/// Starts a cluster that mirrors across two drives. Returns the drives, their disks and the cluster.
 fn mirror(file_system: FileSystem, folder: &Path) -> ([LoopDrive; 2], [PathBuf; 2], Up) {
     let drives = ["a", "b"].map(|name| LoopDrive::mount(file_system, &folder.join(name), 512 * MIB));
     let disks = drives.each_ref().map(|drive| drive.make_directory("disk"));
@@ -290,7 +290,7 @@ fn an_ext4_that_stops_writing_is_named_and_still_read() {
         let _ = ctl.run(["verify", "-r", "/"]).code(0);
     };
     assert_is_named(&up.ctl());
-    // Earlier kernels set the flag of the mount, which is not an error of the disk.
+    // Earlier kernels set the mount's read-only flag instead, which does not count as a disk error.
     if !rustix::fs::statvfs(drives[0].path()).unwrap().f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY)
     {
         let metrics = eggs_tests::get(up.address(), "/metrics").body;

@@ -1,8 +1,8 @@
-//! Full disks. Of one that metadata has filled: removing works, gives the space back, and the service lives
-//! through it.
+//! Tests of full disks. When metadata has filled a disk, removing files must work and free the space, and the
+//! service must keep running.
 //!
-//! The rounds scale by `EGGS_TEST_ROUNDS`, `EGGS_TEST_MIB` (the file system) and `EGGS_TEST_ROOM_MIB` (what a
-//! file that stays leaves of it for metadata).
+//! The rounds are scaled by `EGGS_TEST_ROUNDS`, `EGGS_TEST_MIB` (the size of the file system) and
+//! `EGGS_TEST_ROOM_MIB` (the space that a permanent filler file leaves for metadata).
 
 use std::fs;
 use std::path::Path;
@@ -13,15 +13,17 @@ use eggs_tests::{Ctl, SlowDisk, TOO_LONG, Up, bytes, rounds, run, scratch, seed,
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// Too small for a new store, but one of an earlier version may be on it.
+/// A disk size that is too small for a new store, although a store from an earlier version may be on such a
+/// disk.
 const DISK_BYTES: u64 = 256 << 20;
-/// They are stored in the metadata.
+/// Files of this size are stored inline in the metadata.
 const FILE_BYTES: usize = 4000;
 const FILES: u64 = 500;
-/// A disk is full when it has refused for this long. A store takes one step a second to free space.
+/// A disk counts as full once it has refused writes for this long. A store takes one step per second to free
+/// space.
 const REFUSING: Duration = Duration::from_secs(4);
 
-/// Files that fill a disk quickly.
+/// Creates a tree of files that fills a disk quickly.
 fn tree(folder: &Path) {
     let tree = folder.join("tree");
     fs::create_dir(&tree).unwrap();
@@ -63,7 +65,7 @@ fn what_does_not_fit_on_a_disk_of_this_host_is_named_by_its_path() {
     up.stop();
 }
 
-/// What is added goes to all replicas.
+/// New metadata is written to all replicas.
 #[test]
 fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     let folder = scratch();
@@ -87,11 +89,11 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     });
     let refusal = refusal.expect("a full disk");
     assert!(refusal.stderr.contains("no space left on device"), "{}", refusal.stderr);
-    // The coordinator, whose own disks have room, makes these.
+    // Directories are created by the coordinator, whose own disks have free space.
     let mut made = 0..;
     until("refused directories", TOO_LONG, || {
         let number = made.next()?;
-        // A disk gets room again when the logs on it are cut.
+        // A disk regains free space when its logs are truncated.
         drop(ctl.run(["put", "-r", "tree", &format!("/more-{number}")]));
         let mkdir = ctl.run(["mkdir", &format!("/new-{number}")]);
         mkdir.stderr.contains("no space left on device").then_some(())
@@ -100,15 +102,16 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     until("room, and all three hosts", TOO_LONG, || {
         let put = ctl.run(["put", "-r", "tree", "/again"]);
         let status = ctl.run(["status", "--check"]);
-        // Seen if the test fails.
+        // This output is shown if the test fails.
         eprintln!("{}{}", put.stderr, status.text());
         (put.code == Some(0) && status.code == Some(0)).then_some(())
     });
     up.stop();
 }
 
-/// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number. With
-/// fewer than `least` it tries for longer, because a store may still be freeing the space of the last purge.
+/// Adds trees until the cluster has refused them for a while, or `most` trees exist, and returns their
+/// number. While there are fewer than `least`, it retries for longer, because a store may still be freeing
+/// space from the last purge.
 fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
     let mut trees = 0;
     let mut accepted_at = Instant::now();
@@ -116,7 +119,7 @@ fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
         if trees == most || accepted_at.elapsed() > if trees < least { TOO_LONG } else { REFUSING } {
             break;
         }
-        // Below one directory, so that one command removes them.
+        // Put all trees below one directory, so that one command removes them.
         let put = ctl.run(["put", "-r", "tree", &format!("/{round}/{attempt}")]);
         if put.code == Some(0) {
             (trees, accepted_at) = (trees + 1, Instant::now());
@@ -132,9 +135,9 @@ fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
     trees
 }
 
-/// Rounds of fill, remove and purge. With `is_shared`, another file takes every free byte when the disk is
-/// half full, and stays until there is room again. Every second round kills the cluster before the removal,
-/// and at some moment after the purge.
+/// Runs rounds of filling, removing and purging. With `is_shared`, another file takes all free space when the
+/// disk is half full, and stays until the cluster has free space again. Every second round kills the cluster
+/// before the removal, and again at a random moment after the purge.
 fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
@@ -150,8 +153,8 @@ fn fill_and_purge(is_shared: bool) {
         Up::start(&data)
     };
     let ctl = |up: &Up| up.ctl().in_folder(folder.path());
-    // State, snapshots and three backups each take about the bytes of a tree. One copy of the trees is less
-    // than the 72 MiB that a store wants free, so the backups must make room, too.
+    // The state, the snapshots and three backups each take about as many bytes as a tree. One copy of the
+    // trees is less than the 72 MiB that a store wants free, so the backups must free space too.
     let most = if is_shared { room / 2 / (4 * FILES * FILE_BYTES as u64) } else { u64::MAX };
     let mut fitted = Vec::new();
     let mut random = ChaCha8Rng::seed_from_u64(seed());
@@ -176,7 +179,7 @@ fn fill_and_purge(is_shared: bool) {
         }
         until("a status that says so", TOO_LONG, || {
             ctl(&up).run(["status"]).text().contains("almost full").then_some(()).or_else(|| {
-                // The disk may have got room from the log, or from the ballast of another store.
+                // The disk may have regained free space from the log, or from another store's ballast.
                 fill(&ctl(&up), round, 0, u64::MAX);
                 None
             })

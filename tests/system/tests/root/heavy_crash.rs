@@ -1,8 +1,8 @@
-//! SIGKILL of everything, or a power cut, after a load so heavy that the log was purged: the cluster starts
-//! again, and everything acknowledged is there.
+//! Tests SIGKILL of all processes, or a power cut, after a load heavy enough that the log was purged. The
+//! cluster must restart with all acknowledged data intact.
 //!
-//! A short run belongs to every test run, on a small disk: logs are short there. `EGGS_TEST_ROUNDS=30` is the
-//! long one, for a release build.
+//! Every test run includes a short version on a small disk, where logs are short. `EGGS_TEST_ROUNDS=30`
+//! selects the long version, which is meant for a release build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -18,42 +18,42 @@ use eggs_tests::{SlowDisk, Up, bytes, files_below, program, rng, run, runtime, s
 use rand::Rng as _;
 use tokio::task::JoinHandle;
 
-/// The largest that is stored within the metadata: all of it goes through the log.
+/// The largest file size that is stored inline in the metadata, so all of its bytes go through the log.
 const FILE_BYTES: usize = 4000;
-/// Before a power cut: many of these share a page of the state.
+/// File size used before a power cut. Many such files share one page of the state.
 const SMALL_FILE_BYTES: usize = 1000;
 const FILES_PER_BATCH: u64 = 256;
 const WRITERS: u64 = 4;
-/// With so many files each, directories are on many shards …
+/// Number of files per directory at which the directories are spread over many shards.
 const SPREAD: u64 = 8 * FILES_PER_BATCH;
-/// … and with so many, each writer fills one: snapshots of few shards become large, and logs may be long
-/// beside them.
+/// Number of files per directory at which each writer fills a single directory. A few shards then have large
+/// snapshots, and their logs may grow long as well.
 const TOGETHER: u64 = 1 << 40;
-/// A cluster is filled in this many rounds; then there is a new one.
+/// Number of rounds that fill one cluster before a new one is created.
 const ROUNDS_PER_CLUSTER: u32 = 3;
-/// The log was purged this often before the kill of a long run.
+/// Number of log purges to wait for before the kill in a long run.
 const PURGES: usize = 2;
-/// Of the small disk.
+/// Size of the small disk.
 const DISK_BYTES: u64 = 2 << 30;
-/// How long the log of a shard may be at rest, or a share of a small disk.
+/// Size limit of a shard's log at rest. On a small disk, the limit is `1 / LOG_SHARE` of the disk.
 const LOG_BYTES: u64 = 256 << 20;
 const LOG_SHARE: u64 = 32;
-/// Under load, beside what is stored in these rounds, it gets no longer than so many times that.
+/// Under the load of these rounds, the log stays within this multiple of its limit at rest.
 const LOG_TIMES_MAX: u64 = 6;
-/// No load takes this long on any machine, …
+/// Timeout for the load, long enough for any machine.
 const LOAD_MAX: Duration = Duration::from_secs(600);
-/// … nor looking at hundreds of thousands of files.
+/// Timeout for verifying hundreds of thousands of files, long enough for any machine.
 const VERIFY_MAX: Duration = Duration::from_secs(600);
 
-/// How the cluster ends.
+/// The way in which the cluster is crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Kill,
-    /// The file system also loses all that was not synced.
+    /// A kill after which the file system also loses all unsynced data.
     PowerCut,
 }
 
-/// Files acknowledged to one writer in its directories: numbers from 0.
+/// The files acknowledged to one writer in its directories, numbered from 0.
 #[derive(Debug, Default)]
 struct Written {
     writer: String,
@@ -63,7 +63,7 @@ struct Written {
 }
 
 impl Written {
-    /// Where a file is.
+    /// Returns the directory that holds file `number`.
     fn directory(&self, number: u64) -> String {
         format!("{}-{}", self.writer, number / self.per_directory)
     }
@@ -89,8 +89,8 @@ fn one_replica_loses_nothing_in_a_power_cut() {
     rounds(&[], "one replica without power", SPREAD, End::PowerCut);
 }
 
-/// Short blocks go through the page cache, and long ones past it. The metadata stays, so nothing else syncs
-/// their file system.
+/// Short blocks are written through the page cache, and long ones bypass it. The metadata is on another file
+/// system, so only the block writes sync this one.
 #[test]
 fn blocks_of_every_length_outlive_a_power_cut() {
     const SIZES: [usize; 4] = [12_345, 300_000, 3 << 20, (9 << 20) + 1];
@@ -124,7 +124,8 @@ fn three_replicas_lose_nothing_in_a_power_cut() {
     rounds(&["--replicas", "3"], "three replicas without power", SPREAD, End::PowerCut);
 }
 
-/// All shards write in the same turns, and each must find its entries without reading those of the others.
+/// All shards write in the same turns, and each must find its own log entries without reading the other
+/// shards' entries.
 #[test]
 fn a_start_after_a_kill_reads_each_file_a_few_times() {
     const BATCH: u64 = 8;
@@ -175,14 +176,14 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
     let rounds = asked.unwrap_or(1);
     let is_small_disk = asked.is_none() || end == End::PowerCut;
     let file_bytes = if end == End::PowerCut { SMALL_FILE_BYTES } else { FILE_BYTES };
-    // Only the log beside large directories needs a second purge to show that it stays short.
+    // Only the large-directory case needs a second purge to show that the log stays short.
     let purges = if !is_small_disk || per_directory == TOGETHER { PURGES } else { 1 };
     seed();
     let mut chance = rng(name);
     let mut cluster = None;
     for round in 0..rounds {
         if round % ROUNDS_PER_CLUSTER == 0 {
-            // What is mounted goes first.
+            // Unmount and remove the previous cluster first.
             drop(cluster.take());
             let folder = scratch();
             let disk = folder.path().join("disk");
@@ -226,7 +227,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
             runtime.block_on(async { look(&up.client().await, written).await });
         }
         up.ctl().assert_clean();
-        // The files of all its rounds are still there when the last one of a cluster ends.
+        // After a cluster's last round, verify that the files of all its rounds still exist.
         if round + 1 == rounds || (round + 1) % ROUNDS_PER_CLUSTER == 0 {
             let mut verify = program("eggsctl");
             verify.env("EGGS_SHUCKLE", up.address().to_string()).args(["verify", "-r", "/"]);
@@ -243,7 +244,8 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
     }
 }
 
-/// A kill syncs nothing, so a cut right after it loses what a cut at that instant would have lost.
+/// Simulates a power cut. A kill syncs nothing, so cutting the power right after it loses the same data as a
+/// cut at the instant of the kill.
 fn cut_power(disk: &SlowDisk, data: &Path) {
     let files = files_below(data);
     disk.cut_power();
@@ -255,7 +257,7 @@ fn cut_power(disk: &SlowDisk, data: &Path) {
     }
 }
 
-/// Fills directories of its own until the cluster is gone.
+/// Fills the writer's own directories until the cluster is gone.
 async fn write(client: Client, written: Arc<Written>) {
     loop {
         let first = written.acknowledged.load(Ordering::Relaxed);
@@ -266,7 +268,7 @@ async fn write(client: Client, written: Arc<Written>) {
         let Ok(directory) = client.directory(&path).await else { return };
         let files = (first..first + FILES_PER_BATCH).map(|number| small_file(number, written.file_bytes));
         let answers = directory.put_many(files.collect()).await;
-        // Those that were acknowledged when the others were not may be there; they do not count.
+        // Files that were acknowledged in a partly failed batch may exist, but are not counted.
         if answers.iter().any(Result::is_err) {
             return;
         }
@@ -274,7 +276,7 @@ async fn write(client: Client, written: Arc<Written>) {
     }
 }
 
-/// Every acknowledged name is there, and the last files have their contents.
+/// Checks that every acknowledged name exists, and that the last files have the right contents.
 async fn look(client: &Client, written: &Written) {
     let acknowledged = written.acknowledged.load(Ordering::Relaxed);
     for first in (0..acknowledged).step_by(written.per_directory as usize) {
@@ -295,8 +297,8 @@ async fn look(client: &Client, written: &Written) {
     }
 }
 
-/// Waits until the oldest files of a shard's log went, `purges` times. Answers the bytes of the longest log
-/// until then.
+/// Waits until the oldest files of a shard's log have been removed `purges` times. Returns the size in bytes
+/// of the longest log seen until then.
 fn wait_for_purges(data: &Path, purges: usize, given_up: impl Fn() -> bool) -> u64 {
     let deadline = Instant::now() + LOAD_MAX;
     let mut oldest = 1;

@@ -1,4 +1,5 @@
-//! An idle cluster lets its data drives sleep. strace counts, because a library may sync without any metric.
+//! Tests that an idle cluster lets its data drives sleep. System calls are counted with strace, because a
+//! library may sync without updating any metric.
 
 use std::fs;
 use std::process::Command;
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_tests::{Process, TOO_LONG, Up, bytes, scratch, until};
 
-/// Longer than the interval of backups.
+/// How long the drives must stay idle. This is longer than the backup interval.
 const REST: Duration = Duration::from_secs(11);
 const CALLS: &str = "--trace=fsync,fdatasync,syncfs,sync_file_range,pwrite64,pwritev,fallocate,ftruncate";
 

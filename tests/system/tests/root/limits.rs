@@ -1,7 +1,8 @@
-//! Memory under load is bounded: more comes than slow disks take, and what does not fit is told to come back.
+//! Tests that memory use under load is bounded. More data arrives than the slow disks can take, and requests
+//! that do not fit are told to retry later.
 //!
-//! Slow is a file system that stands still most of the time ([`SlowDisk`]): the page cache does not help
-//! there, what a block service has taken in it has in its own memory.
+//! A slow disk is a file system that is stalled most of the time ([`SlowDisk`]). The page cache does not help
+//! there, so a block service holds all accepted data in its own memory.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,16 +24,17 @@ use rand::Rng as _;
 
 const MIB: u64 = 1 << 20;
 const HOSTS: [&str; 2] = ["blockd-a", "blockd-b"];
-/// Writers of large and of small files at once, two to a client: 32 connections to each host.
+/// Number of concurrent writers of large and small files. Two writers share a client, which gives 32
+/// connections to each host.
 const WRITERS: usize = 64;
 const WRITERS_PER_CLIENT: usize = 2;
 const READERS: usize = 8;
 const LARGE_BYTES: usize = 16 << 20;
-/// Stored in three mirrored blocks each.
+/// Number of small files per writer. Each is stored in three mirrored blocks.
 const SMALL_FILES: usize = 256;
 const SMALL_BYTES: usize = 16 << 10;
 
-/// What `blockd/src/limits.rs` says for four disks and this many clients.
+/// The memory limit that `blockd/src/limits.rs` gives for four disks and this number of clients.
 const HOST_BYTES_MAX: u64 = {
     let clients = (WRITERS / WRITERS_PER_CLIENT + READERS + 1) as u64;
     let connections = clients * 8 * MIB;
@@ -41,7 +43,7 @@ const HOST_BYTES_MAX: u64 = {
     let batches = 2 * 128 * MIB;
     let received = 32 * 4 * MIB;
     let rest = 64 * MIB;
-    // A quarter more for what the allocator has not given back.
+    // Allow a quarter more for memory that the allocator has not returned.
     (connections + writes + reads + batches + received + rest) / 4 * 5
 };
 
@@ -62,7 +64,7 @@ const READER_BYTES_MAX: u64 = {
     (buffers + program) / 4 * 5
 };
 
-/// Daemons whose disks are all on one slow file system.
+/// Starts daemons whose disks are all on one slow file system.
 fn on_slow_disks(root: &Path) -> (SlowDisk, Daemons) {
     let mount = root.join("slow");
     let disk = SlowDisk::mount(&mount, 8 << 30);
@@ -75,7 +77,7 @@ fn on_slow_disks(root: &Path) -> (SlowDisk, Daemons) {
     (disk, Daemons::start(&cluster))
 }
 
-/// How often a host has told somebody to come back.
+/// Returns how many times a host has replied `Busy`.
 fn busy(daemons: &Daemons, host: &str) -> u64 {
     let page = get(daemons.address(host), "/metrics").body;
     let lines =
@@ -201,7 +203,7 @@ fn block_services_with_slow_disks_hold_no_more_than_they_may() {
     daemons.ctl().assert_clean();
 }
 
-/// Requests each block of a disk more often than any disk has places for reads, and never reads the replies.
+/// Requests each block of a disk more times than any disk has read slots, and never reads the replies.
 fn stall_readers(service: SocketAddr, disk: &Path) -> Connection {
     let identity = Identity::decode(&std::fs::read(disk.join("identity")).unwrap()).unwrap();
     let cluster_id = identity.cluster.0.to_vec().into();
@@ -251,7 +253,7 @@ fn a_block_service_with_stalled_readers_fits_into_a_small_cgroup() {
     service.stop();
 }
 
-/// The most memory a command had; it ends well.
+/// Runs a command, which must succeed, and returns its peak memory use.
 fn peak_of(arguments: &[&str], shuckle: &str) -> u64 {
     let mut command = program("eggsctl");
     let mut process = Process::spawn("eggsctl", command.env("EGGS_SHUCKLE", shuckle).args(arguments));

@@ -1,4 +1,4 @@
-//! Hosts whose links are the limit (ADR 0087).
+//! Tests of hosts whose network links are the bottleneck (ADR 0087).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ fn full_links_carry_each_byte_once_and_a_slow_host_is_left_out() {
             let fetched = (network.received(None) - before) as f64 / contents.len() as f64;
             assert!(fetched < 1.25, "{fetched} bytes for each");
 
-            // Its host stays reachable, and nothing ends the wait for it but a hedge.
+            // The hung block service's host stays reachable, so only a hedge can end the wait for it.
             let hung = host_of_block(&client, &hosts, client.stat("/file").await.unwrap().inode).await[0];
             let client = hosts.client().await;
             hosts.process(hung, "blockd").hold();
@@ -126,7 +126,7 @@ fn a_writer_of_one_small_file_after_the_other_leaves_a_slow_host() {
     });
 }
 
-/// Spans join their file during a pause, around one of zeros, and at its end.
+/// Writes a file whose spans are attached to it during a pause, around an all-zero span, and at the end.
 async fn write_many_spans(client: &Client, contents: &[u8]) {
     let contents = [&contents[..6 << 20], &vec![0; 1 << 20], &contents[..3_500_000]].concat();
     let mut writer = client.create("/short/file", &CreateOptions::default()).await.unwrap();
@@ -143,7 +143,7 @@ async fn read(client: &Client, path: &str) -> Vec<u8> {
     client.open(path).await.unwrap().read_all(u64::MAX).await.unwrap().to_vec()
 }
 
-/// For each block of a file's first span.
+/// Returns the host of each block in a file's first span.
 async fn host_of_block(client: &Client, hosts: &Hosts, file: InodeId) -> Vec<usize> {
     let disks = client.cluster_map().await.unwrap().block_services;
     let host = |block: &pb::Block| {

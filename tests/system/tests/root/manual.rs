@@ -1,4 +1,4 @@
-//! The examples of the manual that mount.
+//! Runs the manual's examples that need a mount.
 
 use eggs_tests::manual::Reader;
 

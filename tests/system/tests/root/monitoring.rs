@@ -9,7 +9,7 @@ use eggs_tests::{
     MountedDirectory, Process, TOO_LONG, Up, bytes, checkout, get, reserve_port, run, scratch, until,
 };
 
-/// The words of a file in `deploy` that are names of metrics.
+/// Returns the metric names that appear in a file in `deploy`.
 fn named_in(file: &str) -> BTreeSet<String> {
     let text = fs::read_to_string(checkout().join("deploy").join(file)).unwrap();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -34,7 +34,7 @@ fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
     let cache = Process::spawn("cache", &mut ctl.command(serve));
     cache.wait_for("its address", TOO_LONG, |line| line.starts_with("serving the cache").then_some(()));
 
-    // A metric appears with its first value.
+    // A metric is only exported once it has a value.
     let contents = bytes(1_000_000, 1);
     fs::write(folder.path().join("f"), &contents).unwrap();
     ctl.ok("put f /f");

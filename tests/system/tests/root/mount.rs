@@ -1,4 +1,4 @@
-//! Mounts: what programs see in them, what they may change, and how mounts begin and end.
+//! Tests of mounts: what programs see in them, what they may change, and how mounts start and stop.
 
 mod acls;
 mod cache;
@@ -51,7 +51,7 @@ use eggs_tests::{
 };
 use rustix::fs::{RenameFlags, XattrFlags, getxattr, removexattr, renameat_with, setxattr, statvfs};
 
-/// Longer than names and attributes are believed.
+/// A duration longer than a mount caches names and attributes.
 const BELIEVED: Duration = Duration::from_millis(1200);
 
 fn names(directory: &Path) -> Vec<String> {
@@ -61,7 +61,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// The whole cluster, mounted twice: as two hosts would have it.
+/// Mounts the whole cluster twice, as two hosts would.
 fn two_mounts(shuckle: SocketAddr, folder: &Path, options: &[&str]) -> [MountedDirectory; 2] {
     ["one", "other"].map(|name| MountedDirectory::start(shuckle, &folder.join(name), options))
 }
@@ -80,7 +80,7 @@ fn programs_read_what_was_put() {
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
     assert_same_tree(&tree.root, &mount.path().join("tree"));
 
-    // In parts, from behind, in order and across pieces.
+    // Read a large file in parts, backwards, sequentially, and across piece boundaries.
     let contents = bytes(9_000_000, 7);
     fs::write(folder.path().join("large"), &contents).unwrap();
     ctl.ok("put large /large");
@@ -96,7 +96,7 @@ fn programs_read_what_was_put() {
     assert!(whole == contents);
     drop(large);
 
-    // Programs of every day.
+    // Try some everyday programs.
     let copy = folder.path().join("copy");
     let from = mount.path().join("tree");
     let to = copy.as_os_str();
@@ -168,7 +168,7 @@ fn names_are_changed_here_and_elsewhere() {
         fs::remove_file(at(name)).unwrap();
     }
 
-    // Another host saves a file, and whoever has it open keeps what there was.
+    // When another host saves a file, programs that have it open keep the old version.
     let mut open = File::open(at("g")).unwrap();
     ctl.run_with(["put", "-", "/g"], b"three").ok();
     assert_eq!(fs::read(at("g")).unwrap(), b"three", "every open asks for the newest version");
@@ -176,7 +176,7 @@ fn names_are_changed_here_and_elsewhere() {
     open.read_to_string(&mut old).unwrap();
     assert_eq!(old, "one");
     drop(open);
-    // It keeps its number, once the shards of a new cluster remember which file it is.
+    // A saved file keeps its inode number, once the shards of a new cluster track file identities.
     until("a number that stays", TOO_LONG, || {
         ctl.run_with(["put", "-", "/h"], b"1").ok();
         std::thread::sleep(BELIEVED);
@@ -212,7 +212,7 @@ fn large_directories_are_listed_and_emptied() {
     assert_eq!(names(&mounted), names(&many));
     let listed = run(Command::new("ls").arg("-l").arg(&mounted), b"", TOO_LONG).ok().text();
     assert_eq!(listed.lines().count(), 5001);
-    // 5,000 commits, one after the other.
+    // This takes 5,000 sequential commits, so allow more time.
     run(Command::new("rm").arg("-r").arg(&mounted), b"", 5 * TOO_LONG).ok();
     assert!(up.ctl().names("/").is_empty());
     mount.stop();
@@ -240,7 +240,7 @@ fn the_past_and_the_dead_are_reached_by_name() {
     assert_eq!(names(&past), ["below", "f"]);
     assert_eq!(fs::remove_file(past.join("f")).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     assert!(!eggs.join("at/nonsense").exists() && eggs.join("at/now").exists());
-    // `rm -r` has removed a directory and what was in it; of `f` the version before is dead.
+    // `rm -r` has removed a directory and its contents. The previous version of `f` is also dead.
     let dead = eggs.join("dead/d");
     assert_eq!(names(&dead), ["below", "f"]);
     assert_eq!(fs::read(dead.join("below/gone")).unwrap(), b"gone");
@@ -255,7 +255,7 @@ fn the_past_and_the_dead_are_reached_by_name() {
     up.stop();
 }
 
-/// `eggsctl mount` in the background, unmounted whatever happens.
+/// An `eggsctl mount` that runs in the background and is always unmounted on drop.
 struct InBackground {
     ctl: Ctl,
     mountpoint: PathBuf,
@@ -263,7 +263,7 @@ struct InBackground {
 }
 
 impl InBackground {
-    /// To be mounted at `m` in a folder.
+    /// Prepares a mount at `m` in `folder`.
     fn new(ctl: &Ctl, folder: &Path) -> InBackground {
         let mountpoint = folder.canonicalize().unwrap().join("m");
         fs::create_dir(&mountpoint).unwrap();
@@ -277,7 +277,7 @@ impl InBackground {
         Watchdog::over(&self.mountpoint)
     }
 
-    /// The process that has the mount.
+    /// Returns the id of the process that serves the mount.
     fn process(&self) -> Option<i32> {
         let mounts = self.ctl.ok("mounts --json").json();
         let is_it =
@@ -305,14 +305,14 @@ fn a_mount_whose_process_is_killed_is_made_again() {
     let mount = InBackground::new(&ctl, folder.path());
     let mountpoint = mount.mountpoint.clone();
 
-    // Only an empty directory will do.
+    // The mountpoint must be an empty directory.
     let refused = |words: &str, reasons: &[&str]| {
         ctl.refused(&format!("mount --log {} {words}", mount.log), reasons);
     };
     refused("nowhere", &["nowhere", "no such file or directory"]);
     fs::write(mountpoint.join("hidden"), "").unwrap();
     refused("m", &["m: the directory is not empty"]);
-    // The log is below it, too.
+    // This directory also contains the log.
     refused(".", &[".: the directory is not empty"]);
     fs::remove_file(mountpoint.join("hidden")).unwrap();
     refused("m /nothing", &["/nothing", "no such file or directory"]);
@@ -331,7 +331,7 @@ fn a_mount_whose_process_is_killed_is_made_again() {
     assert_eq!(fs::read(mountpoint.join("f")).unwrap(), b"f");
     assert_eq!(fs::read(mountpoint.join("written")).unwrap(), b"w", "its close was answered");
 
-    // Who uses it is said.
+    // The error names the process that uses the mount.
     let open = File::open(mountpoint.join("f")).unwrap();
     ctl.refused("umount m", &["in use by", &std::process::id().to_string()]);
     drop(open);

@@ -46,7 +46,7 @@ fn the_mounts_of_all_hosts_are_listed() {
     assert_eq!((&ours["alive"], &ours["read_only"]), (&true.into(), &true.into()), "{ours}");
     assert_eq!(ours["process"], mount.process().id(), "{ours}");
 
-    // One of another host.
+    // Report a mount of another host.
     let other = MountReport {
         started_at: Time(1),
         host: "elsewhere".to_owned(),
@@ -65,11 +65,12 @@ fn the_mounts_of_all_hosts_are_listed() {
     assert!(ctl.ok("mounts").text().contains("elsewhere"));
     assert!(find(&ctl.ok("mounts --here --json").json(), "path", "/elsewhere").is_none());
 
-    // Who unmounts says so.
+    // Unmounting removes the mount from the registry.
     mount.stop();
     assert_eq!(heard(&place), None);
 
-    // Without a cluster, the mounts of this host are there, and a line that says why the others are not.
+    // When the cluster is down, the command still lists this host's mounts, and explains why the others are
+    // missing.
     let mount = MountedDirectory::start(address, &mountpoint, &["--read-only"]);
     up.stop();
     let left = ctl.run(["mounts", "--json"]).code(3);

@@ -1,7 +1,8 @@
-//! Three hosts with addresses of their own: killed, cut off, deaf and mute in turn, under a mixed load.
+//! Runs a mixed load on three hosts with separate addresses. In turn, each host is killed, cut off, made
+//! unable to receive (deaf) and made unable to send (mute).
 //!
-//! Needs root and network namespaces. `EGGS_TEST_SECONDS` says how long the
-//! faults go on at least. Every kind of fault comes once, even without it.
+//! Needs root and network namespaces. `EGGS_TEST_SECONDS` sets the minimum time for which faults are
+//! injected. Every kind of fault occurs at least once, even if it is unset.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,13 +11,15 @@ use eggs_tests::{Cut, Hosts, HostsConfig, Load, LoadOptions, Network, TOO_LONG, 
 
 const HOSTS: usize = 3;
 const CLIENTS: usize = 16;
-/// How long a fault lasts: elections take a fraction of it, impatient clients give up in it.
+/// Duration of a fault. Elections take a fraction of this time, and clients with short timeouts give up
+/// within it.
 const LASTS: Duration = Duration::from_millis(2500);
 const CALM: Duration = Duration::from_millis(700);
-/// Shards of each host that change leaders on purpose in one fault.
+/// Number of shards per host whose leadership is transferred in one fault.
 const TRANSFERS: usize = 20;
 
-/// Gaps that are aimed at, and those that are too long even on a machine that is busy with other tests.
+/// Limits on service interruptions for each kind of fault, in milliseconds: the goal, and a hard limit that
+/// must hold even on a machine that is busy with other tests.
 const GOALS: [(&str, u64, u64); 5] = [
     ("kill", 2000, 15_000),
     ("cut off", 2000, 15_000),
@@ -27,14 +30,14 @@ const GOALS: [(&str, u64, u64); 5] = [
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    /// kill -9 of all that runs on the host; it is started again.
+    /// Kills all processes of the host with `kill -9`, then restarts them.
     Kill(usize),
     Network(usize, Cut),
-    /// Leaders move as planned; which of them.
+    /// A planned leadership transfer. The value is the offset of the first shard to transfer.
     Transfer(usize),
 }
 
-/// What happens in one round, in this order.
+/// The faults of one round, in order.
 const ROUND: [Fault; 12] = [
     Fault::Kill(0),
     Fault::Transfer(0),
@@ -49,7 +52,7 @@ const ROUND: [Fault; 12] = [
     Fault::Network(1, Cut::Deaf),
     Fault::Network(2, Cut::Mute),
 ];
-/// After so many, every kind of fault was there, and every host was killed.
+/// Number of faults after which every kind has occurred and every host has been killed.
 const AT_LEAST: usize = 8;
 
 impl Fault {
@@ -136,13 +139,13 @@ fn run(hosts: &mut Hosts, network: &Network, load: &Load, fault: Fault) {
             load.phase("calm");
         }
     }
-    // Two hosts away at once would be too many.
+    // Wait for recovery, because the cluster cannot tolerate two offline hosts.
     hosts.wait_until_whole();
     load.phase("calm");
     std::thread::sleep(CALM);
 }
 
-/// It lasts for a while, and somebody gets answers in spite of it.
+/// Lets the fault last for `LASTS`, and checks that some clients get replies during it.
 fn goes_on(load: &Load, fault: Fault) {
     let begun = Instant::now();
     std::thread::sleep(LASTS / 2);
@@ -153,8 +156,8 @@ fn goes_on(load: &Load, fault: Fault) {
     std::thread::sleep(LASTS.saturating_sub(begun.elapsed()));
 }
 
-/// Leaders go round: each host gives some of the shards it leads to the next. No host ends up with more than
-/// its share, so nothing is moved back.
+/// Rotates leadership: each host transfers some of the shards that it leads to the next host. No host ends up
+/// with more than its share, so no shard is moved back.
 fn transfer(hosts: &Hosts, offset: usize) {
     hosts.on_client(|| {
         let ctl = hosts.ctl();
@@ -167,7 +170,7 @@ fn transfer(hosts: &Hosts, offset: usize) {
             let led = led.and_then(|leads| leads["shards"].as_str()).unwrap_or_default().split(',');
             let some: Vec<&str> =
                 led.filter(|text| text.parse::<u8>().is_ok()).skip(offset).take(TRANSFERS).collect();
-            // One that was away may lead nothing yet.
+            // A host that was offline may not lead any shard yet.
             if !some.is_empty() {
                 ctl.ok(&format!("shard transfer-leader --no-wait {} {to}", some.join(",")));
             }

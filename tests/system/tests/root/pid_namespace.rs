@@ -1,5 +1,5 @@
-//! Commands as the first process of a pid namespace, where the ids of their parent and their process group
-//! are 0.
+//! Tests that run commands as the first process of a PID namespace, where the parent ID and the process group
+//! ID are 0.
 
 use std::process::Command;
 

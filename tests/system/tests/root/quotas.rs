@@ -1,5 +1,5 @@
-//! Servers hold a quota against writers that do not know of each other, and take back nothing that a mount
-//! has confirmed.
+//! Tests that servers enforce a quota against independent writers, and never discard a change that a mount
+//! has acknowledged.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
@@ -18,10 +18,10 @@ use crate::hosts::dashboard::browser::Browser;
 const LIMIT: u64 = 4 << 20;
 const SIZE: usize = 60 << 10;
 
-/// Writes a file into `/limited`. The error is the text of the refusal.
+/// A function that writes a file into `/limited` through one interface. Its error is the rejection message.
 type Door<'a> = &'a (dyn Fn(&str) -> Result<(), String> + Sync);
 
-/// Returns how many files were written before the quota has refused one.
+/// Writes files until the quota rejects one, and returns how many were written.
 fn fill(door: Door<'_>, writer: usize) -> u64 {
     for count in 0..2 * LIMIT / SIZE as u64 {
         if let Err(refusal) = door(&format!("{writer}-{count}")) {
@@ -59,7 +59,7 @@ fn sixteen_writers_through_all_doors_meet_one_quota() {
     let mount = MountedDirectory::start_by(&ctl, &folder.path().join("m"), "/limited", &[]);
     let mounted = mount.path().to_owned();
     let browser = Browser::logged_in(&ctl, "--role writer");
-    // Their policies name no quota, so the library checks none.
+    // These handles use policies without a quota, so the library does not check the quota itself.
     let [unchecked, out] = ["/limited", "/out"].map(|path| {
         let inode = runtime.block_on(client.resolve(path)).unwrap();
         client.directory_with(inode, policy::defaults(), path).unwrap()
@@ -103,7 +103,7 @@ fn sixteen_writers_through_all_doors_meet_one_quota() {
         "{used} bytes after {written} files"
     );
 
-    // The coordinator hears of the cluster's first quota with its next map.
+    // The coordinator learns of the cluster's first quota only with its next map.
     ctl.run_with(["put", "-", "/out/tree/f"], &contents).ok();
     let refusal = until("a tree is refused", TOO_LONG, || {
         let moved = runtime.block_on(out.rename_to("tree", &unchecked, "tree", Replace::Refuse));

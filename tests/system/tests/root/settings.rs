@@ -1,5 +1,5 @@
-//! One life for what is set on a directory (SE-1, SE-2): every kind of setting meets everything that moves,
-//! replaces or removes directories, and a restore from a backup.
+//! Tests that all directory settings have the same lifecycle (SE-1, SE-2). Every kind of setting is combined
+//! with every operation that moves, replaces or removes directories, and with a restore from a backup.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -15,7 +15,7 @@ use eggs_tests::{
     until_level, write_private,
 };
 
-/// What happens to the directory `top/d`, which has the setting.
+/// An operation applied to the directory `top/d`, which has the setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     Move,
@@ -45,15 +45,15 @@ const CHANGES: [Change; 11] = [
     Change::DeleteThroughS3,
 ];
 
-/// A closed cluster, whose exports go through its own gateway into `/exports`.
+/// A closed cluster that exports through its own gateway into `/exports`.
 struct Cluster {
     up: Up,
     admin: Ctl,
     writer: Ctl,
-    /// Has only grants.
+    /// A user with no role, only grants.
     ann: Ctl,
     gateway: String,
-    /// Of the writer, as `ID:SECRET`.
+    /// The writer's access key, as `ID:SECRET`.
     key: String,
 }
 
@@ -62,7 +62,7 @@ fn add_key(admin: &Ctl, root: &str) -> String {
     format!("{}:{}", key["access_key_id"].as_str().unwrap(), key["secret_access_key"].as_str().unwrap())
 }
 
-/// The command may have remarks.
+/// Runs a command that must succeed, but may print notes on standard error.
 fn succeed(ctl: &Ctl, words: &str) {
     let _ = ctl.run(words.split(' ')).code(0);
 }
@@ -102,7 +102,7 @@ impl Cluster {
         Cluster { up, admin, writer, ann, gateway, key }
     }
 
-    /// Whether the gateway accepts a request without a body.
+    /// Returns whether the gateway accepts a request without a body.
     fn s3(&self, key: &str, method: &str, path: &str) -> bool {
         let words = format!(
             "--fail --silent --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 --user {key} --header x-amz-content-sha256:UNSIGNED-PAYLOAD \
@@ -112,7 +112,7 @@ impl Cluster {
         run(Command::new("curl").args(words.split(' ')), b"", TOO_LONG).code == Some(0)
     }
 
-    /// Whether a route of a share link is served.
+    /// Returns whether the route of a share link is served.
     fn is_shared(&self, route: &str) -> bool {
         let words = format!("--fail --silent --insecure --noproxy * https://{}{route}", self.up.address());
         run(Command::new("curl").args(words.split(' ')), b"", TOO_LONG).code == Some(0)
@@ -131,12 +131,12 @@ struct Cell<'a> {
     cluster: &'a Cluster,
     setting: Setting,
     name: String,
-    /// `top` is in it.
+    /// The directory that contains `top`.
     base: String,
     /// An access key, or the route of a share link.
     key: String,
     mount: Option<MountedDirectory>,
-    /// The last word of its policies.
+    /// The last word of the `policy set` command, which turns on object lock. May be empty.
     object_lock: &'static str,
 }
 
@@ -144,7 +144,7 @@ impl Cell<'_> {
     fn run(cluster: &Cluster, folder: &Path, setting: Setting, change: Change) {
         let name = format!("{setting:?}-{change:?}");
         let base = format!("/cells/{name}");
-        // The gateway removes the directories that it has made when they get empty.
+        // The gateway removes directories that it created once they are empty, so keep a file in this one.
         assert!(cluster.s3(&cluster.key, "PUT", &format!("{base}/other")));
         let before_creation = cluster.now();
         assert!(cluster.s3(&cluster.key, "PUT", &format!("{base}/top/d/sub/first")));
@@ -221,7 +221,7 @@ impl Cell<'_> {
         }
     }
 
-    /// Returns the path at which the setting should be afterwards.
+    /// Applies `change`, and returns the path at which the setting should be afterwards.
     fn change(&self, change: Change, before_creation: u64) -> String {
         let Cell { cluster, base, name, .. } = self;
         let Cluster { admin, writer, .. } = cluster;
@@ -354,7 +354,8 @@ impl Cell<'_> {
         }
     }
 
-    /// What limits writers stays. What opens a directory to others does not go to a new one of the same name.
+    /// Checks the setting after its directory was removed and created again. Settings that restrict writers
+    /// remain. Settings that give others access do not carry over to a new directory with the same name.
     fn assert_after_removal(&self, directory: &str) {
         let Cell { cluster, name, .. } = self;
         let Cluster { admin, ann, .. } = cluster;
@@ -389,7 +390,8 @@ impl Cell<'_> {
     }
 }
 
-/// Does in a mount what gives it a shared hold of its top, and an exclusive one of `sub`.
+/// Generates activity in a mount so that it gets a read delegation on its root and a write delegation on
+/// `sub`.
 fn take_holds(top: &Path) {
     for n in 0..100 {
         assert!(!top.join(format!("missing{n}")).exists());
@@ -403,8 +405,8 @@ fn take_holds(top: &Path) {
     }
 }
 
-/// A mount takes a file for open if the kernel needs more than two seconds to report its close. Only that
-/// refusal is tried again.
+/// Renames a directory, retrying while the mount still considers a closed file to be open. That happens if
+/// the kernel takes more than two seconds to report the close. No other error is retried.
 fn rename_after_close(from: &Path, to: &Path) {
     until("the close is reported", TOO_LONG, || {
         let began = Instant::now();
@@ -417,8 +419,8 @@ fn rename_after_close(from: &Path, to: &Path) {
     });
 }
 
-/// After `EXDEV`, mv(1) copies a tree and removes it. So a mount says that only of a tree without settings,
-/// and moves the others itself.
+/// Checks that moves in a mount keep all settings. After `EXDEV`, mv(1) copies a tree and removes it. A mount
+/// therefore returns that error only for trees without settings, and moves other trees itself.
 fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
     cluster.admin.ok("mkdir -p /plain/d /limited/d /keyed /area/keyed /blocked /area/full/d");
     succeed(&cluster.writer, "key put /keyed/k 17");
@@ -433,7 +435,7 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
         fs::remove_dir(mount.path().join("limited/d")).unwrap_err().kind(),
         ErrorKind::PermissionDenied
     );
-    // An open file stops the move, whichever mount writes it. The empty target stays.
+    // An open file blocks the move, whichever mount is writing it. The empty target stays.
     let other = MountedDirectory::start_by(&cluster.writer, &folder.join("other"), "/", &[]);
     for (writer, name) in [(&mount, "keyed/here"), (&other, "keyed/there")] {
         let mut log = fs::File::create_new(writer.path().join(name)).unwrap();
@@ -445,12 +447,12 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
         assert_eq!(cluster.admin.ok(&format!("cat /{name}")).text(), "12");
     }
     other.stop();
-    // The second one replaces an empty directory.
+    // The second move replaces an empty directory.
     for name in ["limited", "keyed"] {
         let from = mount.path().join(name);
         let to = mount.path().join("area").join(name);
         fs::write(from.join("before"), "1").unwrap();
-        // Neither a file that was just closed nor a reader stops it.
+        // Neither a file that was just closed nor an open reader blocks the move.
         let reader = fs::File::open(from.join("before")).unwrap();
         rename_after_close(&from, &to);
         drop(reader);
@@ -463,7 +465,8 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
     mount.stop();
 }
 
-/// This column needs the cluster to itself. A restored cluster refuses old mounts, so they have no cell.
+/// Checks that settings survive a restore. This column of the test matrix needs exclusive use of the cluster.
+/// Mounts are left out, because a restored cluster rejects old mounts.
 fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
     fn cell(cluster: &Cluster, setting: Setting, key: String) -> Cell<'_> {
         let name = format!("{setting:?}-Restore");
@@ -481,7 +484,7 @@ fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
     }
     cluster.up.lose_stores_and_restore();
     let cluster = Cluster::launch(folder, cluster.gateway, cluster.key);
-    // Exports wait for this.
+    // Exports resume only after a collection has run.
     cluster.admin.ok("gc run");
     for (setting, key) in keys {
         let cell = cell(&cluster, setting, key);

@@ -1,5 +1,5 @@
-//! `host init|join|replace` and `disk add|replace`, on machines that are namespaces with the programs and
-//! nothing else of EggsFS.
+//! Tests for `host init|join|replace` and `disk add|replace`. Each machine is a set of namespaces that has
+//! the EggsFS executables but no EggsFS state.
 
 mod home;
 mod manual;
@@ -9,8 +9,8 @@ use std::process::Command;
 use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, run, scratch, until};
 
 const DISKS: &str = "--disk /srv/0 /srv/1 /srv/2:FLASH";
-/// Runs in new namespaces. Its arguments: the machine's folder, the programs, the stand-in for systemctl, and
-/// the host name.
+/// Boot script that runs in new namespaces. Its arguments are the machine's folder, the directory of
+/// executables, the fake systemctl, and the host name.
 const BOOT: &str = r#"set -e
 mkdir -p "$0"/etc "$0"/work "$0"/lib "$0"/srv && chmod 755 "$0"/*
 mount -t overlay -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" etc /etc
@@ -18,13 +18,13 @@ mount --bind "$0/lib" /var/lib; mount --bind "$0/srv" /srv; mount --bind "$1" /m
 mount -t tmpfs run /run; mkdir -p /run/systemd/system /run/bin /run/home; install "$2" /run/bin/systemctl
 echo "hosts: files" > /etc/nsswitch.conf; hostname "$3"; ip link set lo up; echo up; exec sleep infinity"#;
 
-/// A switch, to which machines are connected.
+/// A virtual network switch that machines are connected to.
 struct Site {
     switch: Process,
     folder: tempfile::TempDir,
 }
 
-/// All its processes end with it.
+/// A simulated machine. Dropping it kills all its processes.
 struct Machine(Process);
 
 fn boot(name: &str, namespaces: &[&str], arguments: &[&str]) -> Process {
@@ -80,7 +80,7 @@ impl Machine {
         assert!(said.contains(why), "{said}");
     }
 
-    /// Founds a cluster, and returns the commands for the other hosts.
+    /// Creates a cluster, and returns the join commands for the other hosts.
     fn init(&self, options: &str) -> Vec<String> {
         let said = self.ok(&format!("eggsctl host init {options}"));
         said.lines()
@@ -132,7 +132,7 @@ fn three_hosts_and_a_replacement(options: &str) {
     third.refused(&joins[1].replace("join", "replace eggs2"), "is set up already");
     third.refused(&joins[1].replace("/srv/0", "/srv/9"), "is set up already");
 
-    // It has another address, and another host name.
+    // The replacement machine has a different address and host name.
     let new = site.machine("new", 4);
     let line = second.ok("eggsctl host invite");
     let replace = format!("eggsctl host replace eggs1 {} {options}", line.trim());
@@ -178,7 +178,7 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
     host.ok("eggsctl disk replace /srv/1");
     host.assert_whole(&sum, 6);
 
-    // A process that has ended has no program, even if it was not reaped.
+    // A process that has exited has no `exe` link, even before it is reaped.
     let running = || host.run("readlink /proc/[0-9]*/exe").text().matches("/eggs-").count();
     host.ok("systemctl stop eggsfs.target");
     assert_eq!(running(), 0);

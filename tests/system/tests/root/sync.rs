@@ -1,4 +1,4 @@
-//! Copies whose local end has mounts in it or above it.
+//! Tests for copies whose local side contains a mount or is inside one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,14 @@ fn sync(ctl: &Ctl, words: &str) -> Value {
     ctl.ok(&format!("sync --json {words}")).json()
 }
 
-/// Files copied, the same, with other attributes, removed.
+/// Returns the numbers of files that were copied, were unchanged, had their attributes changed, and were
+/// removed.
 fn counts(report: &Value) -> [u64; 4] {
     ["copied_files", "same_files", "changed_attributes", "removed"]
         .map(|field| report[field].as_u64().unwrap())
 }
 
-/// Mounted until it is dropped.
+/// Guard that unmounts a filesystem when dropped.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -44,7 +45,7 @@ impl Drop for Mount {
     }
 }
 
-/// Makes `/d/f`, `/d/sub/g` and the link `/link` to `/d`.
+/// Creates `/d/f`, `/d/sub/g` and the symlink `/link` to `/d`.
 fn fill(ctl: &Ctl) {
     ctl.ok("mkdir -p /d/sub");
     ctl.ok("ln -s /d /link");
@@ -61,7 +62,7 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
     let ctl = up.ctl().in_folder(folder.path());
     fill(&ctl);
     let whole = MountedDirectory::start(up.address(), &at("home/m"), &[]);
-    // The copy may name the cluster in another way than the mount.
+    // The copy may use a different address for the cluster than the mount does.
     let address = format!("localhost:{}", up.address().port());
     let bound = Mount::bind(&at("home/m/d/sub"), &at("volumes/a b"));
     std::os::unix::fs::symlink("home/m/d", at("way")).unwrap();
@@ -70,7 +71,7 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
 
     let before = ctl.ok("tree /").text();
     for (words, reasons) in [
-        // The local end is in the mount.
+        // The local path is inside the mount.
         ("sync home/m/d eggs:/d", INTO_ITSELF),
         ("sync home/m/d eggs:/d/sub/new/deep", INTO_ITSELF),
         ("sync --dry-run way eggs:/link/sub/", INTO_ITSELF),
@@ -81,7 +82,7 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
         ("sync --delete eggs:/d/sub way", REMOVES_SOURCE),
         ("put -r home/m/d /d/sub/", INTO_ITSELF),
         ("get -r /d home/m/d/sub/new", INTO_ITSELF),
-        // The mount is in the local end.
+        // The mount is inside the local path.
         ("sync home eggs:/backup", INTO_ITSELF),
         ("put -r home /backup", INTO_ITSELF),
         ("sync --delete eggs:/d home", REMOVES_SOURCE),
@@ -95,7 +96,7 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
         assert_eq!(ctl.ok("tree /").text(), before, "{words}");
     }
 
-    // These copies do not meet their other end.
+    // Source and destination do not overlap in these copies.
     for (words, files) in [
         ("home/m/d eggs:/beside", 2),
         ("eggs:/d home/m/beside-2", 2),
@@ -149,7 +150,7 @@ fn a_copy_stays_in_one_file_system() {
     assert_eq!(counts(&sync(&ctl, "-x link eggs:/d/disk")), [1, 0, 0, 0]);
     assert_eq!(counts(&sync(&ctl, "-x --delete tree eggs:/d")), [0, 2, 0, 0]);
 
-    // Nothing is written or removed in other file systems of the destination.
+    // The sync does not write or remove files in other filesystems below the destination.
     ctl.run_with(["put", "-", "/d/disk/f"], b"other").ok();
     ctl.ok("rm -r /d/deep");
     sync(&ctl, "-x --delete eggs:/d tree");
@@ -166,8 +167,8 @@ fn disks_without_owners_and_permissions_take_a_copy() {
     ctl.ok("mkdir /d");
     ctl.run_with(["put", "-", "/d/f"], b"contents").ok();
     ctl.ok("chmod 640 /d/f");
-    // The first one ignores owners and permissions, and the second one refuses them. That one stores no given
-    // times either.
+    // NTFS ignores owners and permissions, and FAT rejects them. FAT also does not store explicitly set
+    // times.
     let disks =
         [("ntfs", "mkntfs -FQq", "ntfs-3g", ""), ("fat", "mkfs.vfat", "fusefat -o rw+", "--checksum")];
     for (name, format, mount, compare) in disks {

@@ -1,4 +1,4 @@
-//! Users, their grants, and what a limited user is refused.
+//! Tests for users, their grants, and what a limited user is denied.
 
 use std::path::Path;
 
@@ -6,20 +6,21 @@ use eggs_client::{Client, Login};
 use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until, write_private};
 use serde_json::Value;
 
-/// `eggsctl` as a new user without a role.
+/// Returns an `eggsctl` runner that is logged in as a new user without a role.
 fn limited(ctl: &Ctl, folder: &Path, name: &str) -> Ctl {
     write_private(&folder.join(name), &ctl.add_user(name, "none"));
     ctl.with_login(folder.join(name))
 }
 
-/// Some fields of each row of a list, joined by blanks.
+/// Returns the given fields of each row of a JSON list, joined by spaces.
 fn rows(list: &Value, fields: &[&str]) -> Vec<String> {
     let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let row = |row: &Value| fields.iter().map(|field| word(&row[field])).collect::<Vec<_>>().join(" ");
     list.as_array().unwrap().iter().map(row).collect()
 }
 
-/// Another line may say that the cluster's secret would do.
+/// Asserts that `command` is denied for the reason `why`. The output may have an extra line that suggests
+/// using the cluster's secret.
 fn assert_denied(ctl: &Ctl, command: &str, why: &str) {
     let refused = ctl.run(command.split(' ')).code(1);
     assert!(refused.stderr.contains("permission denied") && refused.stderr.contains(why), "{refused:?}");
@@ -225,7 +226,8 @@ fn a_user_has_an_owner_own_keys_a_last_use_and_an_end() {
     assert!(user("expires_at").is_null() && user("uid").is_null());
     assert!(ctl.ok("events --audit").text().contains("ann, uid 7 and gid 8, expires "));
 
-    // A thief may have made her own keys.
+    // Renewing revokes the keys that the user created, because someone who stole her login may have created
+    // them.
     ann.ok("s3 key add --root /x --json");
     ctl.ok("s3 key add ann --json");
     ctl.ok("user renew ann");

@@ -1,5 +1,5 @@
-//! How the settings and directories that releases have stored behave today. The quick tests check that those
-//! clusters open whole.
+//! Tests for how settings and directories stored by earlier releases behave today. The quick tests check that
+//! those clusters open intact.
 
 mod since_0_3_0;
 mod since_0_5_0;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::up::together::{asked, shards};
 
-/// It had no effect in 0.1.0, so its owners have not seen what it would take.
+/// The policy had no effect in 0.1.0, so its owners have never seen what it would delete.
 #[test]
 fn a_stored_policy_collects_nothing_until_it_is_set_again() {
     let scratch = scratch();
@@ -27,7 +27,7 @@ fn a_stored_policy_collects_nothing_until_it_is_set_again() {
     up.stop();
 }
 
-/// Old directories stay where they are, and their shards make new ones in them alone.
+/// Old directories stay on their shards, and those shards create subdirectories without the coordinator.
 #[test]
 fn stored_directories_keep_new_ones_on_their_shards() {
     let scratch = scratch();

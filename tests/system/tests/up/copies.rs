@@ -1,4 +1,4 @@
-//! What people copy comes back as it was, and nothing else is harmed by it.
+//! Tests that copied data comes back unchanged, and that copying damages nothing else.
 
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
@@ -13,7 +13,7 @@ use eggs_tests::{Process, TOO_LONG, Up, bytes, program, run, runtime, scratch, u
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
 
-/// While they are being written, too, and when that is cut short.
+/// Private files stay private while they are being written, and when the copy is interrupted.
 #[test]
 fn private_files_are_nobody_elses_at_any_moment() {
     let folder = scratch();
@@ -34,7 +34,7 @@ fn private_files_are_nobody_elses_at_any_moment() {
         get.args(arguments).arg(source).arg(&back).env("EGGS_SHUCKLE", up.address().to_string());
         let mut get = Process::spawn("get", &mut get);
         let look = || {
-            // Some go while it looks.
+            // Some files disappear while `find` runs.
             let mut find = Command::new("find");
             let found = run(find.arg(&back).args(["-mindepth", "1", "-printf", "%m %s %P\n"]), b"", TOO_LONG);
             let found = found.text();
@@ -53,7 +53,7 @@ fn private_files_are_nobody_elses_at_any_moment() {
     up.stop();
 }
 
-/// Deeper than the kernel takes paths.
+/// The tree is deeper than the kernel's maximum path length allows.
 #[test]
 fn deep_trees_are_copied_in_within_and_out() {
     let folder = scratch();
@@ -78,7 +78,8 @@ fn deep_trees_are_copied_in_within_and_out() {
     up.stop();
 }
 
-/// Whoever has lost too many blocks is named, and waited for once.
+/// Each file that has lost too many blocks is reported, and the command waits for the missing disks only
+/// once.
 #[test]
 fn what_is_whole_comes_out_of_a_folder_with_lost_files() {
     const FILES: usize = 30;
@@ -97,7 +98,7 @@ fn what_is_whole_comes_out_of_a_folder_with_lost_files() {
         fs::create_dir(&disk).unwrap();
     }
     let up = Up::start(&data);
-    // If each lost file waited for its disks, this would not end in time.
+    // If each lost file waited for its disks, this command would time out.
     let get = up.ctl().in_folder(folder.path()).run(["get", "-r", "/d", "back"]).code(1);
     let whole = fs::read_dir(folder.path().join("back")).unwrap().count();
     let lost = get.stderr.lines().filter(|line| line.contains("/d/") && line.contains("blocks")).count();
@@ -114,7 +115,7 @@ fn what_is_named_and_is_no_file_is_written_to() {
     ctl.run_with(["put", "-", "/f"], &contents).ok();
     let at = |name: &str| folder.path().join(name);
 
-    // A link leads where it did.
+    // A symlink at the destination is followed and keeps its target.
     fs::write(at("real"), "old").unwrap();
     symlink("real", at("link")).unwrap();
     symlink("new", at("dangling")).unwrap();
@@ -136,13 +137,13 @@ fn what_is_named_and_is_no_file_is_written_to() {
     assert!(reading.join().unwrap() == contents);
     assert!(fs::metadata(at("pipe")).unwrap().file_type().is_fifo());
 
-    // With -r, a socket is copied as in a directory.
+    // The `-r` flag copies a socket as a special file, as it would inside a directory.
     mknodat(CWD, at("socket"), FileType::Socket, Mode::RUSR, 0).unwrap();
     ctl.ok("put -r socket /socket");
     ctl.ok("get -r /socket back");
     assert!(fs::symlink_metadata(at("back")).unwrap().file_type().is_socket());
     ctl.refused("put socket /s", &["socket: a socket has no contents"]);
-    // Pipes that are named are read, with -r too.
+    // Pipes given on the command line are read, even with `-r`.
     ctl.run_with(["put", "-r", "/dev/stdin", "/read"], b"read").ok();
     assert_eq!(ctl.ok("cat /read").stdout, b"read");
 
@@ -212,7 +213,7 @@ fn links_are_followed_where_they_are_elsewhere() {
     let mode = |path: &str| ctl.ok(&format!("stat --json {path}")).json()["mode"].clone();
     ctl.ok("chmod 640 /link");
     assert_eq!((mode("/file"), mode("/link")), ("0640".into(), "0777".into()));
-    // One that leads to nothing yet leads to the new file.
+    // Copying to a dangling symlink creates its target.
     ctl.ok("ln -s new /dangling");
     ctl.ok("cp /file /dangling");
     assert_eq!(ctl.ok("readlink /dangling").text(), "new\n");
@@ -231,7 +232,7 @@ fn links_are_followed_where_they_are_elsewhere() {
     for words in ["ls /led", "ls --at now /led"] {
         assert_eq!(ctl.ok(words).text(), "b\n", "{words}");
     }
-    // A tree does not leave its place by way of a link in it.
+    // A recursive copy does not escape its destination through a symlink there.
     ctl.ok("mkdir -p /tree/sub /target");
     ctl.ok("cp /file /tree/sub/file");
     ctl.ok("ln -s /a /target/sub");
@@ -240,7 +241,7 @@ fn links_are_followed_where_they_are_elsewhere() {
     up.stop();
 }
 
-/// As with cp(1).
+/// The behaviour matches cp(1).
 #[test]
 fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
     let folder = scratch();
@@ -278,7 +279,7 @@ fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
     };
 
     ctl.ok("cp -rp /d /copy");
-    // Also a directory that exists.
+    // Attributes are also copied to a directory that already exists.
     ctl.ok("cp -r --preserve --no-target-directory /d /there");
     for name in names {
         let original = told(&format!("/d{name}"));
@@ -291,7 +292,7 @@ fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
         ctl.ok(&format!("cp -rp {from} {to}"));
         assert_eq!(told(&to), told(&from), "{name}");
     }
-    // Otherwise it is a file of now.
+    // A copy without `-p` gets a new owner and the current time.
     ctl.ok("cp /d/below/file /new");
     let new = told("/new");
     let old = told("/d/below/file");
@@ -336,7 +337,7 @@ fn down_stops_the_cluster_that_was_named() {
             TOO_LONG,
         )
     };
-    // What runs in the usual place is not meant.
+    // The cluster in the default data directory must not be stopped.
     let home = folder.path().join("home");
     fs::create_dir(&home).unwrap();
     symlink(&other, home.join("eggsfs")).unwrap();

@@ -74,7 +74,8 @@ impl Scene {
     }
 }
 
-/// Compares a salvaged copy with its original, which has zeros in the `missing` ranges of the JSON report.
+/// Asserts that a salvaged copy equals its original, except for zeros in the `missing` ranges of the JSON
+/// report.
 fn assert_salvaged(copy: &Path, original: &[u8], missing: &Value) {
     let mut expected = original.to_vec();
     for range in missing.as_array().unwrap() {
@@ -165,7 +166,7 @@ fn sync_replaces_files_that_have_lost_data() {
     assert!(copied == 1 && said.contains("/d/unread: it has lost data"), "{copied}: {said}");
     scene.assert_reads("/d/unread", &unread);
 
-    // The second directory borrows the blocks of the first.
+    // The second directory shares the blocks of the first.
     scene.sync("eggs:/d eggs:/borrower");
     scene.flip("/d/known", 0, 1 << 20);
     drop(ctl.run(["cat", "/d/known"]).code(1));

@@ -1,4 +1,4 @@
-//! What was deleted comes back, and what is purged does not; whoever dies meanwhile.
+//! Tests that deleted files can be restored and purged ones cannot, even if an operation is interrupted.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ fn a_tree_comes_back_as_it_was() {
         put(&client, "/t/moved", 5000).await;
         put(&client, "/t/a/b/replaced", 10).await;
         put(&client, "/t/a/b/replaced", 20).await;
-        // Its inode is on the shard of /t.
+        // The inode of this file is on the shard of `/t`.
         client.rename("/t/moved", "/t/a/b/moved", Replace::Refuse).await.unwrap();
         client.rename("/t/a/small", "/t/a/b/c/small", Replace::Refuse).await.unwrap();
         let whole = client.now();
@@ -53,7 +53,7 @@ fn a_tree_comes_back_as_it_was() {
         for (path, size) in [("large", 300_000), ("moved", 5000), ("replaced", 20), ("c/small", 100)] {
             assert_eq!(read(&client, &format!("/t/a/b/{path}")).await, bytes(size, 7), "{path}");
         }
-        // The past is as it was, the time without it too.
+        // History is unchanged, including the period in which the tree was deleted.
         assert_eq!(names(&client, "/t", whole).await, ["a"]);
         assert_eq!(names(&client, "/t", gone).await, [""; 0]);
         assert!(client.resolve_at("/t/a/b/large", whole).await.is_ok());
@@ -61,15 +61,15 @@ fn a_tree_comes_back_as_it_was() {
         ctl.refused("undelete /t/a", &["undeleted since"]);
         ctl.assert_clean();
 
-        // To another place, out of a directory that is deleted itself.
+        // Undelete to a different path, from a directory that is itself deleted.
         ctl.ok("rm -r /t/a");
-        // Undeleted since, and deleted again.
+        // The file has been undeleted and deleted again since that instant.
         ctl.ok(&format!("undelete /t/a/b/large --at {} --to /t/x", whole.0));
         ctl.ok("undelete /t/a --to /t/again");
         assert_eq!(ctl.names("/t"), ["again", "x"]);
         assert_eq!(ctl.names("/t/again"), [""; 0]);
         assert_eq!(read(&client, "/t/x").await, bytes(300_000, 7));
-        // The rest of what was in it then; the name it had is of another directory now.
+        // Restore the rest of the old contents. Their old name is now taken by another entry.
         put(&client, "/t/again/b", 1).await;
         ctl.refused("undelete /t/again/b", &["/t/again/b", "exists"]);
         ctl.ok("undelete -r /t/again/b --to /t/b");
@@ -125,7 +125,7 @@ fn a_directory_becomes_again_what_it_was() {
     up.stop();
 }
 
-/// What each path in a directory leads to at an instant.
+/// Returns the inode of every path below a directory at an instant.
 async fn tree(client: &Client, path: &str, at: Time) -> BTreeMap<String, InodeId> {
     let mut found = BTreeMap::new();
     let mut waiting = vec![path.to_owned()];
@@ -189,7 +189,7 @@ fn a_tree_becomes_what_it_was_whatever_its_names_were_meanwhile() {
         ctl.ok("rm /trash/trashed");
         ctl.ok("rm -r /t");
 
-        // What lives elsewhere stays there, and is named.
+        // A file that was moved out of the tree stays there, and is reported.
         ctl.run(["undelete", "-r", "/t", "--at", &then.0.to_string()])
             .code(0)
             .says(&["/t/away", "moved to /away"]);
@@ -200,7 +200,7 @@ fn a_tree_becomes_what_it_was_whatever_its_names_were_meanwhile() {
         assert_eq!(read(&client, "/t/away").await, read(&client, "/away").await);
         assert!(tree(&client, "/t", Time::ZERO).await.keys().eq(expected.keys()));
 
-        // The tree itself may have had another name.
+        // The tree itself may have been renamed before it was deleted.
         ctl.ok("mv /t /u");
         ctl.ok("rm -r /u");
         ctl.ok("rm /away");
@@ -212,7 +212,7 @@ fn a_tree_becomes_what_it_was_whatever_its_names_were_meanwhile() {
     up.stop();
 }
 
-/// What has the name of one is another that is wanted, too.
+/// The name of one file to restore is taken by another file that must also be restored.
 #[test]
 fn what_is_replaced_comes_back_where_it_was() {
     let folder = scratch();
@@ -235,7 +235,7 @@ fn what_is_replaced_comes_back_where_it_was() {
     up.stop();
 }
 
-/// What was moved is copied back, whatever is in its place by now.
+/// Moved entries are copied back, and replace whatever is now at their old paths.
 #[test]
 fn copies_replace_what_has_their_place() {
     let folder = scratch();
@@ -287,7 +287,7 @@ fn what_was_deleted_right_before_a_removal_stays_deleted() {
             client.unlink(format!("/d/e/{n}")).await.unwrap();
         }
         let expected = tree(&client, "/d", Time::ZERO).await;
-        // One that was broken off, and is begun again.
+        // Simulate a removal that was interrupted and is then restarted.
         let found = client.resolve_at("/d", Time::ZERO).await.unwrap();
         client.begin_removal(&found).await.unwrap();
         client.unlink("/d/1").await.unwrap();
@@ -301,7 +301,8 @@ fn what_was_deleted_right_before_a_removal_stays_deleted() {
     up.stop();
 }
 
-/// Of three deaths of one name the first is refused: the others go, with what is in them.
+/// A name was deleted three times, and purging the first version is rejected. The other two are still purged,
+/// with their contents.
 #[test]
 fn a_refused_death_does_not_save_the_others() {
     let folder = scratch();
@@ -368,18 +369,19 @@ fn what_is_purged_is_gone_and_nothing_else() {
         assert_eq!((&report["files"], &report["directories"]), (&3.into(), &2.into()), "{report}");
         ctl.refused("undelete /p/a", &["nothing of that name"]);
         assert!(client.stat_inode(large).await.unwrap_err().is_not_found());
-        // The past of the directory is not whole any more, so it is not listed as if these names had never
-        // been.
+        // The directory's history is now incomplete. Listing it fails, instead of pretending that the purged
+        // names never existed.
         let listing = client.list("/p", ListOptions { at: old, ..ListOptions::default() }).await.unwrap();
         let refused = listing.all().await.unwrap_err().to_string();
         assert!(refused.contains("is not kept any more"), "{refused}");
         assert_eq!(names(&client, "/p/c", old).await, ["lives"]);
         assert_eq!(read(&client, "/p/c/lives").await.len(), 60);
         ctl.assert_clean();
-        // Before all time is not always.
+        // A time of zero means "before everything", not "no limit".
         assert_eq!(ctl.ok("purge /p --before @0 --yes --json").json()["names"], 0);
         ctl.refused("undelete /p/f --at @0", &["/p/f"]);
-        // Of a name that is there again it has to be said which is meant.
+        // If a deleted name exists again, the user must say whether to purge the name or the entries below
+        // it.
         for command in ["mkdir /p/n", "create-test-file /p/n/old", "rm -r /p/n", "mkdir /p/n"] {
             ctl.ok(command);
         }
@@ -394,7 +396,7 @@ fn what_is_purged_is_gone_and_nothing_else() {
         assert_eq!((&report["files"], &report["directories"]), (&1.into(), &0.into()), "{report}");
         ctl.ok("rmdir /p/n");
         ctl.ok("purge /p/n --yes");
-        // What is dead below a directory that lives, and the name the file was moved from.
+        // This purges the deleted entries below a live directory, and the old name of the moved file.
         let report = ctl.ok("purge /p --yes --json").json();
         assert_eq!((&report["files"], &report["names"]), (&1.into(), &1.into()), "{report}");
         assert_eq!(ctl.ok("ls --dead /p").text(), "");
@@ -406,7 +408,7 @@ fn what_is_purged_is_gone_and_nothing_else() {
     up.stop();
 }
 
-/// More directories than come back at the same time.
+/// The tree has more directories than are restored concurrently.
 #[test]
 fn a_wide_tree_comes_back_but_for_names_that_are_taken() {
     let folder = scratch();
@@ -445,7 +447,7 @@ fn a_wide_tree_comes_back_but_for_names_that_are_taken() {
     up.stop();
 }
 
-/// An undelete that is cut short leaves a directory that lives, and most of what was in it dead.
+/// An interrupted undelete leaves a live directory with most of its entries still deleted.
 #[test]
 fn an_undelete_that_was_cut_short_goes_on() {
     let folder = scratch();
@@ -458,7 +460,7 @@ fn an_undelete_that_was_cut_short_goes_on() {
     ctl.ok("rm /d/old");
     ctl.refused("undelete -r /d", &["nothing of that name", "--at TIME"]);
     ctl.ok("rm -r /d");
-    // As far as it came: some directories, and a file.
+    // Simulate the partial progress: some directories and one file.
     for name in ["/d", "/d/a", "/d/1"] {
         ctl.ok(&format!("undelete {name}"));
     }
@@ -467,7 +469,7 @@ fn an_undelete_that_was_cut_short_goes_on() {
     for name in ["/d/1", "/d/a/2", "/d/a/b/3", "/d/c/4"] {
         assert_eq!(ctl.ok(&format!("cat {name}")).stdout, name.as_bytes());
     }
-    // What is deleted and replaced later has nothing to do with it.
+    // Files that are deleted or replaced later are not affected by running the undelete again.
     ctl.ok("rm /d/1");
     ctl.run_with(["put", "-", "/d/c/4"], b"new").ok();
     ctl.ok("undelete -r /d --replace");

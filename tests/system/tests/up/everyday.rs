@@ -8,7 +8,7 @@ use eggs_tests::{Ctl, Process, TOO_LONG, Up, bytes, runtime, scratch, until, wri
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Adds a user, and returns its `eggsctl` and its login.
+/// Adds a user, and returns an `eggsctl` runner for that user and the user's login.
 fn user(up: &Up, folder: &Path, name: &str, role: &str) -> (Ctl, Login) {
     let line = up.ctl().add_user(name, role);
     let file = folder.join(name);
@@ -16,7 +16,7 @@ fn user(up: &Up, folder: &Path, name: &str, role: &str) -> (Ctl, Login) {
     (up.ctl().with_login(file), Login::parse(&line).expect("a login"))
 }
 
-/// A new cluster needs a moment to reach its level.
+/// Sets a user's role. Retries, because a new cluster needs a moment to reach its feature level.
 fn set_role(ctl: &Ctl, name: &str, role: &str) {
     until("the role is set", TOO_LONG, || {
         (ctl.run(["user", "role", name, role]).code == Some(0)).then_some(())
@@ -38,7 +38,7 @@ fn a_running_program_gets_a_new_role_with_the_same_login() {
     let reader = runtime.block_on(program.open("/f")).unwrap();
 
     set_role(&ctl, "ann", "reader");
-    // The disks refuse the old pass, and this read asks no shard.
+    // The disks reject the old pass, and this read does not contact a shard.
     assert_eq!(runtime.block_on(reader.read_all(1 << 20)).unwrap(), contents);
     assert_eq!(write().unwrap_err().refusal(), Some(Refusal::PermissionDenied));
     assert_eq!(ann.ok("whoami --json").json()["role"], "reader");
@@ -50,7 +50,7 @@ fn a_running_program_gets_a_new_role_with_the_same_login() {
     ctl.ok("user role ann admin");
     write().unwrap();
     assert_eq!(runtime.block_on(program.users()).unwrap().len(), 1);
-    // A file that was begun under one role is finished under the next.
+    // A file that was started under one role can be finished under the next.
     let mut writer = runtime.block_on(program.make("/g").writer()).unwrap();
     runtime.block_on(writer.write(&contents)).unwrap();
     ctl.ok("user role ann writer");

@@ -1,4 +1,5 @@
-//! Names are exchanged, and paths of directories made, while others look: nobody ever sees a third state.
+//! Tests that exchanging names and creating paths of directories are atomic: concurrent readers never see an
+//! intermediate state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,9 +9,10 @@ use eggs_proto::limits::MKDIR_NAMES_MAX;
 use eggs_proto::{InodeId, Time};
 use eggs_tests::{Up, get, runtime, scratch};
 
-/// Of each pair of names.
+/// Number of exchanges per pair of names.
 const EXCHANGES: usize = 150;
-/// Exchanged with each other: files, directories, a file with a directory, within a directory.
+/// The pairs to exchange: two files, two directories, a file and a directory, and two names in the same
+/// directory.
 const PAIRS: [(&str, &str); 4] = [
     ("/left/file", "/right/file"),
     ("/left/dir", "/right/dir"),
@@ -28,8 +30,8 @@ async fn listed(client: &Client, directory: &str, at: Time) -> Vec<(String, Inod
     entries.iter().map(|entry| (format!("{directory}/{}", entry.name_lossy()), entry.target)).collect()
 }
 
-/// At an instant both names are there and lead to the two inodes, the one to the one and the other to the
-/// other; and a listing says what a look at the name says.
+/// Asserts that, at instant `at`, both names of each pair exist and point to the pair's two inodes in either
+/// order, and that listings agree with lookups.
 async fn assert_both(client: &Client, inodes: &[(InodeId, InodeId)], at: Time) {
     let mut listing = listed(client, "/left", at).await;
     listing.extend(listed(client, "/right", at).await);
@@ -98,13 +100,13 @@ fn no_name_is_ever_missing_or_has_the_others_target_too() {
         done.store(true, Ordering::Relaxed);
         look.await.unwrap();
         assert!(looks.load(Ordering::Relaxed) > 5, "hardly ever looked");
-        // And long after: every instant in between.
+        // Check again afterwards, at instants spread over the whole run.
         let ended = client.now();
         for part in 0..100 {
             let at = Time(began.0 + (ended.0 - began.0) / 100 * part);
             assert_both(&client, &inodes, at).await;
         }
-        // Directories know where they are.
+        // Each directory records its correct parent.
         for path in ["/left/dir", "/right/dir"] {
             let (parent, found) = path.rsplit_once('/').unwrap();
             let owner = client.resolve(parent).await.unwrap();
@@ -130,7 +132,7 @@ fn what_cannot_be_exchanged_stays_as_it_is() {
         assert_eq!(refusal(client.exchange("/f", "/a/none").await), Some(Refusal::NotFound));
         assert_eq!(refusal(client.exchange("/none", "/f").await), Some(Refusal::NotFound));
         assert_eq!(refusal(client.exchange("/f", "/").await), Some(Refusal::IsRoot));
-        // What is the same name stays as it is, too.
+        // Exchanging a name with itself also changes nothing.
         let before = client.resolve("/f").await.unwrap();
         client.exchange("/f", "/f").await.unwrap();
         assert_eq!(client.resolve("/f").await.unwrap(), before);
@@ -145,7 +147,7 @@ fn what_cannot_be_exchanged_stays_as_it_is() {
     up.stop();
 }
 
-/// The coordinator counts what it is asked for.
+/// Returns the number of mkdir requests that the coordinator has received.
 fn mkdir_requests(up: &Up) -> u64 {
     let text = get(up.address(), "/metrics").body;
     let mkdir = |line: &&str| !line.starts_with('#') && line.contains("crossdir") && line.contains("mkdir");
@@ -159,7 +161,7 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
     const PATHS: usize = 40;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    // Until the coordinator has heard where shards are it is asked again and again.
+    // Warm up, because requests are retried until the coordinator has learned where the shards are.
     up.ctl().ok("mkdir /before");
     let before = mkdir_requests(&up);
     up.ctl().ok("mkdir -p -m 0700 /one/request/for/all");
@@ -171,7 +173,7 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
         for (path, mode) in [("/one", 0o755), ("/one/request/for", 0o755), ("/one/request/for/all", 0o700)] {
             assert_eq!(client.stat(path).await.unwrap().mode, mode, "{path}");
         }
-        // Several want the same path at the same time, and others parts of it.
+        // Several tasks concurrently create the same path, and others create parts of it.
         for n in 0..PATHS {
             let ends = ["", "/a", "/a/b", "/a/b/c", "/a/b", "/a/x/y", "/a/b/c"];
             let paths: Vec<String> = ends.iter().map(|end| format!("/p{n}{end}")).collect();
@@ -179,7 +181,7 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
             let looks = {
                 let client = client.clone();
                 tokio::spawn(async move {
-                    // Once there is an instant with the path there is none without it.
+                    // Once the path has been seen, it must never be missing again.
                     let mut seen = false;
                     for _ in 0..20 {
                         let there = client.stat(&whole).await.is_ok();
@@ -198,7 +200,7 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
             }
             looks.await.unwrap();
         }
-        // Nothing of it was there a moment before, all of it at the moment after.
+        // The whole path appears at a single instant.
         let tried = client.now();
         let path = "/q/1/2/3/4/5/6/7/8";
         client.mkdir_all(path).await.unwrap();
@@ -206,14 +208,14 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
         assert!(made > tried);
         assert!(client.resolve_at("/q", Time(made.0 - 1)).await.unwrap_err().is_not_found());
         client.resolve_at(path, made).await.unwrap();
-        // Through a link, but not a link that leads nowhere.
+        // Symlinks are followed, but a dangling symlink is an error.
         client.symlink("/link", "/q/1", &CreateOptions::default()).await.unwrap();
         client.mkdir_all("/link/x/y").await.unwrap();
         client.resolve("/q/1/x/y").await.unwrap();
         client.symlink("/nowhere", "/q/none/more", &CreateOptions::default()).await.unwrap();
         assert!(client.mkdir_all("/nowhere/x").await.unwrap_err().is_not_found());
         assert!(client.stat("/q/none").await.unwrap_err().is_not_found());
-        // Many at once, but not any number.
+        // The number of directories that one request can create is limited.
         let deep = |names: usize| "/d".repeat(names);
         client.mkdir_all(deep(MKDIR_NAMES_MAX)).await.unwrap();
         let error = client.mkdir_all(format!("/e{}", deep(MKDIR_NAMES_MAX))).await.unwrap_err();
@@ -225,7 +227,8 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
     up.stop();
 }
 
-/// As by paths, but nothing is walked to again: the directories may have moved meanwhile.
+/// Moves through directory handles work like moves by path, but do not resolve the paths again. The
+/// directories may have moved in the meantime.
 #[test]
 fn what_is_held_is_moved_wherever_it_is() {
     let folder = scratch();
@@ -243,7 +246,7 @@ fn what_is_held_is_moved_wherever_it_is() {
         assert_eq!(read("/two/there").await, "text");
         let error = one.rename_to("file", &two, "there", Replace::Refuse).await.unwrap_err();
         assert_eq!(error.refusal(), Some(Refusal::NotFound), "{error}");
-        // Within one directory, and back over something.
+        // Rename within one directory, then move back over an existing file.
         one.put_bytes("file", "other".into(), &CreateOptions::default()).await.unwrap();
         two.rename_to("there", &two, "here", Replace::Refuse).await.unwrap();
         let error = two.rename_to("here", &one, "file", Replace::Refuse).await.unwrap_err();
@@ -252,8 +255,8 @@ fn what_is_held_is_moved_wherever_it_is() {
         assert!(two.rename_to("here", &one, "file", Replace::File).await.unwrap().is_some());
         assert_eq!(read("/two/moved/file").await, "text");
 
-        // What a caller knows of the old name may be out of date. One shard has both directories, or the
-        // coordinator moves the file.
+        // The inode that the caller expects at the old name may be outdated. Test this both when one shard
+        // has both directories and when the coordinator moves the file.
         client.mkdir("/one", None).await.unwrap();
         client.mkdir("/one/inner", None).await.unwrap();
         let one = client.directory("/one").await.unwrap();

@@ -1,4 +1,5 @@
-//! The policy `expire`: what it deletes, what it spares, and from when it counts.
+//! Tests for the `expire` policy: which files it deletes, which it keeps, and when a file's age starts
+//! counting.
 
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until, until_level};
 
 const AGE: Duration = Duration::from_secs(2);
-/// Enough for the janitor to list only some names of the directory.
+/// Number of files that is large enough for the janitor to list only part of the directory.
 const MANY: usize = 2100;
-/// Each is in a place where nothing may expire.
+/// Files in places where nothing may expire.
 const SPARED: [&str; 6] = [
     "/t/kept/f",
     "/t/.eggs-moving-1-1/f",
@@ -71,7 +72,7 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
         until(gone, TOO_LONG, || (!exists(gone)).then_some(()));
     }
 
-    // Old files that get a path in the tree have the whole time.
+    // Old files that enter the tree get the full expiry period.
     let came_at = client.now();
     for command in ["undelete /t/f", "undelete /t/many/7", "mv /enters /t/entered"] {
         assert!(
@@ -91,7 +92,7 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
     drop(in_use);
     until("the closed file expires", TOO_LONG, || (!exists("/t/used")).then_some(()));
 
-    // A tree that loses its own policy gets that of the tree above.
+    // A tree whose own policy is unset inherits the policy of its parent.
     ctl.ok("policy unset /t/kept expire --now");
     until_has(&ctl, "/t/kept", &[]);
     ctl.assert_clean();

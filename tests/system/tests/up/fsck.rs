@@ -1,5 +1,5 @@
-//! fsck of a cluster in use: it finds each kind of damage and says what it is, and finds none where there is
-//! none.
+//! Tests for fsck on a live cluster. It must find and describe each kind of damage, and report no false
+//! positives.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_tests::{Up, Vandal, runtime, scratch};
 
-/// Invariant, place and message of each finding.
+/// Returns the invariant, place and message of each finding.
 fn findings(up: &Up) -> Vec<(String, String, String)> {
     let report = up.ctl().run(["fsck", "--json"]).json();
     let findings = report["findings"].as_array().unwrap().iter();
@@ -74,7 +74,7 @@ fn each_kind_of_damage_is_found_and_named() {
         };
         vandal.step(e.shard(), Op::LockDirectory(lock)).await;
 
-        // /g goes into /g/h, where no coordinator would let it go.
+        // Move `/g` into `/g/h`, which a coordinator would never allow.
         let (g, h) = (id("/g").await, id("/g/h").await);
         let transaction = unknown + 5;
         let name = bytes::Bytes::from("g");
@@ -129,7 +129,8 @@ fn each_kind_of_damage_is_found_and_named() {
     up.stop();
 }
 
-/// Directories below a lost one name owners up to the root, but no names lead there from it.
+/// Directories below a lost directory have a chain of owners up to the root, but no path from the root leads
+/// to them.
 #[test]
 fn what_is_below_a_lost_directory_is_not_reached() {
     let folder = scratch();
@@ -158,7 +159,7 @@ fn what_is_below_a_lost_directory_is_not_reached() {
     up.stop();
 }
 
-/// Directories are made, moved, exchanged and removed all the while.
+/// Directories are created, moved, exchanged and removed while fsck runs.
 #[test]
 fn a_busy_cluster_is_clean() {
     let folder = scratch();
@@ -206,8 +207,8 @@ fn a_busy_cluster_is_clean() {
     up.stop();
 }
 
-/// Whoever looks at one of two directories and then at its parent mostly finds them of different instants: at
-/// some looks every time, of so many.
+/// When fsck reads an exchanged directory and then its parent, it usually sees them at different instants.
+/// With this many pairs, some directories hit that case on every attempt.
 #[test]
 fn directories_that_are_exchanged_all_the_time_are_no_orphans() {
     const PAIRS: usize = 24;

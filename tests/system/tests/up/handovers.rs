@@ -1,7 +1,7 @@
-//! The janitor hands settings over for users: also for one that was killed, and never beyond the user's
-//! rights (SE-1, SE-2).
+//! Tests that the janitor hands settings over on behalf of users, even if the user's command was killed, and
+//! never exceeds the user's rights (SE-1, SE-2).
 //!
-//! The table of all settings is in `tests/system`.
+//! The test matrix of all settings is in `tests/system`.
 
 use std::path::Path;
 use std::task::Poll;
@@ -25,7 +25,7 @@ async fn with_secret(up: &Up) -> Client {
     Client::connect(Options { secret: Some(secret), ..Options::new(up.address().to_string()) }).await.unwrap()
 }
 
-/// The test stands in for a janitor that ends after each of its steps.
+/// The test simulates a janitor that dies after each of its steps.
 #[test]
 fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
     let folder = scratch();
@@ -67,7 +67,7 @@ fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
     }
     writer.refused("publish /next2 /site2", &["the janitor has not finished"]);
 
-    // This one is interrupted twice, and then refused because its target has moved.
+    // This handover is interrupted twice, and then rejected because its target has moved.
     for command in [
         "mkdir -p /live/d /staged/d",
         "quota set /live/d --files 9",
@@ -143,7 +143,8 @@ fn a_rollback_brings_settings_back_or_names_them() {
     let runtime = runtime();
     let client = runtime.block_on(up.client());
     runtime.block_on(until_level(&client, LEVEL_NEEDS));
-    // The changes, the options of the rollback, and why the quota of `T/a` does not come back.
+    // Each case has the changes, the options of the rollback, and the reason why the quota of `T/a` is not
+    // restored.
     let cases = [
         ("mv T/a T/b", "--delete", None),
         ("mv T/a T/kept/b; mv T/kept T/c", "--delete", None),
@@ -213,19 +214,19 @@ fn a_handover_gives_its_user_no_more_rights() {
     }
     ctl.refused("publish /walts /home", &["so has the new directory"]);
     ann.refused("publish /home/next /q/site", &[DENIED, "no such grant"]);
-    // Only the exchange finds this one too large, so all that was copied is taken back.
+    // Only the exchange step detects that this tree is too large, so all copied settings are rolled back.
     writer.refused("publish /wide /q/site", &["disk quota exceeded"]);
     ann.refused("ls /wide", &[DENIED]);
     ctl.refused("key get /wide/k", &["no such key"]);
     writer.ok("rm -r /wide");
 
-    // The history of the new tree lasts as long as it would have in `/`.
+    // The history of the new tree is kept as long as it would have been in `/`.
     writer.ok("publish /empty /short");
     let retention = runtime.block_on(client.stat("/short")).unwrap().policies.unwrap().retention.unwrap();
     let in_four_weeks = client.now().saturating_add(Duration::from_secs(28 * 24 * 3600));
     assert!(retention.before.iter().any(|former| former.until > in_four_weeks.0), "{retention:?}");
 
-    // A watch follows the keys, and sees none of them removed.
+    // A watch follows the keys to the new tree, and sees no removal.
     let mut watch = runtime.block_on(client.directory("/q/site")).unwrap().watch_keys();
     runtime.block_on(watch.changes()).unwrap();
     writer.ok("publish /next /q/site");
@@ -235,8 +236,8 @@ fn a_handover_gives_its_user_no_more_rights() {
     up.stop();
 }
 
-/// Runs `work` until it has waited `times` times, which is about once for each request, and drops it as a
-/// kill would. Returns whether it has ended.
+/// Runs `work` until it has yielded `times` times, about once per request, and then drops it to simulate a
+/// kill. Returns whether it completed.
 async fn stopped_after(mut times: usize, work: impl Future) -> bool {
     let mut work = Box::pin(work);
     std::future::poll_fn(|context| match work.as_mut().poll(context) {
@@ -249,7 +250,7 @@ async fn stopped_after(mut times: usize, work: impl Future) -> bool {
     .await
 }
 
-/// The steps of the janitor, for a tree without grants.
+/// Runs the janitor's handover steps for a tree without grants.
 async fn as_janitor(client: &Client, request: eggs_proto::pb::Handover) {
     let mut handover = Handover::plan(client, request).await.unwrap();
     handover.report_running().await.unwrap();
@@ -316,7 +317,7 @@ fn settings_hold_wherever_a_handover_is_stopped() {
     }
 }
 
-/// The kinds of settings on the directory `d` of a site, and its retention.
+/// Returns the kinds of settings on the directory `d` of a site, and its retention.
 async fn settings(client: &Client, site: &str) -> String {
     let found = client.stat(format!("{site}/d")).await.unwrap();
     let own = found.policies.and_then(|own| own.retention).unwrap_or_default();

@@ -1,7 +1,8 @@
-//! Every operation of a client succeeds in a directory that another client holds (HO-6).
+//! Tests that every client operation succeeds in a directory for which another client has a write delegation
+//! (HO-6).
 //!
-//! The rows are the operations of shards and of the coordinator. The caller has looked everything up before
-//! the hold begins, so the operation itself meets it.
+//! There is one test case for each operation of the shards and of the coordinator. The caller does all its
+//! lookups before the delegation is granted, so the operation itself is what conflicts with it.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ macro_rules! reads {
         { $($read:ident $name:literal $present:ident $reader:ident $module:ident::$function:ident $arguments:tt;)* }
         { $($other:ident $other_name:literal $other_present:ident $asker:ident;)* }
     ) => {
-        /// Each with the role that may ask for it.
+        /// All read operations, each with the role that may request it.
         const READS: &[(&str, &str)] =
             &[$((stringify!($read), stringify!($reader)),)* $((stringify!($other), stringify!($asker)),)*];
     };
@@ -37,7 +38,7 @@ macro_rules! writes {
     };
 }
 
-/// Compiles only if it is given all operations of the coordinator.
+/// Lists the coordinator's operations. Fails to compile if any is missing.
 macro_rules! transactions {
     ($($name:ident)*) => {
         const TRANSACTIONS: &[&str] = &[$(concat!("across ", stringify!($name))),*];
@@ -51,19 +52,20 @@ eggs_proto::shard_requests!(reads);
 eggs_proto::shard_writes!(writes);
 transactions!(Mkdir MkdirPath Rmdir Move Exchange UndeleteInode PurgeInode ListTransactions ResolveMove ReadLog);
 
-/// Operations that read no present name of a directory and change none, or that only a holder sends.
+/// Operations that neither read nor change a directory's current names, or that only the holder of a
+/// delegation sends.
 const MEET_NO_HOLD: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces ListLoans GetLoanStates \
     AwaitChange TestLock GetPlaces GetTotals ListChildren ListUntold Status \
     ExtendEden CertifyEarly ReplaceBlocks AbandonEden ExpireEden MarkLink Lend ReturnLoans TrustLoans \
     TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove \
     ReadLog AwaitRecall TakeReaderLease EndReaderLease";
 
-/// These rows must succeed, too, but need not recall the hold.
+/// Operations that must also succeed, but do not have to recall the delegation.
 const NEED_NO_RECALL: [&str; 6] = ["Stat", "ListKeys", "PutKey", "RemoveKey", "Purge", "across PurgeInode"];
-/// How long a client believes what it has learned about the placing of new directories.
+/// How long a client caches what it has learned about the placement of new directories.
 const PLACING_FRESH: Duration = Duration::from_secs(10);
 
-/// Changes a directory until a change is queued, which shows that the client holds it.
+/// Changes a directory until a change is queued, which shows that the client has a write delegation for it.
 pub(crate) async fn hold(holder: &Client, directory: &Directory) {
     let began = Instant::now();
     for n in 0.. {
@@ -76,12 +78,12 @@ pub(crate) async fn hold(holder: &Client, directory: &Directory) {
     }
 }
 
-/// The directory of one row, and what is in it.
+/// The directory of one test case, and its contents.
 struct Scene {
     path: String,
     held: Directory,
     sub: Directory,
-    /// On another shard.
+    /// A directory on a different shard.
     far: Directory,
     file: InodeId,
     dead: Death,
@@ -123,7 +125,7 @@ async fn scene(client: &Client, name: &str) -> Result<Scene> {
     Ok(Scene { path, held, sub, far, file, dead, dead_directory, lock })
 }
 
-/// A writer whose file has begun, so that only its link is left.
+/// Returns a writer that has already started its file, so that only the link step remains.
 async fn begun(client: &Client, path: &str) -> Result<FileWriter> {
     let inline = pb::SpanRule { max_size: 4096, data: 0, parity: 0 };
     let rules = vec![inline, pb::SpanRule { max_size: 8192, data: 1, parity: 1 }];
@@ -134,8 +136,8 @@ async fn begun(client: &Client, path: &str) -> Result<FileWriter> {
     Ok(writer)
 }
 
-/// Makes `client` ask the coordinator for the next directory in this one. A directory that spreads is never
-/// held, so `other` unmarks it.
+/// Makes `client` ask the coordinator for the next subdirectory of `directory`. A directory that spreads its
+/// subdirectories is never delegated, so `other` then removes the mark.
 async fn believe_it_spreads(client: &Client, other: &Client, directory: &Directory) -> Result<()> {
     let mark = AttributeChanges { set_xattrs: vec![(SPREAD.into(), "1".into())], ..Default::default() };
     client.set_attributes_inode(directory.inode(), mark).await?;
@@ -144,7 +146,7 @@ async fn believe_it_spreads(client: &Client, other: &Client, directory: &Directo
     other.set_attributes_inode(directory.inode(), unmark).await
 }
 
-/// Returns whether the operation has a row.
+/// Runs the test case for `operation`. Returns whether there is such a case.
 async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Result<bool> {
     let Scene { path, held, sub, far, file, dead, dead_directory, lock } = scene(client, operation).await?;
     let writer = if operation == "LinkEden" { Some(begun(client, &path).await?) } else { None };
@@ -162,7 +164,7 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "Walk" => _ = client.stat(format!("{path}/sub/g")).await?,
         "List" => _ = held.list(ListOptions::default()).all().await?,
         "ListKeys" => _ = held.keys().await?,
-        // Several operations in one request, of which only the last is refused.
+        // One request with several operations, of which only the last is rejected.
         "Write" => held.remove_below("sub", &sub, vec!["g".into()]).await.1?,
         "StartEden" => _ = held.make("new").file(bytes(9000, 1)).await?,
         "LinkEden" => _ = writer.unwrap().finish().await?,
@@ -201,8 +203,8 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
             held.make("new").directory().await?;
             assert!(asked(up) > transactions || began.elapsed() > PLACING_FRESH, "the shard has made it");
         }
-        // The library first looks for the missing names, so that walk meets the hold, and the coordinator is
-        // not asked.
+        // The library first looks up the missing names. That walk conflicts with the delegation, and the
+        // coordinator is not contacted.
         "across MkdirPath" => _ = client.mkdir_all(format!("{path}/new/below")).await?,
         "across Rmdir" => _ = held.rmdir("foreign").await?,
         "across Move" => _ = far.rename_to("g", &held, "new", Replace::Refuse).await?,
@@ -220,7 +222,7 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
     Ok(true)
 }
 
-/// Changes the directory often enough to ask for its hold.
+/// Changes the directory from a second client, often enough for that client to request a write delegation.
 async fn second_holder(up: &Up, path: &str) -> Result<()> {
     let second = up.client().await;
     second.hold_directories("second", Durable::AtSync);

@@ -1,4 +1,4 @@
-//! What everyday programs cost in a tree that a holder has made, in requests.
+//! Tests for how many requests common programs need in a tree that was created under a write delegation.
 
 use eggs_client::{AttributeChanges, Client, Directory, Durable, ListOptions, Replace};
 use eggs_tests::{Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
@@ -13,7 +13,7 @@ fn chmod(mode: u32) -> AttributeChanges {
     AttributeChanges { mode: Some(mode), ..Default::default() }
 }
 
-/// Runs a test with a holder, its directory `/d`, and another client.
+/// Runs a test with a client that has a write delegation, the delegated directory `/d`, and a second client.
 fn with_holder(test: impl AsyncFnOnce(&Client, &Directory, &Client)) {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -45,7 +45,7 @@ fn what_rsync_does_needs_no_read_and_a_chmod_by_inode_recalls_the_hold() {
             top.rename_to(".draft", top, &name, Replace::File).await.unwrap();
         }
         assert_eq!(reads(holder), before);
-        // The attributes of the files from before the hold are not known.
+        // The client does not know the attributes of files that were created before the delegation.
         let options = ListOptions { attributes: true, ..Default::default() };
         let listed = top.list(options).all().await.unwrap();
         assert_eq!(listed.iter().filter(|entry| entry.name.starts_with(b"file")).count(), 20);
@@ -70,7 +70,7 @@ fn a_purge_leaves_a_small_file_that_was_just_opened_from_memory() {
         holder.hold_directories("holder", Durable::AtSync);
         let top = holder.make("/d").directory().await.unwrap();
         hold(&holder, &top).await;
-        // A holder keeps the contents of its last files.
+        // A client with a delegation caches the contents of its most recent files.
         for n in 0..100 {
             top.make(n.to_string()).file("text").await.unwrap();
         }
@@ -98,7 +98,7 @@ fn a_queued_link_becomes_a_move_only_if_the_old_name_goes_at_once() {
             assert_eq!((found.inode, found.links()), (file, 1));
             moves += usize::from(found.anchor().is_none());
         }
-        // A busy machine may send a link before its unlink comes.
+        // On a busy machine, a link may be sent before its unlink is queued.
         assert!(moves >= 10, "{moves} moves");
 
         let file = top.make("one").file("linked").await.unwrap().inode;

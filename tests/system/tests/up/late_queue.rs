@@ -1,7 +1,9 @@
-//! Each kind of queued change meets a newer one of another client after its lease. It undoes nothing (HO-8).
-//! If it fails, nothing after it is applied, and all contents can be undeleted (HO-7).
+//! Tests each kind of queued change that is sent after its lease has expired and conflicts with a newer
+//! change from another client. The queued change never undoes the newer one (HO-8). If it fails, no later
+//! change is applied, and all contents can be undeleted (HO-7).
 //!
-//! The holder has a runtime without threads, so it stands still while the other client works.
+//! The holder of the delegation uses a runtime without worker threads, so it is stalled while the other
+//! client works.
 
 use std::thread;
 
@@ -26,11 +28,11 @@ enum Change {
     Touch,
     Acl,
     Link,
-    /// The two become a rename.
+    /// A link followed by an unlink, which are merged into a rename.
     LinkAndUnlink,
     /// The other client removes the directory of a new file.
     CreateInRemoved,
-    /// Changes with conditions, none of which the other client breaks.
+    /// Conditional changes whose conditions the other client does not violate.
     Undisturbed,
 }
 
@@ -46,12 +48,12 @@ fn acl(value: &'static str) -> AttributeChanges {
     AttributeChanges { set_xattrs: vec![(DEFAULT.into(), value.into())], ..Default::default() }
 }
 
-/// They need blocks.
+/// Returns file contents that are large enough to need blocks.
 fn contents() -> Vec<u8> {
     bytes(9000, 1)
 }
 
-/// As a mount does.
+/// Writes a file the way a mount does.
 async fn write(directory: &Directory, name: &str) -> Result<InodeId> {
     let options = CreateOptions { replace: Replace::File, ..Default::default() };
     let mut writer = directory.create(name, &options).await?;
@@ -59,7 +61,8 @@ async fn write(directory: &Directory, name: &str) -> Result<InodeId> {
     Ok(writer.publish_as(Replace::File, InodeId::NULL).await?.inode)
 }
 
-/// Queues the change, and then what `gzip` does. Returns whether all of that is still queued.
+/// Queues the change, followed by the operations that `gzip` would do. Returns whether all of them are still
+/// queued.
 async fn queue(change: Change, holder: &Client, path: &str) -> Result<bool> {
     holder.hold_directories("holder", Durable::AtSync);
     let top = holder.make(path).directory().await?;
@@ -133,7 +136,7 @@ async fn buried(client: &Client, failure: &LateFailure) -> Result<Vec<u8>> {
 fn check(change: Change, up: &Up, running: &Runtime, other: &Client) {
     let stat = |path: &str| running.block_on(other.stat(path)).ok().map(|it| (it.inode, it.mode, it.mtime));
     let stopping = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    // A busy machine may send the queue before the holder stands still.
+    // On a busy machine, the queue may be sent before the holder is stalled.
     let late = (0..10).find_map(|round| {
         let top = format!("/{change:?}{round}");
         let holder = stopping.block_on(up.client());

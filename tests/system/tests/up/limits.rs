@@ -1,4 +1,4 @@
-//! The limit on history, the findings about quotas and parity, and what the audit log has of admins.
+//! Tests for the history limit, the findings about quotas and parity, and the audit log entries for admins.
 
 use std::path::Path;
 
@@ -46,7 +46,7 @@ fn the_oldest_history_that_no_snapshot_keeps_goes_first() {
 
     ctl.refused("quota set /q --history 3500", &["permanently removes", "--yes"]);
     ctl.ok("quota set /q --history 3500 --yes");
-    // Programs that know only bytes and files leave the other limits alone.
+    // Programs that know only the byte and file limits leave the other limits unchanged.
     runtime().block_on(async {
         let client = up.client().await;
         client.set_quota(client.resolve("/q").await.unwrap(), Quota::default()).await.unwrap();
@@ -85,7 +85,7 @@ fn full_quotas_and_directories_without_parity_are_named() {
     let gauge = || metric(up.address(), "eggs_shuckle_quotas_nearly_full", "");
     until("the metric has it", TOO_LONG, || (gauge() > 0.0).then_some(()));
 
-    // A directory remembers only some former policies, but can always be told to keep everything.
+    // A directory remembers a limited number of former policies, but can always be set to keep everything.
     let expire = |age: &str| ctl.run(["policy", "set", "/lab/b", &format!("expire={age}")]);
     for days in 1..=eggs_proto::limits::FORMER_KEPT_MAX {
         let _ = expire(&format!("{days}d")).code(0);

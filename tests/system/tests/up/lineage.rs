@@ -1,13 +1,13 @@
-//! What the library knows about the directories above one, wherever that is now.
+//! Tests for how the library finds the ancestors of a directory, wherever the directory is now.
 
 use eggs_client::internal::Internal;
 use eggs_client::{Client, InodeId, Login};
 use eggs_tests::{Up, runtime, scratch};
 
-/// More levels than a path can name.
+/// A depth that exceeds the maximum path length.
 const DEPTH: usize = 2100;
 
-/// The path of a directory, and whether it is within `top`.
+/// Returns the path of a directory, and whether it is within `top`.
 async fn answers(client: &Client, directory: InodeId, top: InodeId) -> (Option<String>, Option<bool>) {
     let path = Internal(client).path_of(directory).await.unwrap();
     let lineage = Internal(client).lineage(directory, InodeId::ROOT).await.unwrap();

@@ -1,5 +1,5 @@
-//! Hard links without a mount: `ln`, copies that keep them, their past, and what is left when they are
-//! purged. Directories at the top are on different shards.
+//! Tests for hard links without a mount: `ln`, copies that preserve links, their history, and what remains
+//! after a purge. Top-level directories are on different shards.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -29,7 +29,7 @@ fn links(ctl: &Ctl, path: &str) -> u64 {
     ctl.ok(&format!("stat --json {path}")).json()["links"].as_u64().unwrap_or(1)
 }
 
-/// Writes the file through all its names, as a mount does.
+/// Writes new contents that are visible through all names of the file, as a mount does.
 pub(super) fn save(up: &Up, path: &str, contents: &[u8]) {
     runtime().block_on(async {
         let client = up.client().await;
@@ -107,7 +107,7 @@ fn old_versions_of_a_living_file_are_purged() {
     }
     assert!(!is_kept(second));
 
-    // A read of the past holds its version.
+    // A historical read keeps its version alive.
     assert_eq!(ctl.ok(&format!("cat /one/a --at {}", now(&up))).text(), "new");
     ctl.ok("rm /one/a");
     ctl.ok("purge / --yes");
@@ -136,7 +136,8 @@ fn policies_and_snapshots_of_any_name_keep_old_versions() {
     until("the first name is collected", TOO_LONG, || {
         ctl.ok("ls --dead /one").stdout.is_empty().then_some(())
     });
-    // By now the collector has also been to the anchor, whose versions died before this name.
+    // Wait for another round, so that the collector has also visited the anchor, whose versions were deleted
+    // before this name.
     put(&ctl, "/one/later", b"");
     ctl.ok("rm /one/later");
     until("a later round has ended", TOO_LONG, || ctl.ok("ls --dead /one").stdout.is_empty().then_some(()));
@@ -191,7 +192,7 @@ fn copies_keep_hard_links() {
     ctl.ok("get -r /one/tree back");
     assert_eq!(counts(&back), [2, 2, 2]);
 
-    // A new name that comes first, one that comes last, and new contents.
+    // Add one name that sorts first and one that sorts last, and change the contents of a file.
     fs::hard_link(tree.join("large"), tree.join("a")).unwrap();
     fs::hard_link(tree.join("symbolic"), tree.join("below/z")).unwrap();
     fs::write(tree.join("small"), "written").unwrap();
@@ -202,7 +203,7 @@ fn copies_keep_hard_links() {
     assert_eq!(counts(&back), [2, 3, 3]);
     assert_same_tree(&tree, &back);
 
-    // A name becomes a file of its own, which differs only in its mode. Then it is linked again.
+    // One name becomes a separate file that differs only in its mode. Then it is linked again.
     run(
         Command::new("sh").args(["-ec", "rm a; cp -p large a; chmod 400 a"]).current_dir(&tree),
         b"",
@@ -220,8 +221,8 @@ fn copies_keep_hard_links() {
         assert_eq!(ctl.ok("stat --json /other/taken").json()["links"], 3);
     }
 
-    // Without the policy they are copied, and counted once, although a directory in the way takes a second
-    // pass.
+    // When sharing is off, linked files are copied separately. Each is counted once, even though a
+    // conflicting directory forces a second pass.
     ctl.ok("mkdir -p /plain/small");
     ctl.ok("policy set /plain share=off");
     ctl.run(["sync", "--delete", "tree", "eggs:/plain"]).code(0).says(&["not kept", "hard links of 8 files"]);

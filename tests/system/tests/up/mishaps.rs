@@ -1,4 +1,4 @@
-//! Copies of a cluster, rehearsed restores, and backups that are damaged or behind (BK-8, BK-9).
+//! Tests for copies of a cluster, trial restores, and backups that are damaged or outdated (BK-8, BK-9).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -105,7 +105,7 @@ fn backup_now_replaces_damaged_backups() {
     }
 }
 
-/// The restore gets only a disk that has dropped out early.
+/// The restore is given only a disk that stopped receiving backups early.
 #[test]
 fn newer_backups_and_their_blocks_stay_until_the_review() {
     let folder = scratch();
@@ -140,7 +140,7 @@ fn newer_backups_and_their_blocks_stay_until_the_review() {
     assert!(!newer.is_empty() && newer.iter().all(|manifest| manifest.exists()));
     assert_eq!(blocks(&ctl), 2 * of_one_file);
     until("the blocks of /new are erased", TOO_LONG, || {
-        // Each disk has its own cut, and a later one is a new doubt.
+        // Each disk's backup has its own cut, and each later cut that is found must be discarded separately.
         drop(ctl.run(["gc", "run", "--discard-newer"]).code(0));
         (blocks(&ctl) == of_one_file).then_some(())
     });
@@ -163,7 +163,7 @@ fn the_blocks_of_the_other_line_are_erased() {
     fill(&up.ctl(), 10);
     up.ctl().back_up();
     up.stop();
-    // With the later clock, `up` starts as separate hosts do.
+    // Keep the newer clock file, so that `up` starts the way separate hosts would.
     shell(&data, "cp shard/clock ../image; rm -r shard; mv ../image shard");
     let up = Up::start(&data);
     let ctl = up.ctl();

@@ -1,6 +1,5 @@
-//! A cluster that starts after a month without power (ADR 0085). A preloaded library gives its process
-//! another date, and another reply to the question whether the kernel's clock is synchronized. The machine's
-//! own clock is not touched.
+//! Tests a cluster that starts after a month without power (ADR 0085). A preloaded library fakes the date and
+//! the kernel's clock synchronization status for the process. The machine's own clock is not changed.
 
 use std::fs;
 use std::path::Path;

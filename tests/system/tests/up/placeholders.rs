@@ -1,4 +1,5 @@
-//! Placeholders: empty files that hold a name for their writer, and that the past never has (SH-23).
+//! Tests for placeholders: empty files that reserve a name for their writer and never appear in history
+//! (SH-23).
 
 use eggs_client::{Client, CreateOptions, Directory, ListOptions, Replace};
 use eggs_proto::{InodeId, Time};
@@ -34,7 +35,7 @@ async fn dead(directory: &Directory) -> Vec<InodeId> {
     listed(directory, ListOptions { dead: true, ..ListOptions::default() }).await
 }
 
-/// As a mount does.
+/// Writes a new file the way a mount does, starting with a placeholder.
 async fn write_new(directory: &Directory, name: &str, contents: &[u8]) -> InodeId {
     let placeholder = directory.put_placeholder(name, &exclusive()).await.unwrap();
     let mut writer = directory.create(name, &CreateOptions::default()).await.unwrap();

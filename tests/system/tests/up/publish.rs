@@ -1,12 +1,12 @@
-//! A finished tree takes the place of another at one instant, and nothing that was staged is lost when the
-//! command is repeated.
+//! Tests that `publish` atomically replaces a tree with a finished one, and that repeating the command loses
+//! nothing that was staged.
 
 use eggs_client::{AttributeChanges, Client, ListOptions, PublishError, Replace};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, Time};
 use eggs_tests::{Ctl, Up, runtime, scratch, until_level, write_private};
 
-/// A tree with one file that says which it is.
+/// Creates a tree with one file that contains `which`, to identify the tree.
 fn tree(ctl: &Ctl, path: &str, which: &str) {
     ctl.ok(&format!("mkdir -p {path}/below"));
     ctl.run_with(["put", "-", &format!("{path}/below/f")], which.as_bytes()).ok();
@@ -16,7 +16,8 @@ fn assert_is(ctl: &Ctl, path: &str, which: &str) {
     assert_eq!(ctl.ok(&format!("cat {path}/below/f")).text(), which);
 }
 
-/// Begins as the command does; the new tree and the old one.
+/// Performs the first step of `publish`, which notes the old tree on the new one. Returns the inodes of the
+/// new and the old tree.
 async fn note(client: &Client, staging: &str) -> (InodeId, InodeId) {
     let new = client.resolve(staging).await.unwrap();
     let old = client.resolve("/site").await.unwrap();
@@ -26,7 +27,7 @@ async fn note(client: &Client, staging: &str) -> (InodeId, InodeId) {
     (new, old)
 }
 
-/// What a command does that is killed right after the exchange.
+/// Simulates a `publish` that is killed right after the exchange.
 async fn exchange(client: &Client, staging: &str) {
     let both = note(client, staging).await;
     client.exchange_expected(staging, "/site", both).await.unwrap();
@@ -37,22 +38,22 @@ fn the_new_tree_takes_the_place_of_the_old_one() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
-    // Without an old one it is a move.
+    // If there is no old tree, publishing is a move.
     tree(&ctl, "/next", "one");
     ctl.ok("publish /next /site");
     assert_is(&ctl, "/site", "one");
-    // Beside it, in another directory, and with the longest name.
+    // Stage the tree next to the destination, in another directory, and under the longest possible name.
     let longest = format!("/{}", "n".repeat(255));
     for (staging, which) in [("/next", "two"), ("/work/next", "three"), (longest.as_str(), "four")] {
         tree(&ctl, staging, which);
         ctl.ok(&format!("publish {staging} /site"));
         assert_is(&ctl, "/site", which);
         ctl.refused(&format!("ls {staging}"), &[staging, "no such file"]);
-        // Nothing was staged since: that is not success, whatever was published before.
+        // Publishing again without a newly staged tree is an error, regardless of earlier publishes.
         ctl.refused(&format!("publish {staging} /site"), &[staging, "no such file", "/site has been there"]);
         assert_is(&ctl, "/site", which);
     }
-    // The old ones can be had back.
+    // The old trees can be undeleted.
     ctl.ok("undelete -r /next.replaced-by-publish --to /old");
     assert_is(&ctl, "/old", "one");
 
@@ -62,7 +63,7 @@ fn the_new_tree_takes_the_place_of_the_old_one() {
     ctl.run_with(["put", "-", "/other"], b"old").ok();
     ctl.ok("publish /file /other");
     assert_eq!(ctl.ok("cat /other").text(), "new");
-    // A whole tree does not go for one file.
+    // A single file must not replace a whole tree.
     ctl.refused("publish /other/x /site", &["/other/x: not a directory"]);
     ctl.refused("publish /site /other/x", &["/other/x: not a directory"]);
     ctl.refused("publish /other /site", &["/site", "only a directory", "moves /other into it"]);
@@ -72,7 +73,7 @@ fn the_new_tree_takes_the_place_of_the_old_one() {
     up.stop();
 }
 
-/// The old release dies beside the staging path, but it is the history of the destination.
+/// The old tree is deleted next to the staging path, but it belongs to the history of the destination.
 #[test]
 fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
     let folder = scratch();
@@ -103,7 +104,8 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
 
         let ran = user.run(["purge", "--yes", &format!("{top}/stage")]).code(0);
         ran.says(&["purge the path that ends with .replaced-by-publish"]);
-        // Each has its last name, and the staging name that leads back from there.
+        // Two names are kept for each replaced entry: its last name, and the staging name that leads back
+        // from there.
         assert_eq!(spared("/stage")["old_name"], 4);
         user.refused(&format!("purge --yes {top}/stage/next"), &["the retention of its former place"]);
         for path in ["site/below/f", "file"] {
@@ -117,7 +119,7 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
         user.refused(&format!("cat --at {before} {top}/prod/file"), &[]);
     }
 
-    // The removal of the old tree has only begun.
+    // Here the removal of the old tree has only just started.
     tree(&ctl, "/site", "old");
     tree(&ctl, "/work/next", "new");
     let before = runtime().block_on(async {
@@ -131,7 +133,7 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
     let purged = ctl.run(["purge", "--yes", "--json", "/work"]).code(0);
     assert_eq!(purged.json()["spared"]["old_name"], 2);
     assert_eq!(ctl.ok(&format!("cat --at {before} /site/below/f")).text(), "old");
-    // A grant that is made afterwards does not give away the history of another directory.
+    // A grant that is added later does not allow purging the history of another directory.
     ctl.ok("rm -r /work/next.replaced-by-publish");
     ctl.ok("grant ann /work admin");
     ctl.with_login(&login)
@@ -141,8 +143,8 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
     up.stop();
 }
 
-/// A command that was killed right after the exchange has left the old tree where the next one is staged.
-/// Nothing tells one from the other, so neither is published or removed.
+/// A command that is killed right after the exchange leaves the old tree at the staging path. The old tree
+/// cannot be distinguished from newly staged files, so neither is published or removed.
 #[test]
 fn what_was_exchanged_is_neither_exchanged_back_nor_removed() {
     let folder = scratch();
@@ -166,7 +168,7 @@ fn what_was_exchanged_is_neither_exchanged_back_nor_removed() {
         assert_is(&ctl, "/site", "newest");
         ctl.ok("rm -r /site");
     }
-    // A note alone says nothing: the exchange did not come to pass.
+    // A note alone has no effect, because the exchange never happened.
     tree(&ctl, "/next", "new");
     tree(&ctl, "/site", "old");
     runtime().block_on(async { note(&up.client().await, "/next").await });
@@ -175,7 +177,8 @@ fn what_was_exchanged_is_neither_exchanged_back_nor_removed() {
     up.stop();
 }
 
-/// A command that was killed while it removed the old tree has left the rest of it under a name that says so.
+/// A command that is killed while removing the old tree leaves the remainder under a name that marks it as
+/// replaced.
 #[test]
 fn what_is_left_of_an_old_tree_is_not_taken_for_a_new_one() {
     let folder = scratch();
@@ -227,7 +230,7 @@ fn policies_stay_with_their_paths() {
     assert_eq!(paths, ["/site/gone", "/site/own"]);
     assert!(ran.stderr.contains("/site/gone: the policy stripe is dropped"), "{}", ran.stderr);
 
-    // A writer publishes all the same, and what only an admin can set stays, too.
+    // A writer can still publish, and policies that only an admin can set are preserved too.
     let login = folder.path().join("login");
     write_private(&login, &ctl.add_user("walt", "writer"));
     ctl.ok("mkdir -p /next/own");
@@ -270,7 +273,7 @@ fn an_old_tree_that_is_rescued_in_the_pause_stays() {
                 published = &mut publish => panic!("there was no pause: {published:?}"),
                 () = async { while !client.is_being_removed(old).await.unwrap() {} } => {}
             }
-            // The call stands still meanwhile, so its pause is long enough.
+            // The publish future is not polled here, so the rename always lands within its pause.
             client.rename("/next.replaced-by-publish", "/rescued", Replace::Refuse).await.unwrap();
             publish.await.unwrap()
         };

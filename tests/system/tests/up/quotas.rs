@@ -1,4 +1,5 @@
-//! Quotas refuse what grows beyond them, through every command that adds to a directory, and nothing else.
+//! Tests that every command that adds to a directory is rejected if it would exceed a quota, and that nothing
+//! else is rejected.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +12,8 @@ use tokio::task::JoinSet;
 
 const OVER: &str = "disk quota exceeded";
 
-/// A cluster with the local files `10k`, `60k` and `3m`, and a directory `/q` with these limits.
+/// Starts a cluster with a directory `/q` that has the given limits, and creates the local files `10k`, `60k`
+/// and `3m`.
 fn limited(folder: &Path, limits: &str) -> (Up, Ctl) {
     let up = Up::start(&folder.join("data"));
     runtime().block_on(async { until_upgraded(&up.client().await).await });
@@ -24,7 +26,7 @@ fn limited(folder: &Path, limits: &str) -> (Up, Ctl) {
     (up, ctl)
 }
 
-/// Bytes and files.
+/// Returns the used bytes and files.
 fn used(ctl: &Ctl, path: &str) -> (u64, u64) {
     let quota = ctl.ok(&format!("quota get --json {path}")).json();
     (quota["used_bytes"].as_u64().unwrap(), quota["used_files"].as_u64().unwrap())
@@ -40,7 +42,7 @@ fn quotas_are_set_shown_and_removed() {
     ctl.ok("put 10k /q/a/b/f");
     ctl.ok("quota set /q --files 7");
     ctl.ok("quota set /q/a/b --files 1");
-    // Policies leave quotas alone, and copies have none.
+    // Policy changes do not affect quotas, and copies do not inherit them.
     ctl.ok("policy set /q keep=3d stripe=64K");
     ctl.ok("policy unset /q all");
     ctl.ok("cp -rp /q /out/copy");
@@ -96,7 +98,7 @@ fn bytes_are_refused_however_they_come() {
     ctl.run_with(["put", "-", "/q/g"], &bytes(50 << 10, 2)).refused(&[OVER]);
     assert_eq!(used(&ctl, "/q"), (60 << 10, 2));
 
-    // Far over the quota, all works that does not grow.
+    // Even far over the quota, all operations that do not increase usage succeed.
     ctl.ok("quota set /q --bytes 1K --files 1");
     ctl.ok("put 60k /q/f");
     ctl.ok("mv /out/f /q/f");
@@ -140,7 +142,7 @@ fn publish_keeps_the_quota_of_the_destination() {
     let quota = json!({"path": "/q", "used_bytes": 10240, "limit_bytes": 51200, "used_files": 1, "limit_files": null});
     assert_eq!(ctl.ok("quota ls --json").json(), json!([quota]));
 
-    // A writer can neither set a quota nor publish it away.
+    // A writer can neither change a quota nor remove it by publishing.
     let login = folder.path().join("login");
     write_private(&login, &ctl.add_user("walt", "writer"));
     let writer = ctl.with_login(&login);
@@ -176,7 +178,7 @@ fn a_client_notices_at_once_that_there_is_room_again() {
         put(&path).unwrap();
     }
 
-    // An endless file ends soon.
+    // A writer that never stops is rejected soon.
     ctl.ok("policy set /q span=1M:mirror3");
     let directory = runtime.block_on(client.resolve("/q")).unwrap();
     runtime.block_on(client.set_quota(directory, Quota { bytes: Some(4 << 20), files: None })).unwrap();
@@ -228,7 +230,7 @@ fn a_directory_without_a_quota_needs_no_registry() {
     let mut daemons = eggs_tests::Daemons::start(folder.path());
     let runtime = eggs_tests::runtime();
     let client = runtime.block_on(daemons.client());
-    // Each of them begins a new shard, which has not asked about it yet.
+    // Each directory is placed on a new shard, which has not yet asked the registry about it.
     let names = (0..8).map(|number| format!("/free{number}")).collect::<Vec<_>>();
     daemons.ctl().ok(&format!("mkdir /limited {}", names.join(" ")));
     daemons.ctl().ok("quota set /limited --bytes 1M");

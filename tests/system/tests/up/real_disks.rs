@@ -1,4 +1,4 @@
-//! `up --disk`, and `up` where the metadata is lost.
+//! Tests for `up --disk`, and for `up` after the metadata is lost.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,13 @@ fn flags(disks: &[PathBuf]) -> Vec<&str> {
     disks.iter().flat_map(|disk| ["--disk", text(disk)]).collect()
 }
 
-/// `up`, until it refuses or has left the terminal.
+/// Runs `up` in `folder` until it fails or detaches.
 fn up_in(folder: &Path, data: &Path, options: &[&str]) -> Outcome {
     run(Up::command(data, options).current_dir(folder), b"", TOO_LONG)
 }
 
-/// Refused in one line, and nothing below `folder` has changed but the process ids in lock files.
+/// Asserts that `up` fails with a one-line error, and that nothing below `folder` changes except the process
+/// IDs in lock files.
 fn refused(folder: &Path, data: &Path, options: &[&str], words: &[&str]) {
     let files =
         || listing(folder).into_iter().filter(|(path, _)| !path.ends_with(b"LOCK")).collect::<Vec<_>>();
@@ -94,7 +95,7 @@ fn named_disks_are_remembered_followed_and_replaced() {
     up.stop();
 }
 
-/// Stops what `--detach` has left, also when a test fails.
+/// Guard that stops a cluster started with `--detach`, even if the test fails.
 struct Detached<'a>(&'a Path);
 
 impl Drop for Detached<'_> {
@@ -118,7 +119,7 @@ fn a_file_names_the_disks_of_three_hosts_in_the_background() {
         let disk = disks.as_array().unwrap().iter().find(|disk| disk["path"] == text(&path));
         assert_eq!(disk.unwrap()["failure_domain"], host, "{disks}");
     }
-    // The disks say where the data directory is.
+    // `down` finds the data directory through the disks.
     run(program("eggsctl").args(["down", "--shuckle", address]), b"", TOO_LONG).ok();
 }
 
@@ -149,7 +150,7 @@ fn without_metadata_up_prints_the_command_that_restores_it() {
     refused(&root, &data, &[], &["`eggsctl restore` again"]);
     fs::remove_dir(data.join("restoring")).unwrap();
 
-    // This one says nothing that the stores do not.
+    // The top-level `FORMAT` file can be lost, because the stores have the same information.
     fs::remove_file(data.join("FORMAT")).unwrap();
     let up = Up::start(&data);
     assert_eq!(up.ctl().names("/"), ["f"]);

@@ -1,4 +1,5 @@
-//! A client with shared holds asks nothing about a quiet tree, and sees every change at once (CL-50).
+//! Tests that a client with read delegations sends no requests for an unchanged tree, and sees every change
+//! immediately (CL-50).
 
 use std::time::Instant;
 
@@ -13,7 +14,8 @@ fn reads(client: &Client) -> u64 {
     client.metrics().requests.iter().find(|requests| requests.kind == "shard_read").unwrap().count
 }
 
-/// Makes `top` with its files, a subdirectory, a symlink, and a hard link that is the one name of its file.
+/// Creates `top` with files, a subdirectory, a symlink, and a hard link that is the only remaining name of
+/// its file.
 async fn fill(client: &Client, top: &str) {
     let directory = client.make(top).directory().await.unwrap();
     directory.make("sub").directory().await.unwrap();
@@ -26,7 +28,8 @@ async fn fill(client: &Client, top: &str) {
     directory.unlink("first").await.unwrap();
 }
 
-/// All that a listing, `stat` and `open` say of a directory, and of some names that it may lack.
+/// Returns everything that a listing, `stat` and `open` report about a directory, including some names that
+/// may not exist.
 async fn look(client: &Client, top: &str) -> Vec<String> {
     let options = ListOptions { attributes: true, ..ListOptions::default() };
     let entries = client.list(top, options).await.unwrap().all().await.unwrap();
@@ -85,7 +88,8 @@ fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
         let other = up.client().await;
         until_upgraded(&other).await;
         other.make("/d").directory().await.unwrap();
-        // A directory that was recalled is not held again for a while, so each change has its own.
+        // After a recall, a directory is not delegated again for a while, so each change uses its own
+        // directory.
         let tops = |who| CHANGES.map(|what| (format!("/d/{who} {what}"), what));
         for (top, _) in tops("own").into_iter().chain(tops("other")) {
             fill(&other, &top).await;
@@ -108,7 +112,8 @@ fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
     up.stop();
 }
 
-/// An exclusive hold leaves hard links to the shared one, which then lists the directory ahead.
+/// The write delegation leaves lookups of hard links to the read delegation, which then prefetches the
+/// directory listing.
 #[test]
 fn a_client_does_not_recall_its_own_exclusive_hold() {
     let folder = scratch();

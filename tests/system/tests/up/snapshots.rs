@@ -1,5 +1,5 @@
-//! A snapshot stays readable through its path, whatever happens to the names above it, and is read by its
-//! name.
+//! Tests that a snapshot stays readable through its path whatever happens to its ancestors, and that it can
+//! be read by name.
 
 use std::fs;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use eggs_client::AttributeChanges;
 use eggs_proto::Time;
 use eggs_tests::{Ctl, Up, scratch, until};
 
-/// Of the collector, on a busy machine.
+/// Time limit for the collector on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// What happens to `@/p/u` after its snapshot. `@` is a directory of the case's own, which also has `q`,
-/// `new` and `link`.
+/// Commands that run after a snapshot of `@/p/u` is taken. `@` stands for the case's own directory, which
+/// also contains `q`, `new` and `link`.
 const CASES: &[(&str, &[&str])] = &[
     ("renamed", &["mv @/p/u @/p/old"]),
     ("moved", &["mv @/p/u @/q/u", "mv @/p @/old"]),
@@ -37,7 +37,8 @@ fn typed_path(case: &str) -> String {
     format!("/{case}/{}/u", if case == "link" { "link" } else { "p" })
 }
 
-/// Makes the snapshots and what follows them. Without paths, they are like those that policies make.
+/// Creates the snapshot of each case and runs the case's commands. Snapshots created without a path are like
+/// the ones that policies create.
 fn play(up: &Up, ctl: &Ctl) {
     let runtime = eggs_tests::runtime();
     let client = runtime.block_on(up.client());
@@ -89,7 +90,8 @@ fn a_purge_leaves_the_way_to_a_snapshot() {
     let ctl = up.ctl();
     play(&up, &ctl);
     ctl.refused("purge /renamed/p/u --yes", &["/renamed/p/u", "snapshot renamed keeps it"]);
-    // What is beside the way goes, also if it has a name that is on the path of a snapshot.
+    // Entries that are not on the path to a snapshot are purged, even if they have the same name as one that
+    // is.
     ctl.ok("purge /sibling --yes");
     for name in ["g", "h"] {
         ctl.refused(&format!("purge /file-moved/q/{name} --yes"), &["snapshot file-moved keeps it"]);
@@ -117,7 +119,7 @@ fn the_janitor_leaves_the_way_to_a_snapshot() {
     let ctl = up.ctl();
     play(&up, &ctl);
     ctl.ok("policy set / keep=0s --now");
-    // The second time, directories have forgotten the former parents that the janitor takes for needless.
+    // In the second pass, directories have dropped the former parents that the janitor considers unnecessary.
     for _ in 0..2 {
         ctl.ok("touch /last");
         ctl.ok("rm /last");
@@ -162,7 +164,7 @@ fn a_snapshot_is_named_wherever_a_time_is() {
     ctl.ok("undelete --at before /a/late");
     ctl.run(["ls", "--at", "befor", "/a"]).code(2).says(&["not a valid time", "no snapshot befor"]);
 
-    // The path tells snapshots of one name apart.
+    // The path distinguishes snapshots that have the same name.
     put(&ctl, "/b/f", "other");
     let at = ctl.ok("snapshot create --json before /b").json()["at_ns"].to_string();
     assert_eq!(ctl.ok("cat --at before /a/f").text(), "first");
@@ -171,7 +173,7 @@ fn a_snapshot_is_named_wherever_a_time_is() {
         ctl.refused(&format!("ls --at before {paths}"), &["2 different times", &format!("{at} (/b)")]);
     }
 
-    // A time stays a time.
+    // A valid time takes precedence over a snapshot with that name.
     ctl.run(["snapshot", "create", "now", "/a"]).code(0).says(&["warning", "snapshot:now"]);
     ctl.ok("snapshot create 20261201 /a");
     put(&ctl, "/a/f", "third");

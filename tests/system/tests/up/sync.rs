@@ -1,4 +1,4 @@
-//! `sync` makes one tree like another, and leaves alone what is the same.
+//! Tests that `sync` makes one tree match another, and does not touch unchanged files.
 
 mod follow;
 mod rules;
@@ -18,7 +18,8 @@ fn sync(ctl: &Ctl, words: &str) -> Value {
     ctl.ok(&format!("sync --json {words}")).json()
 }
 
-/// Files copied, the same, with other attributes, removed.
+/// Returns the numbers of files that were copied, were unchanged, had their attributes changed, and were
+/// removed.
 fn counts(report: &Value) -> [u64; 4] {
     ["copied_files", "same_files", "changed_attributes", "removed"]
         .map(|field| report[field].as_u64().unwrap())
@@ -41,7 +42,7 @@ fn trees_become_alike_in_all_three_directions() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
 
-    // In, within, and out.
+    // Sync into the cluster, within it, and out of it.
     for words in ["source eggs:/copy", "eggs:/copy eggs:/twin", "eggs:/twin back"] {
         assert_eq!(counts(&sync(&ctl, words)), [files, 0, 0, 0], "{words}");
         assert_eq!(counts(&sync(&ctl, words)), [0, files, 0, 0], "{words}: nothing changed");
@@ -49,7 +50,8 @@ fn trees_become_alike_in_all_three_directions() {
     }
     assert_same_tree(&source, &folder.path().join("back"));
 
-    // One file of another size, one of another time, one of other permissions, one more and one less.
+    // Change the size of one file, the time of another and the permissions of a third. Also add one file and
+    // remove one.
     let at = |name: &str| source.join(name);
     write_at(&at("size-1"), b"longer", 1_000_000_000);
     write_at(&at("size-2"), &fs::read(at("size-2")).unwrap(), 1_000_000_001);
@@ -80,7 +82,7 @@ fn what_is_left_out_and_what_is_removed() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
 
-    // A dry run changes nothing, and says all of it.
+    // A dry run changes nothing, and prints the whole plan.
     let plan = ctl.ok("sync --dry-run source eggs:/d").text();
     assert!(
         plan.contains("+ cache/x") && plan.contains("6 files") && plan.contains("would be copied"),
@@ -92,12 +94,12 @@ fn what_is_left_out_and_what_is_removed() {
     assert_eq!(counts(&report), [3, 0, 0, 0]);
     assert_eq!(ctl.names("/d"), ["a", "below", "kept"]);
 
-    // With a slash at its end the destination is what it goes into.
+    // A trailing slash makes the destination the parent of the copy.
     ctl.ok("mkdir /into");
     sync(&ctl, "source eggs:/into/");
     assert_eq!(ctl.names("/into"), ["source"]);
 
-    // What is left out is not removed either.
+    // Excluded files are not removed either.
     ctl.run_with(["put", "-", "/d/old.tmp"], b"old").ok();
     ctl.ok("mkdir -p /d/gone/deep");
     for name in ["/d/gone/f", "/d/gone/deep/f", "/d/gone/deep/old.tmp"] {
@@ -111,7 +113,7 @@ fn what_is_left_out_and_what_is_removed() {
     assert_eq!(ctl.ok("find /d/gone --type f").text(), "/d/gone/deep/old.tmp\n");
     assert_eq!(ctl.names("/d/gone"), ["deep"]);
 
-    // A file takes the place of a directory, and the other way round, only where things may be removed.
+    // A file replaces a directory, or vice versa, only with `--delete`.
     fs::remove_dir_all(source.join("below")).unwrap();
     fs::write(source.join("below"), "a file").unwrap();
     fs::remove_file(source.join("a")).unwrap();
@@ -133,7 +135,8 @@ fn nothing_is_removed_when_not_all_could_be_read() {
     let ctl = up.ctl().in_folder(folder.path());
     ctl.ok("sync source eggs:/d");
     ctl.run_with(["put", "-", "/d/only-here"], b"x").ok();
-    // One that changes all the time is copied by nobody. The limit makes sync wait after each of its spans.
+    // A file that keeps changing is never copied. The bandwidth limit makes sync wait after each of the
+    // file's spans.
     ctl.ok("policy set /d span=1M:4+2");
     let busy = source.join("busy");
     let is_over = AtomicBool::new(false);
@@ -161,7 +164,7 @@ fn nothing_is_removed_when_not_all_could_be_read() {
     ctl.refused("sync eggs:/d eggs:/d/below", &["into itself"]);
     ctl.ok("mkdir /d/below");
     ctl.refused("sync --delete eggs:/d/below eggs:/d", &["--delete would remove it"]);
-    // As a mount point is whose disk is missing.
+    // An empty source looks like a mountpoint whose disk is missing.
     fs::remove_file(source.join("file")).unwrap();
     for (words, report) in [("--dry-run", "0 would be removed\n"), ("", "0 removed\n")] {
         let empty =
@@ -181,19 +184,19 @@ fn a_pattern_stands_for_one_source() {
     ctl.run_with(["put", "-", "/g1/f"], b"one").ok();
     assert_eq!(counts(&sync(&ctl, "eggs:/g? local")), [1, 0, 0, 0]);
     assert_eq!(fs::read(folder.path().join("local/f")).unwrap(), b"one");
-    // It goes into a directory under the name that matches.
+    // The copy inside the destination directory gets the name that matched.
     sync(&ctl, "eggs:/g* eggs:/h1/");
     assert_eq!(ctl.names("/h1"), ["g1"]);
 
     ctl.refused("sync eggs:/h? local", &["/h?: 2 paths match", "/h1", "/h2", "name one directory"]);
     ctl.refused("sync eggs:/x? local", &["/x?", "no such file or directory"]);
-    // A name that exists is that name.
+    // An existing name is taken literally, not as a pattern.
     ctl.ok("mkdir /h?");
     assert_eq!(counts(&sync(&ctl, "eggs:/h? other")), [0, 0, 0, 0]);
     up.stop();
 }
 
-/// They are beside the files that other runs copy to this host.
+/// Partial files are created next to the files that other runs are copying to this host.
 #[test]
 fn partial_files_are_neither_copied_nor_removed() {
     const PARTIAL: &str = ".eggsctl-4711-0.partial";
@@ -210,7 +213,7 @@ fn partial_files_are_neither_copied_nor_removed() {
     assert_eq!(ctl.names("/put"), ["file"]);
     assert_eq!(ctl.names("/synced"), ["file"]);
 
-    // What earlier versions have copied stays where it is.
+    // Partial files that earlier versions copied into the cluster are left in place.
     ctl.run_with(["put", "-", &format!("/synced/{PARTIAL}")], b"half").ok();
     fs::create_dir_all(at("back/gone")).unwrap();
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
@@ -267,7 +270,7 @@ fn a_tree_is_measured_searched_and_drawn() {
     assert_eq!(drawn, expected);
     assert_eq!(ctl.ok("tree -d -L 1 /t").text(), "/t\n├── a\n└── c\n\n2 directories\n");
 
-    // Patterns stand for names where something is read, and where they are asked for.
+    // Patterns are expanded by commands that only read, and by other commands on request.
     assert_eq!(ctl.ok("ls -S /t/a/b").text(), "three\ntwo.log\n");
     assert_eq!(ctl.ok("ls -tr /t/a/b").text(), "two.log\nthree\n");
     assert_eq!(ctl.ok("cat /t/a/*.log").stdout, bytes(1000, 1));

@@ -1,4 +1,4 @@
-//! Requests on virtual time, polled with a waker that does nothing, as the simulation does it.
+//! Tests of requests in virtual time. As in the simulation, futures are polled with a no-op waker.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -15,34 +15,36 @@ use crate::search::STRANGERS_MAX;
 const MILLISECOND: Duration = Duration::from_millis(1);
 const ANOTHER_AFTER: Duration = Duration::from_millis(500);
 
-/// What a replica does with a request, after a millisecond.
+/// How a mock replica responds to a request, after a delay of one millisecond.
 #[derive(Debug, Clone, Copy)]
 enum Reply {
     Answers(u32),
-    /// It leads, and can answer from this instant on.
+    /// The replica leads, but is busy until this instant.
     AnswersFrom(Duration, u32),
-    /// It leads, and says that it is overloaded until this instant. Then it answers, or is silent.
+    /// The replica leads, and reports overload until this instant. Then it answers, or stays silent if there
+    /// is no answer.
     OverloadedUntil(Duration, Option<u32>),
-    /// It answers after this long.
+    /// The replica answers after this delay.
     AnswersAfter(Duration, u32),
-    /// It is elected at this instant. Before, it knows of no leader.
+    /// The replica is elected at this instant. Until then it knows of no leader.
     LeadsFrom(Duration, u32),
-    /// It does not lead, and names this leader.
+    /// The replica does not lead, and gives this leader hint.
     Names(Option<&'static str>),
-    /// It follows this leader, and gets this answer from it if it should pass the request on.
+    /// The replica follows this leader. If asked to forward the request, it returns this answer from the
+    /// leader.
     Relays(&'static str, u32),
     Silent,
-    /// It knows of no leader, and is silent from this instant on.
+    /// The replica knows of no leader, and is silent from this instant on.
     SilentFrom(Duration),
-    /// It cannot be reached before this instant.
+    /// The replica is unreachable until this instant.
     BackAt(Duration, u32),
-    /// It refuses this request, as every replica would.
+    /// The replica refuses this request, as every replica would.
     Denies,
-    /// It refuses all requests, as a replica of another cluster does.
+    /// The replica refuses all requests, as a replica of another cluster does.
     Refuses,
 }
 
-/// Replicas, and a clock that moves to the next instant that is waited for.
+/// Mock replicas, and a virtual clock that jumps to the next pending wake-up time.
 struct World {
     now: Cell<Duration>,
     waited_for: RefCell<BTreeSet<Duration>>,
@@ -96,7 +98,7 @@ impl Link for Rc<World> {
     }
 }
 
-/// Replicas of the registry at `a:1`, `b:1` and so on, asked in this order.
+/// Creates registry replicas at `a:1`, `b:1` and so on, which are tried in this order.
 fn world(replies: &[(&'static str, Reply)]) -> Rc<World> {
     let addresses: Vec<String> = replies.iter().map(|(address, _)| (*address).to_owned()).collect();
     Rc::new(World {
@@ -139,7 +141,7 @@ async fn attempt(world: Rc<World>, address: Arc<str>, pass_on: bool) -> Outcome<
     }
 }
 
-/// Asks for at most `patience`, as clients do.
+/// Sends a request with the timeout `patience`, as clients do.
 fn run(world: &Rc<World>, patience: Duration) -> Result<u32, Unanswered> {
     run_in(world, Strategy::Hedged(ANOTHER_AFTER), patience)
 }
@@ -161,7 +163,7 @@ fn run_renewed(
     drive(world, ask(world, question, renew, attempt))
 }
 
-/// Asks for one round, or for ten seconds while a replica is silent, as daemons do.
+/// Tries one round of replicas, waiting up to ten seconds for a silent one, as daemons do.
 fn run_one_round(world: &Rc<World>) -> Result<u32, Unanswered> {
     let question = Question {
         target: Target::Leader(GroupId::SHUCKLE),
@@ -258,7 +260,8 @@ fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
     }
 }
 
-/// The last request of many is always cut off. The answers to the ones before it are what people need.
+/// The timeout always cuts off the last attempt, so the replies to earlier attempts are more useful to the
+/// user.
 #[test]
 fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
     let world = world(&[("a:1", Reply::SilentFrom(LONG_SILENCE + LONG_SILENCE / 2))]);
@@ -267,7 +270,7 @@ fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
 
 #[test]
 fn without_an_answer_every_replica_is_named_with_its_words() {
-    // No settings name the last one, and it cannot be reached.
+    // `c:1` is not in the settings, and is unreachable.
     let world = world(&[("a:1", Reply::Names(Some("c:1"))), ("b:1", Reply::Silent)]);
     let unanswered = run(&world, 3 * LONG_SILENCE).unwrap_err();
     let said: Vec<(&str, &str)> =
@@ -336,7 +339,7 @@ fn one_by_one_a_replica_that_was_elected_since_is_asked_again() {
     ]);
     assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1", "a:1"]);
-    // One that cannot be reached is named until the others have elected.
+    // Followers keep naming an unreachable leader until they have elected a new one.
     world.replies.borrow_mut().remove("a:1");
     run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world), ["a:1", "b:1", "c:1"]);
@@ -391,7 +394,7 @@ fn hints_that_are_no_addresses_are_not_followed() {
 const MANNERS: [Strategy; 3] =
     [Strategy::Hedged(ANOTHER_AFTER), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once];
 
-/// CL-18. `b:1` is on the asker's host, and does not reach the leader either.
+/// CL-18. `b:1` is on the client's host, so it cannot reach the leader either.
 #[test]
 fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterwards() {
     let cut_off = ("a:1", Reply::BackAt(Duration::MAX, 0));
@@ -412,7 +415,7 @@ fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterward
                 assert_eq!(later(), (7, vec!["c:1".to_owned()]), "{strategy:?} {order:?}");
             }
             world.replies.borrow_mut().insert("a:1", Reply::Answers(8));
-            // A probe goes with this one.
+            // This request triggers a probe.
             later();
             assert_eq!(later(), (8, vec!["a:1".to_owned()]), "{strategy:?} {order:?}");
         }

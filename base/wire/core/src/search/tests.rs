@@ -1,4 +1,4 @@
-//! The search on its own: hints, silence, elections, lies.
+//! Unit tests for the search: hints, silent replicas, elections and false hints.
 
 use super::*;
 use crate::retry::PAUSE_MAX;
@@ -22,7 +22,7 @@ fn elsewhere(hint: &str) -> Said {
     Said::Elsewhere((!hint.is_empty()).then(|| hint.into()))
 }
 
-/// The next thing to do of a search in which everybody is trusted.
+/// Returns the next action of a search in which all addresses are trusted.
 fn next(search: &mut Search, places: &[Arc<str>], now: Duration) -> Next {
     search.next(places, |_| true, now, 1)
 }
@@ -45,7 +45,7 @@ fn without_a_hint_the_others_are_asked_and_then_there_is_a_pause() {
         assert_eq!(next(&mut search, &places, START), ask(name));
         search.said(name, if name == "a" { Said::Gone } else { elsewhere("a") }, START, 1);
     }
-    // They still name the one that is gone: it was asked in this round.
+    // The followers still name the dead leader, which was already tried in this round.
     let Next::Pause(wake) = next(&mut search, &places, START) else { panic!("a pause") };
     assert!(wake > START && wake <= PAUSE_MAX);
     assert_eq!(next(&mut search, &places, START), Next::Wait(wake));
@@ -58,7 +58,8 @@ fn while_one_is_silent_another_is_asked() {
     let places = places(&["a", "b", "c"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
     assert_eq!(next(&mut search, &places, PATIENCE), ask("b"));
-    // The other one says that the silent one leads: it is waited for, and asked about again.
+    // The follower names the silent replica as leader, so the search waits and later polls the follower
+    // again.
     search.said("b", elsewhere("a"), PATIENCE, 1);
     let again = PATIENCE + PATIENCE / ASKED_AGAIN;
     assert_eq!(next(&mut search, &places, PATIENCE), Next::Wait(again));
@@ -91,7 +92,7 @@ fn one_that_was_unreachable_just_now_comes_last_even_when_hinted_at() {
     assert_eq!(search.next(&places, trusted, START, 1), ask("c"));
     search.said("c", elsewhere("a"), START, 1);
     assert_eq!(search.next(&places, trusted, START, 1), ask("a"));
-    // And is not waited for.
+    // The search does not wait for the unreachable replica.
     let Next::Wait(wake) = search.next(&places, trusted, START, 1) else { panic!("a pause") };
     assert!(wake <= PAUSE_MAX, "{wake:?}");
     search.next(&places, trusted, wake, 1);

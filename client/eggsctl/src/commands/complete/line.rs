@@ -1,4 +1,4 @@
-//! A command line that is being typed: its words, and what the last one names.
+//! Parses a partially typed command line into words, and determines what kind of name the last word is.
 
 use std::any::TypeId;
 
@@ -6,17 +6,17 @@ use clap::{Arg, ArgAction, Command};
 use eggs_trees::Moment;
 use eggs_trees::path::IN_CLUSTER;
 
-/// What fits at the end of a line.
+/// A description of the word to complete at the end of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asked {
     pub kind: Kind,
     /// The beginning of the word that is not part of the name: `eggs:`, `--to=`.
     pub lead: String,
-    /// What the name begins with.
+    /// The part of the name that was typed so far.
     pub typed: String,
-    /// Files of this host fit there as well.
+    /// Whether local files are valid completions too.
     pub files: bool,
-    /// The cluster that the line names.
+    /// The registry addresses given on the line, if any.
     pub shuckle: Option<String>,
 }
 
@@ -31,12 +31,13 @@ pub enum Kind {
     Group,
     /// The name of a snapshot.
     Snapshot,
-    /// The same in the place of a time.
+    /// The name of a snapshot, used in place of a time.
     Moment,
     User,
 }
 
-/// Returns `None` if nothing in a cluster fits there. `root` must be built.
+/// Determines what to complete at the end of `line`. Returns `None` if no cluster name is valid there. `root`
+/// must be built.
 pub fn asked(root: &Command, line: &str) -> Option<Asked> {
     let words = words(line);
     let (last, before) = words.split_last()?;
@@ -76,7 +77,7 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
     match kind {
         Kind::Path | Kind::Deleted if last[lead..].starts_with(IN_CLUSTER) => lead += IN_CLUSTER.len(),
         Kind::Path if command.get_name() == "sync" => return None,
-        // A command below this one, or a file, whose path may be relative.
+        // The word is a subcommand, or a local file whose path may be relative.
         Kind::Path
             if !last[lead..].starts_with('/') && (command.has_subcommands() || files && !last.is_empty()) =>
         {
@@ -96,7 +97,7 @@ fn open_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     if let Some(name) = word.strip_prefix("--") {
         return command.get_arguments().find(|option| option.get_long() == Some(name)).filter(takes_next);
     }
-    // The first of some short ones that takes a value has the rest of the word for it.
+    // In a group of short options, the first one that takes a value uses the rest of the word as that value.
     let mut letters = word.chars().skip(1);
     let option = letters.find_map(|letter| {
         command.get_arguments().find(|option| option.get_short() == Some(letter)).filter(takes_next)
@@ -104,7 +105,7 @@ fn open_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     option.filter(|_| letters.next().is_none())
 }
 
-/// What the operand with this number names.
+/// Returns the kind of name that the operand at this index takes.
 fn operand(command: &Command, number: usize) -> Option<Kind> {
     let mut many = false;
     command.get_positionals().enumerate().take(number + 1).find_map(|(first, argument)| {
@@ -114,7 +115,7 @@ fn operand(command: &Command, number: usize) -> Option<Kind> {
     })
 }
 
-/// What the value with number `at` of an argument names, by the word for it in the help.
+/// Returns the kind of name that value number `at` of an argument takes, based on its value name in the help.
 fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
     let names = argument.get_value_names()?;
     match (names.get(at).or(names.last())?.as_str(), command.get_name()) {
@@ -133,8 +134,7 @@ fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
     }
 }
 
-/// The words of a line without their quotes, as shells split it. The last one is what the line ends with,
-/// perhaps nothing.
+/// Splits a line into unquoted words, as shells do. The last word is the one being typed, and may be empty.
 pub fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -150,7 +150,7 @@ pub fn words(line: &str) -> Vec<String> {
             (Some(open), _) if letter == open => quote = None,
             (None, '\'' | '"') => quote = Some(letter),
             (None, '\\') => word.extend(letters.next()),
-            // Between double quotes, a backslash is an ordinary letter unless one of these follows.
+            // Between double quotes, a backslash is an ordinary character unless one of these follows.
             (Some('"'), '\\') => {
                 word.extend(letters.next_if(|next| "\"\\$`".contains(*next)).or(Some(letter)));
             }
@@ -250,8 +250,8 @@ mod tests {
         assert_eq!(files("eggsctl cp /a /b"), Some(false));
     }
 
-    /// Arguments are recognised by the word for their value, so one that takes a path and is called otherwise
-    /// would not be completed. fish needs the list of options.
+    /// Arguments are recognised by their value name, so a path argument with an unexpected value name would
+    /// not be completed. fish also needs each such option to be listed.
     #[test]
     fn all_that_takes_names_is_completed() {
         let root = root();

@@ -1,6 +1,7 @@
-//! Gives the attributes of a directory to its marker, the empty object `dir/`.
+//! Stores a directory's attributes in its marker, the empty object `dir/`.
 //!
-//! A directory that an import would make anyway gets none. A marker stays as long as its directory.
+//! A directory that an import would recreate anyway gets no marker. An existing marker is kept as long as its
+//! directory exists.
 
 use eggs_client::{Client, Metadata, View};
 use eggs_cloud::{Listed, Provider};
@@ -16,7 +17,9 @@ fn has_usual_permissions(directory: &Metadata) -> bool {
     directory.mode == attributes::usual_mode(directory.kind) && attributes::xattrs_of(directory).is_empty()
 }
 
-/// A directory that was made only for the keys below it has no owner that people chose, if it is this user's.
+/// Returns whether the directory has permissions or an owner that need a marker. If the directory was created
+/// implicitly for the keys below it and belongs to this user, its owner was not chosen deliberately and does
+/// not count.
 fn needs_marker(client: &Client, directory: &Metadata) -> bool {
     let own = client.own_attributes(0);
     let owner = (directory.uid, directory.gid);
@@ -30,7 +33,8 @@ async fn stat(view: Option<&View>, directory: Option<InodeId>, node: &Node) -> R
 }
 
 impl Sender {
-    /// `listed` is the marker, if the bucket was listed and has one.
+    /// Creates, updates or removes a directory's marker. `listed` is the existing marker, if the bucket was
+    /// listed and has one.
     pub(super) async fn update_marker(&self, node: &Node, listed: Option<Listed>) -> Result {
         let job = &self.job;
         let earlier = self.earlier.as_ref().map(|(view, _)| view);
@@ -78,7 +82,7 @@ impl Sender {
         let _room = job.reserve_memory(0).await;
         let description = self.new_object(directory, &node.key).description;
         match async { job.bucket.upload_described(&node.key, 0, description)?.finish().await }.await {
-            // An account with a hierarchical namespace has no such names.
+            // Azure accounts with a hierarchical namespace do not allow names that end with a slash.
             Err(error)
                 if job.bucket.address().provider() == Provider::Azure
                     && error.kind() == eggs_cloud::ErrorKind::Refused =>

@@ -1,12 +1,12 @@
-//! Gives states that continue in the same way the same number.
+//! Computes a canonical hash, so that states with the same future behaviour hash equally.
 //!
-//! Times of the past and tags of requests depend on how a state was reached, but not on how it continues.
-//! They are normalised before the state is hashed:
-//! - All times up to now count as equal. A machine compares such times only to check that an edge does not
-//!   die before it was made or in the future. Messages carry the sender's clock here as they do in
-//!   production, so this holds in every order. Future times, which are the driver's timers, count by their
-//!   distance from now, rounded.
-//! - A tag counts as the party that the driver asked with it.
+//! Past times and request tags reflect how a state was reached, but do not affect how it continues. They are
+//! normalised before the state is hashed:
+//! - All times up to now count as equal. A state machine compares such times only to check that an edge does
+//!   not die before it was created or in the future. Messages carry the sender's clock here as they do in
+//!   production, so this holds in every order. Future times, which are the driver's timers, are replaced by
+//!   their rounded distance from now.
+//! - A tag is replaced by the transaction or shard that its request belongs to.
 
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hasher};
@@ -32,16 +32,16 @@ pub fn hash(text: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// How to replace the numbers in a text.
+/// The rules for replacing times and tags in debug output.
 #[derive(Debug)]
 pub struct Canon {
     now: u64,
-    /// The tags that the driver waits for, and the parties it asked.
+    /// The tags that the driver is waiting for, each with the transaction or shard that it belongs to.
     tags: Vec<(u64, String)>,
 }
 
 impl Canon {
-    /// The replacements for a driver's state, and the hash of the driver itself.
+    /// Returns the replacement rules for a driver's state, and the hash of the driver itself.
     pub fn of(driver: &Driver, now: u64) -> (Canon, u64) {
         let text = format!("{driver:?}");
         let start = text.find("tags: {").expect("a driver has tags") + "tags: {".len();

@@ -1,4 +1,4 @@
-//! What must hold at every moment, when a call is answered, and at the end.
+//! Assertions that must hold at every moment, when a call is answered, and at the end.
 
 use eggs_crossdir_core::{Answer, CrossdirMachine, MoveState};
 use eggs_proto::{InodeId, ServiceError, ShardId, TransactionId, pb};
@@ -55,7 +55,7 @@ pub fn instant(state: &State) {
     }
 }
 
-/// The inodes that a call gives another name.
+/// Returns the inodes that a call renames.
 fn moved(op: &Op) -> Vec<InodeId> {
     match op {
         Op::Move(op) => vec![InodeId(op.target)],
@@ -64,7 +64,7 @@ fn moved(op: &Op) -> Vec<InodeId> {
     }
 }
 
-/// What a reader finds at an edge.
+/// The target that a reader observes at an edge.
 #[derive(Debug, PartialEq, Eq)]
 enum Sight {
     Is(u64),
@@ -73,7 +73,7 @@ enum Sight {
     OneOf(Vec<u64>),
 }
 
-/// What a reader does at a locked edge, by ADR 0015.
+/// Models how a reader resolves a locked edge (ADR 0015).
 fn sees(state: &State, edge: &pb::EdgeRow) -> Sight {
     if edge.transaction == 0 {
         return Sight::Is(edge.target);
@@ -128,7 +128,7 @@ fn lives(shards: &Shards, inode: InodeId) -> Vec<Life> {
     lives
 }
 
-/// XD-9: the caller finds what the answer says.
+/// XD-9: checks that the state the caller can observe matches the reply.
 pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::CrossdirReply) {
     let edges = edges(&state.shards);
     let found = |directory: u64, name: &bytes::Bytes| edges.get(&(directory, name.clone()));
@@ -211,8 +211,8 @@ pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::C
     }
 }
 
-/// The name, and the name that a shard may since have given the same inode, before the call that made the
-/// first name was answered.
+/// Returns `name`, and any name that a shard may have renamed it to before the call that created `name` was
+/// answered.
 fn names_since<'a>(
     state: &'a State,
     directory: u64,
@@ -227,8 +227,8 @@ fn names_since<'a>(
     std::iter::once(name).chain(renamed)
 }
 
-/// Whether a shard alone has since changed what the call is about, by another call. At the end it shows
-/// whether this is right.
+/// Returns whether another, shard-local call has since changed the entries that this call touches. The check
+/// at the end verifies that case.
 fn has_changed_since(state: &State, n: usize) -> bool {
     let call = &state.calls[n];
     let changed = |(m, other): (usize, &super::state::Call)| {
@@ -278,8 +278,8 @@ pub fn forgetting(coordinator: &Group<CrossdirMachine>, op: &pb::WriteOp) {
     }
 }
 
-/// XD-11: the namespace is whole, every caller was answered, and the result is the same as if the calls had
-/// run one after the other.
+/// XD-11: checks that the namespace is consistent, every caller was answered, and the result is the same as
+/// if the calls had run serially.
 pub fn end(state: &State, before: &Model) {
     check(&state.coordinator, &state.shards);
     for call in &state.calls {
@@ -298,7 +298,7 @@ pub fn end(state: &State, before: &Model) {
     for call in &state.calls {
         for inode in moved(&call.op) {
             let lives = lives(&state.shards, inode);
-            // Until it is undeleted, it has no name.
+            // A deleted inode has no name until it is undeleted.
             let undeleted = |died_at| {
                 state.calls.iter().any(|call| {
                     matches!(&call.op, Op::UndeleteInode(op) if (op.target, op.died_at) == (inode.0, died_at))

@@ -1,16 +1,16 @@
-//! Calls that one shard answers without the coordinator: a file or directory gets another name in its
-//! directory, or a file is undeleted where it died. If all directories of a call are on one shard, its client
-//! has the choice.
+//! Calls that one shard handles without the coordinator: renaming a file or directory within its directory,
+//! or undeleting a file in the directory it was deleted in. If all directories of a call are on one shard,
+//! the client may use either that shard or the coordinator.
 //!
-//! They are written as requests to the coordinator, so that they can be checked and ordered like the other
-//! calls.
+//! These calls are written as requests to the coordinator, so that they can be checked and ordered like the
+//! other calls.
 
 use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, ShardId, pb};
 use pb::crossdir_request::Op;
 use pb::{crossdir_reply, write_op, write_result};
 
-/// The request to the shard, or `None` if the call is for the coordinator. `alone`: if the client has the
-/// choice, it asks the shard.
+/// Returns the request to the shard, or `None` if the call goes to the coordinator. If `alone` is set, a
+/// client that has the choice uses the shard.
 pub fn write(op: &Op, alone: bool) -> Option<(ShardId, pb::WriteOp)> {
     let (directory, op) = match op {
         Op::Move(op) if op.old_directory == op.new_directory && op.replaced_directory == 0 => {
@@ -38,7 +38,8 @@ pub fn write(op: &Op, alone: bool) -> Option<(ShardId, pb::WriteOp)> {
     Some((InodeId(directory).shard(), pb::WriteOp { op: Some(op) }))
 }
 
-/// The operation of a shard that has all directories of the call, and one of these.
+/// Converts a call whose directories are all on one shard into that shard's operation. Also returns one of
+/// those directories.
 fn on_one_shard(op: &Op) -> (u64, write_op::Op) {
     match op.clone() {
         Op::Mkdir(op) => {
@@ -75,7 +76,7 @@ fn on_one_shard(op: &Op) -> (u64, write_op::Op) {
     }
 }
 
-/// The shard's answer to a call, as the coordinator would give it.
+/// Converts the shard's reply to the reply that the coordinator would give.
 pub fn answer(op: &Op, result: &pb::WriteResult) -> pb::CrossdirReply {
     let time = result.time;
     let result = match (op, &result.result) {

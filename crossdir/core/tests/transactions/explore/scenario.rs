@@ -11,8 +11,9 @@ use crate::world::{exchange, mkdir, mkdir_path, purge, put_small, rename, rmdir,
 
 const ROOT: u64 = InodeId::ROOT.0;
 
-/// Inodes by their names: the directories `/a`, `/a/b` and `/c`, the files `/f` and `/c/g`. Dead are the
-/// directories `/d` and `/e`, in which a file died, and `/c/k`, a file of the root's shard.
+/// Inodes of the test tree, by name: the directories `/a`, `/a/b` and `/c`, and the files `/f` and `/c/g`.
+/// The deleted entries are the directories `/d` and `/e` (`/e` contains a deleted file), and `/c/k`, a file
+/// on the root's shard.
 #[derive(Debug, Default)]
 pub struct Places {
     pub a: u64,
@@ -40,13 +41,13 @@ pub struct Tree {
 pub struct Operation {
     pub name: &'static str,
     pub op: Op,
-    /// Where a mkdir makes its directory.
+    /// The shard on which a mkdir creates its directory.
     pub shard: ShardId,
-    /// Whether one shard is asked and not the coordinator.
+    /// Whether the request goes directly to a shard instead of the coordinator.
     pub alone: bool,
 }
 
-/// The root is on shard 1, `/a` on 2, `/a/b` on 1, `/c` on 3.
+/// Builds the test tree. The root is on shard 1, `/a` on 2, `/a/b` on 1, and `/c` on 3.
 pub fn plant() -> Tree {
     let mut state = State::new((1..=3).map(ShardId));
     let mut places = Places::default();
@@ -63,7 +64,7 @@ pub fn plant() -> Tree {
     Tree { places, planted: state }
 }
 
-/// The root is on shard 1, `/d` on 3, `/e` on 2.
+/// Creates the deleted entries. The root is on shard 1, `/d` on 3, and `/e` on 2.
 fn die(state: &mut State, places: &mut Places) {
     places.d.inode = make(state, ROOT, b"d", ShardId(3));
     places.e.inode = make(state, ROOT, b"e", ShardId(2));
@@ -122,7 +123,7 @@ fn names(op: &Op) -> Vec<(u64, &[u8])> {
     }
 }
 
-/// The inodes that it removes or moves.
+/// Returns the inodes that an operation removes or moves.
 fn targets(op: &Op) -> Vec<u64> {
     match op {
         Op::Rmdir(op) => vec![op.target],
@@ -205,7 +206,7 @@ pub const FEW: [[&str; 2]; 8] = [
     ["undelete /c/k as /a/g", "purge /c/k"],
 ];
 
-/// Pairs for two drivers at once.
+/// Pairs to run with two concurrent drivers.
 pub const LIVING_ON: [[&str; 2]; 5] = [
     ["rmdir /a/b", "/c/g to /a/b/g"],
     ["/a to /c/a", "/c to /a/c"],
@@ -214,7 +215,7 @@ pub const LIVING_ON: [[&str; 2]; 5] = [
     ["undelete /d", "purge /d"],
 ];
 
-/// Those of `operations` with these names.
+/// Returns the operations with the given names.
 pub fn named<'a>(operations: &'a [Operation], names: &[&str]) -> Vec<&'a Operation> {
     let find = |name: &&str| operations.iter().find(|operation| operation.name == *name);
     names.iter().map(|name| find(name).expect("an operation of the list")).collect()
@@ -269,7 +270,8 @@ pub fn operations(places: &Places) -> Vec<Operation> {
     table.into_iter().map(by_coordinator).collect()
 }
 
-/// A move that is not part of the pairs, as it is mostly refused beside another operation.
+/// Returns a move that is left out of the pairs, because it is usually refused when run with just one other
+/// operation.
 pub fn below_itself(places: &Places) -> Operation {
     let op = rename((ROOT, b"a"), places.a, (places.b, b"a"), Refuse);
     Operation { name: "/a to /a/b/a", op, shard: ShardId(0), alone: false }

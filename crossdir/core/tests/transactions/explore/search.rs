@@ -1,4 +1,4 @@
-//! Searches depth first through everything that can happen, each state once.
+//! Depth-first search through all reachable states, visiting each once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -8,17 +8,17 @@ use super::state::{Action, State};
 use crate::world::code;
 use crate::world::model::Model;
 
-/// A longer run is taken for one that does not end.
+/// Maximum length of a run. A longer run is assumed not to terminate.
 const DEPTH_MAX: usize = 2000;
 
-/// What was explored.
+/// Statistics of an exploration.
 #[derive(Debug, Default)]
 pub struct Explored {
     pub states: u64,
     pub transitions: u64,
-    /// How many of the states were ends.
+    /// The number of final states.
     pub ends: u64,
-    /// How often each answer was seen there, by code.
+    /// How often each reply code was seen in the final states.
     pub codes: BTreeMap<u32, u64>,
 }
 

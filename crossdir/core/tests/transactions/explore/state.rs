@@ -31,14 +31,13 @@ pub enum Action {
     Begin(usize),
     /// A message arrives: a shard executes a request, or an answer or an applied proposal reaches the driver.
     Deliver(usize),
-    /// A request or answer is lost.
+    /// A request or reply is lost.
     Lose(usize),
-    /// The driver's next timer runs out.
+    /// The driver's next timer fires.
     Tick,
-    /// The driver dies. Answers on their way are lost; requests and proposals arrive late.
+    /// The driver crashes. Replies in flight are lost, and requests and proposals arrive late.
     Crash,
-    /// Another driver takes over. From now on the log ignores clearances and ends that the old driver
-    /// proposed.
+    /// Another driver takes over. The log then ignores clearances and ends that the old driver proposed.
     TakeOver,
 }
 
@@ -47,15 +46,16 @@ pub enum Action {
 pub struct Bounds {
     pub crashes: u32,
     pub losses: u32,
-    /// Timers up to this length, in milliseconds, may also run out while messages are on their way. So ends
-    /// are recorded, and with a higher value transactions are also forgotten, while others still run.
+    /// Timers up to this length, in milliseconds, may also fire while messages are in flight. This lets ends
+    /// be recorded, and with a higher value lets transactions be forgotten, while others are still running.
     pub hasty_ms: u64,
-    /// Saves states. A step that a shard remembers does nothing when it is repeated, so such repetitions
-    /// arrive at one moment only: those of the current driver at once, those of a dead driver at the end,
-    /// when everything is forgotten ([`State::come_too_late`]). Proposals of a replaced driver arrive at
-    /// once.
+    /// Whether to reduce the number of states. Retrying a step that a shard remembers has no effect, so such
+    /// retries are delivered at only one moment: immediately for the current driver, and at the end, when
+    /// everything is forgotten, for a crashed driver ([`State::come_too_late`]). Proposals from a replaced
+    /// driver are delivered immediately.
     pub brief: bool,
-    /// The driver does not die, but learns nothing from the log any more, and continues beside the new one.
+    /// Whether a replaced driver keeps running alongside the new one, without learning anything more from the
+    /// log.
     pub lives_on: bool,
     /// Whether the calls begin in their order.
     pub in_order: bool,
@@ -68,7 +68,8 @@ pub struct Call {
     pub session: SessionId,
     /// The shard on which a mkdir makes its directory.
     pub shard: ShardId,
-    /// Whether one shard is asked and not the coordinator, if it has all of the directories.
+    /// Whether the call goes directly to a shard instead of the coordinator, when that shard has all its
+    /// directories.
     pub alone: bool,
     pub transaction: Option<TransactionId>,
     pub answer: Option<pb::CrossdirReply>,
@@ -81,7 +82,7 @@ impl Call {
         self.transaction.is_some() || self.answer.is_some()
     }
 
-    /// The request, if one shard answers the call.
+    /// Returns the shard request, if a single shard handles the call.
     pub fn write(&self) -> Option<(ShardId, pb::WriteOp)> {
         local::write(&self.op, self.alone)
     }
@@ -97,24 +98,25 @@ enum What {
 #[derive(Debug, Clone)]
 struct Message {
     what: What,
-    /// Whether it was sent by a replaced driver, or to it.
+    /// Whether the message was sent by or to a replaced driver.
     stale: bool,
     /// The sender's clock. The receiver's clock is at least this late.
     clock: u64,
     text: Rc<str>,
-    /// Whether it is a request that would change nothing on the shard as it is now, or the answer to one.
+    /// Whether the message is a request that would not change the shard's current state, or the reply to such
+    /// a request.
     moot: bool,
 }
 
 impl Message {
-    /// Whether the log must ignore it, because a replaced driver proposed it (XD-8).
+    /// Returns whether the log must ignore this message because a replaced driver proposed it (XD-8).
     fn counts_for_nothing(&self) -> bool {
         let What::Proposal(command) = &self.what else { return false };
         self.stale && !matches!(command.command, Some(Command::Retire(_)))
     }
 }
 
-/// A driver that can be copied. A copy is made from the same rows and gets the same inputs again.
+/// A driver that can be cloned. A clone is recovered from the same rows and then replays the same inputs.
 #[derive(Debug)]
 struct Copied {
     driver: Driver,
@@ -169,16 +171,17 @@ pub struct State {
     /// The normalised form of the driver at `now`.
     canon: Rc<(Canon, u64)>,
     now: u64,
-    /// The clock of the driver's host. It is at least as late as in every answer that the driver had.
+    /// The clock of the driver's host. It is never behind the clock in any reply that the driver has
+    /// received.
     clock: u64,
     messages: Vec<Message>,
     /// All requests that were sent in this run.
     pub sent: Vec<Rc<Output>>,
     coordinator_hash: u64,
     shard_hashes: BTreeMap<u8, u64>,
-    /// A bug to test the tests: shards do not remember outcomes.
+    /// Injected bug to test the checks: shards do not remember outcomes.
     pub forgetful: bool,
-    /// A bug to test the tests: every directory seems to be in the root.
+    /// Injected bug to test the checks: every directory appears to be in the root.
     pub blind: bool,
 }
 
@@ -220,7 +223,7 @@ impl State {
         self.shard_hashes = self.shards.iter().map(|(&n, shard)| (n, canon::of_shard(shard))).collect();
     }
 
-    /// Raises all shards to the level of this program.
+    /// Raises all shards to this build's protocol level.
     pub fn raise(&mut self) {
         Rc::make_mut(&mut self.shards).values_mut().for_each(Group::raise);
         self.rehash();
@@ -241,7 +244,7 @@ impl State {
         self.calls.push(call);
     }
 
-    // ---- what can happen ----
+    // ---- possible actions ----
 
     fn all_begun(&self) -> bool {
         self.calls.iter().all(Call::has_begun)
@@ -293,10 +296,10 @@ impl State {
         let can_begin = |n: &usize| {
             let call = &self.calls[*n];
             let before = &self.calls[..*n];
-            // If two calls are the same, their order makes no difference.
+            // The order of two identical calls makes no difference.
             let same = |other: &Call| other.op == call.op && other.alone == call.alone;
             let waits = before.iter().any(|other| !other.has_begun() && (self.left.in_order || same(other)));
-            // A call that meets a lock is repeated by its client, so it begins later.
+            // A call that is blocked by a lock is retried by its client, so it begins later.
             let locked = || call.write().is_some_and(|write| self.try_write(write).is_none());
             !call.has_begun() && !waits && !locked()
         };
@@ -347,7 +350,7 @@ impl State {
         hasher.finish()
     }
 
-    // ---- making it happen ----
+    // ---- performing actions ----
 
     pub fn act(&mut self, action: Action) {
         match action {
@@ -396,7 +399,7 @@ impl State {
         }
     }
 
-    /// The shard after the write, and its answer, or `None` if the write meets a lock.
+    /// Returns the shard's state after the write and its reply, or `None` if a lock blocks the write.
     fn try_write(
         &self,
         (shard, op): (ShardId, pb::WriteOp),
@@ -409,7 +412,7 @@ impl State {
         (!is_locked).then_some((group, result))
     }
 
-    /// Runs a call that a shard answers alone.
+    /// Runs a call that a shard handles without the coordinator.
     fn write(&mut self, n: usize, write: (ShardId, pb::WriteOp)) {
         let shard = write.0;
         let (group, result) = self.try_write(write).expect("what is locked has not begun");
@@ -529,7 +532,7 @@ impl State {
         self.perform(outputs);
     }
 
-    /// Passes an input to the replaced driver. Its timers run out only when it gets an input.
+    /// Passes an input to the replaced driver. Its timers fire only when it gets an input.
     fn input_replaced(&mut self, input: Input, clock: u64) {
         let Some(replaced) = &mut self.replaced else { return };
         replaced.clock = replaced.clock.max(clock);
@@ -579,7 +582,7 @@ impl State {
         self.driver = driver;
         self.canon = Rc::new(Canon::of(self.driver(), self.now));
         self.clock = self.now;
-        // Waiting callers ask again.
+        // Waiting callers retry.
         for (transaction, (_, reply)) in finished_not_retired(&self.coordinator.table).unwrap() {
             assert_eq!(self.driver().reply(transaction), Some(&reply));
             self.answered(transaction, reply);

@@ -1,5 +1,5 @@
-//! A tree that is mostly on one shard. What its clients ask the coordinator for, they can also ask that shard
-//! for.
+//! A tree that is mostly on one shard, so that clients can send most requests either to the coordinator or
+//! directly to that shard.
 
 use eggs_proto::{InodeId, ShardId, pb};
 use pb::Replace::{File, Refuse};
@@ -12,11 +12,12 @@ use crate::world::{
 };
 
 const ROOT: u64 = InodeId::ROOT.0;
-/// The shard of `/a` and of all below it.
+/// The shard of `/a` and of everything below it.
 const HERE: ShardId = ShardId(2);
 
-/// The directories `/a`, `/a/b`, `/a/e` and `/c`, and the files `/a/f` and `/a/b/g`. Dead are the directory
-/// `/a/d` and the file `/a/e/k`. The root is on shard 1, `/c` and that file on 3, all else on 2.
+/// Builds a tree with the directories `/a`, `/a/b`, `/a/e` and `/c`, and the files `/a/f` and `/a/b/g`. The
+/// directory `/a/d` and the file `/a/e/k` are deleted. The root is on shard 1, `/c` and `/a/e/k` are on shard
+/// 3, and everything else is on shard 2.
 pub fn plant() -> (Tree, Vec<Operation>) {
     let mut state = State::new((1..=3).map(ShardId));
     state.raise();
@@ -45,7 +46,7 @@ pub fn plant() -> (Tree, Vec<Operation>) {
     };
     let died_at = death(d);
     let k_died_at = death(k);
-    // The clients of these have the choice.
+    // Clients may send these operations to either the coordinator or the shard.
     let choices = [
         ("mkdir /a/x", mkdir(a, b"x")),
         ("mkdir /a/e/x", mkdir(e, b"x")),
@@ -73,7 +74,7 @@ pub fn plant() -> (Tree, Vec<Operation>) {
         ("undelete /a/e/k as /a/k", undelete((e, b"k", k_died_at), k, (a, b"k"))),
         ("purge /a/e/k", purge((e, b"k", k_died_at), k)),
     ];
-    // What others do to that which comes back or goes for good.
+    // Shard-local operations on the inodes that are being undeleted or purged.
     let alone = [
         ("mkdir /a/d/x", mkdir(d, b"x")),
         ("rmdir /a/e as /a/b", rmdir(a, b"b", e)),
@@ -87,7 +88,8 @@ pub fn plant() -> (Tree, Vec<Operation>) {
     (Tree { places: Places::default(), planted: state }, operations)
 }
 
-/// Sets of three that conflict; the first of each is asked of the coordinator, the others of the shard.
+/// Sets of three conflicting operations. The first of each set goes to the coordinator, and the others go to
+/// the shard.
 pub const TRIPLES: [[&str; 3]; 8] = [
     ["/a/e over /a/b", "/a/b/g to /a/g", "rmdir /a/e as /a/b"],
     ["/a/b/g to /c/g", "rmdir /a/b", "mkdir /a/x"],
@@ -99,7 +101,8 @@ pub const TRIPLES: [[&str; 3]; 8] = [
     ["undelete /a/e/k as /a/k", "/a/k to /a/b/k", "rmdir /a/e"],
 ];
 
-/// The operation with this name that is asked of the coordinator, or of the shard alone.
+/// Returns the named operation, in the variant for the shard if `alone` is set, and otherwise for the
+/// coordinator.
 pub fn named<'a>(operations: &'a [Operation], name: &str, alone: bool) -> &'a Operation {
     let found = operations.iter().find(|operation| operation.name == name && operation.alone == alone);
     found.expect("an operation of the list")

@@ -1,4 +1,5 @@
-//! What the transactions mean: a model of the namespace that runs one operation after the other.
+//! A reference model of the namespace that defines the semantics of transactions by running operations
+//! serially.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -133,8 +134,8 @@ impl Model {
         }
     }
 
-    /// Runs an operation. `made` is the id that the real coordinator gave the new directory, or the first of
-    /// several; or the time at which a directory was removed.
+    /// Runs an operation. For a mkdir, `made` is the ID that the real coordinator gave the (first) new
+    /// directory. For an rmdir, it is the time of the removal.
     pub fn apply(&mut self, op: &Op, made: u64) -> Result<(), CrossdirError> {
         match op {
             Op::Mkdir(op) => {
@@ -167,7 +168,8 @@ impl Model {
         Ok(())
     }
 
-    /// As [`Model::apply`], for a call that a shard answers alone: it looks at the name first.
+    /// Like [`Model::apply`], but for a call that a shard handles without the coordinator. The shard checks
+    /// the name first.
     pub fn apply_alone(&mut self, op: &Op, made: u64) -> Result<(), CrossdirError> {
         if let Op::Rmdir(op) = op {
             self.alive(op.parent)?;
@@ -222,7 +224,7 @@ impl Model {
     }
 
     fn rename(&mut self, op: &pb::Move) -> Result<(), CrossdirError> {
-        // Within one directory, a shard is asked by name only.
+        // A rename within one directory is sent to the shard by name only, without the target.
         let target = if op.old_directory == op.new_directory && op.replaced_directory == 0 {
             self.alive(op.old_directory)?;
             self.edge(op.old_directory, &op.old_name).ok_or(CrossdirError::NotFound)?

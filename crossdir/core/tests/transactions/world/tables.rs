@@ -1,4 +1,5 @@
-//! The durable half of a world: the real machines with their tables, and functions that inspect them.
+//! The durable part of a simulated world: the real state machines with their tables, and functions that
+//! inspect them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ impl<M: Machine> Group<M> {
 }
 
 impl Group<ShardMachine> {
-    /// Raises the group to the level of this program, as its leader does.
+    /// Raises the group to this build's protocol level, as its leader does.
     pub fn raise(&mut self) {
         let switched = Cluster::from_map(&pb::ClusterMapReply { level: LEVEL, ..Default::default() });
         if let Some(command) = eggs_shard_core::level::due(&self.table, &switched).unwrap() {
@@ -55,7 +56,7 @@ impl Group<ShardMachine> {
         }
     }
 
-    /// Runs one write, at once.
+    /// Runs one write immediately.
     pub fn write(&mut self, now: u64, op: pb::WriteOp, entropy: &mut dyn FnMut() -> u64) -> pb::WriteResult {
         let now = now.max(self.clock() + 1);
         let write = pb::Write { ops: vec![op], ..Default::default() };
@@ -116,8 +117,8 @@ pub fn inodes(shards: &Shards) -> BTreeSet<u64> {
     inodes
 }
 
-/// Checks SH-16 when no message is on its way: one edge, living or dead, owns every inode, and every such
-/// edge leads to one.
+/// Checks SH-16: every inode is owned by one edge, living or dead, and every owning edge points to an inode.
+/// No message may be in flight.
 fn check_owned(shards: &Shards) {
     let living = edges(shards).into_values().map(|edge| edge.target);
     let dead = dead(shards).into_iter().map(|((_, name, died_at), row)| {
@@ -155,8 +156,9 @@ pub fn removing(shards: &Shards) -> BTreeSet<u64> {
     transactions
 }
 
-/// Checks XD-11 from outside when no message is on its way: every living directory has one name, in its
-/// owner, and leads to the root; nothing is locked or remembered; `check` finds nothing.
+/// Checks XD-11 from outside. Every living directory must have one name, in its owner, and be connected to
+/// the root. Nothing may be locked or remembered, and the shards' `check` must find nothing. No message may
+/// be in flight.
 pub fn check(coordinator: &Group<CrossdirMachine>, shards: &Shards) {
     let edges = edges(shards);
     let owners = owners(shards);

@@ -1,4 +1,5 @@
-//! The cards below the answer: the findings of `eggsctl doctor`, with their places, times and buttons.
+//! The problem cards below the summary: the findings of `eggsctl doctor`, with their locations, start times
+//! and action buttons.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use super::sentence;
 use crate::api::actions::{Action, Verb};
 use crate::text::Instant;
 
-/// The places that one card names.
+/// Maximum number of locations listed on one card.
 const PLACES_MAX: usize = 24;
 
 #[derive(Debug, Serialize)]
@@ -21,7 +22,7 @@ pub(super) struct Problem {
     id: String,
     kind: Kind,
     severity: Severity,
-    /// `what` without the ids and paths that `places` has.
+    /// A short form of `what`, without the IDs and paths that are listed in `places`.
     title: String,
     what: String,
     #[serde(rename = "where")]
@@ -48,7 +49,7 @@ struct Progress {
     seconds_left: Option<u64>,
 }
 
-/// A card for each finding. `began` is the registry's list of problems, with their times.
+/// Builds a card for each finding. `began` is the registry's list of problems, with their start times.
 pub(super) fn cards(
     found: Vec<Finding>,
     map: &ClusterMapReply,
@@ -87,7 +88,8 @@ pub(super) fn cards(
     found.into_iter().map(card).collect()
 }
 
-/// The kind, with the host, disk or export if each has a card of its own. So an id outlasts other cards.
+/// Returns the stable part of a card's ID: the kind, plus the host, disk or export if each gets its own card.
+/// This keeps a card's ID the same when other cards disappear.
 fn subject(finding: &Finding) -> String {
     let own = match finding.reason_kind {
         Kind::HostDown | Kind::DrainingHost | Kind::DrainedHost => finding.hosts.first().cloned(),
@@ -113,7 +115,7 @@ fn places(finding: &Finding, disks: &[&BlockServiceInfo]) -> Vec<Place> {
     disks.iter().take(PLACES_MAX).map(place).collect()
 }
 
-/// When its hosts or disks fell silent, or the work on them began.
+/// Returns when the finding's hosts or disks stopped responding, or when work on them began.
 fn since_by_map(
     finding: &Finding,
     map: &ClusterMapReply,
@@ -139,12 +141,12 @@ fn since_by_events(finding: &Finding, began: &[eggs_client::Problem]) -> Option<
     began.iter().filter(is_same).map(|problem| Instant(problem.since)).min()
 }
 
-/// The button of a card.
+/// Returns the action for a card's button, if it has one.
 fn action(finding: &Finding, disks: &[&BlockServiceInfo]) -> Option<Action> {
     if matches!(finding.kind, Kind::DrainingHost | Kind::DrainedHost) {
         return Some(Action { action: Verb::UndrainHost, target: finding.hosts.first()?.clone() });
     }
-    // Removing several disks at once may lose files, so that has no button.
+    // Removing several disks together may lose files, so no button is offered for that.
     let [disk] = disks else { return None };
     let action = match finding.kind {
         _ if flags::is_bucket(disk.flags) => return None,

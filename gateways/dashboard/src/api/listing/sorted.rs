@@ -1,8 +1,8 @@
-//! Puts a whole directory in order, and cuts a page from it.
+//! Sorts a whole directory, and returns one page of it.
 //!
-//! The shards list by the bytes of names only, so each page reads the directory again. A cursor is the place
-//! of the last entry in the order, not its number, so that a change between two pages repeats and skips
-//! nothing else.
+//! The shards list only in byte order of names, so each page reads the directory again. A cursor is the sort
+//! key of the last entry, not its index, so that a change between two pages does not cause other entries to
+//! be repeated or skipped.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::Found;
 use crate::error::{Code, Result};
 
-/// Larger directories are listed by name.
+/// Maximum number of names that are sorted. Larger directories are listed by name.
 pub(super) const NAMES_MAX: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -30,17 +30,18 @@ pub(super) struct Order {
     pub descending: bool,
 }
 
-/// The place of an entry in an order.
+/// The sort key of an entry.
 #[derive(Debug)]
 struct Key {
     is_file: bool,
     number: i64,
-    /// People expect `a` before `B`.
+    /// The lowercased name, because users expect `a` to sort before `B`.
     lowercase: String,
     name: Bytes,
 }
 
-/// No name begins like the cursor of a sorted listing.
+/// Returns whether `after` is the cursor of a sorted listing. A cursor starts with a slash, which no name
+/// does.
 pub(super) fn is_cursor(after: &[u8]) -> bool {
     after.starts_with(b"/")
 }

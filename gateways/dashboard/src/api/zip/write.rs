@@ -1,8 +1,8 @@
-//! Writes the bytes of a zip as fast as the browser takes them. Nothing is compressed, since this runs in the
-//! process of the registry.
+//! Streams a zip at the rate that the browser reads it. The data is not compressed, since this runs in the
+//! registry's process.
 //!
-//! A failure cuts the response off before the zip's table of contents, so no program takes a part for the
-//! whole.
+//! A failure cuts the response off before the zip's table of contents, so no program mistakes a partial zip
+//! for a complete one.
 
 use std::io;
 use std::sync::Arc;
@@ -24,15 +24,16 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Member, Zip};
 
-/// So many small files are read at once. One after the other, each would wait for its own round trips.
+/// Number of small files that are read concurrently. If they were read sequentially, each would wait for its
+/// own round trips.
 const SMALL_FILES_AT_ONCE: usize = 32;
 const SMALL_FILE_BYTES: u64 = 128 << 10;
-/// Smaller pieces wait for those after them.
+/// Minimum chunk size. Smaller pieces are buffered until more data follows.
 const CHUNK_BYTES_MIN: usize = 256 << 10;
-/// A download that has stood still for this long gives its memory to others.
+/// A download that is stalled for this long is aborted, to free its memory.
 const STALL_MAX: Duration = Duration::from_secs(5 * 60);
-/// Places in the headers of a zip (APPNOTE 4.3.7 and 4.3.12). Three lengths say what follows a record of the
-/// table.
+/// Offsets in the zip headers (APPNOTE 4.3.7 and 4.3.12). Three length fields give the size of the variable
+/// data after each record in the table of contents.
 const LOCAL_FLAGS_AT: usize = 6;
 const TABLE_FLAGS_AT: usize = 8;
 const TABLE_LENGTHS: std::ops::Range<usize> = 28..34;
@@ -42,7 +43,7 @@ const DIRECTORY: u32 = 0o040_000;
 const FILE: u32 = 0o100_000;
 const SYMLINK: u32 = 0o120_000;
 
-/// What the writer has written, and the browser has not got yet.
+/// A buffer for bytes that have been written but not yet sent to the browser.
 #[derive(Clone)]
 struct Outbox {
     bytes: Arc<Mutex<Vec<u8>>>,
@@ -74,7 +75,8 @@ fn failed(why: impl std::fmt::Display) -> Error {
     ClientError::Invalid(format!("the zip broke off: {why}")).into()
 }
 
-/// The writer has a task of its own, so that no read of a paused download stays in the queue of the budget.
+/// Returns the zip as a stream. The writer runs in its own task, so that a paused download does not leave a
+/// read waiting in the budget's queue.
 pub(super) fn chunks(zip: Zip) -> Chunks {
     let (browser, chunks) = mpsc::channel(1);
     let writing = AbortOnDropHandle::new(tokio::spawn(write(zip, Outbox { bytes: Arc::default(), browser })));
@@ -177,8 +179,8 @@ pub(super) fn safe_path(path: &[u8]) -> Vec<u8> {
     safe
 }
 
-/// Writes a block of deflate that is not compressed (RFC 1951, 3.2.4). An empty one is the last. A program
-/// that reads the zip as a stream finds the end of a file only by these.
+/// Writes an uncompressed deflate block (RFC 1951, 3.2.4). An empty block is marked as the last. A program
+/// that reads the zip as a stream needs these blocks to find the end of a file.
 fn write_block(file: &mut impl io::Write, block: &[u8]) -> io::Result<()> {
     let length = block.len() as u16;
     file.write_all(&[u8::from(block.is_empty())])?;
@@ -187,15 +189,15 @@ fn write_block(file: &mut impl io::Write, block: &[u8]) -> io::Result<()> {
     file.write_all(block)
 }
 
-/// Sets bit 11 in the flags of a header. `rawzip` does that only for paths from which it drops all before a
-/// colon.
+/// Sets the UTF-8 flag (bit 11) in a header. `rawzip` sets it only for paths that it normalises, which drops
+/// everything before a colon.
 fn mark_utf8(header: &mut [u8], flags_at: usize, path: &[u8]) {
     if let Some(high) = header.get_mut(flags_at + 1).filter(|_| str::from_utf8(path).is_ok()) {
         *high |= 0x08;
     }
 }
 
-/// The same for each record in the table of contents.
+/// Sets the UTF-8 flag in each record of the table of contents.
 fn mark_table(mut table: &mut [u8], members: &[Member]) {
     for member in members {
         mark_utf8(table, TABLE_FLAGS_AT, &member.path);

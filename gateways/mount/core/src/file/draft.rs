@@ -1,14 +1,15 @@
-//! What was changed in a file and is not published: a patch on what is below it, not a copy (MT-5).
+//! Unpublished changes to a file, stored as a patch on the underlying contents rather than as a copy (MT-5).
 //!
-//! A draft has the ranges that were written, how much is kept of what is below, and the size. It can be
-//! applied to another version than the one it was made on ([`Draft::rebase`]): what was written at an offset
-//! stays there, and what was appended follows the end of that version. A draft says only where bytes are; the
-//! shell keeps them.
+//! A draft records the written ranges, how much of the underlying contents is kept, and the file size. It can
+//! be applied to a different version from the one it was made on ([`Draft::rebase`]): data written at an
+//! offset stays at that offset, and appended data follows the end of the new version. A draft only records
+//! where bytes are. The I/O shell stores them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A place in which the shell keeps bytes that the base does not have: a staging file, or another version.
+/// Identifies a place where the I/O shell keeps bytes that are not in the base: a staging file or another
+/// version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StageId(pub u32);
 
@@ -17,34 +18,34 @@ pub enum Origin {
     /// The version that the drafts change.
     Base,
     Stage(StageId),
-    /// Another version in the cluster: what was streamed and has no name, or the source of a copy.
+    /// Another version in the cluster: either streamed data that has no name, or the source of a copy.
     Version(StageId),
-    /// The writer that sends new contents to the cluster while they are written. What it has taken cannot be
-    /// read from it.
+    /// The stream writer, which sends new contents to the cluster as they are written. Bytes handed to it
+    /// cannot be read back.
     Stream,
-    /// Nowhere: these bytes are zeros.
+    /// No storage: these bytes are zeros.
     Zeros,
 }
 
 impl Origin {
-    /// Whether the cluster has the bytes, so that a new version may borrow them.
+    /// Returns whether the bytes are stored in the cluster, so that a new version can reference them.
     pub fn is_stored(self) -> bool {
         matches!(self, Origin::Base | Origin::Version(_))
     }
 }
 
-/// Where the first byte of a range is. The others follow it there.
+/// Location of the first byte of a range. The remaining bytes follow contiguously.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Source {
     pub origin: Origin,
-    /// The offset there; 0 for zeros, so that neighbours are equal.
+    /// Offset within the origin. Always 0 for zeros, so that adjacent zero ranges compare equal.
     pub at: u64,
 }
 
 impl Source {
     pub const ZEROS: Source = Source { origin: Origin::Zeros, at: 0 };
 
-    /// Where the byte is that comes `bytes` later.
+    /// Returns the location `bytes` further on.
     #[must_use]
     pub fn after(self, bytes: u64) -> Source {
         match self.origin {
@@ -54,34 +55,35 @@ impl Source {
     }
 }
 
-/// A range of the file, and where its bytes are.
+/// A range of the file and the location of its bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
     pub range: Range<u64>,
     pub source: Source,
 }
 
-/// Changes since the last publication was begun.
+/// Changes made since the last publication started.
 #[derive(Debug, Clone)]
 pub struct Draft {
-    /// The size of what is below.
+    /// Size of the underlying contents.
     below: u64,
-    /// Bytes of what is below that are kept, from the first on; `u64::MAX` if the size was never set.
+    /// Length of the prefix of the underlying contents that is kept, or `u64::MAX` if the size was never set.
     kept: u64,
     size: u64,
-    /// The size was set, so it does not depend on what is below.
+    /// Whether the size was set explicitly, so that it does not depend on the underlying contents.
     is_sized: bool,
-    /// All that is behind the end of what is below was appended, so it moves with that end.
+    /// Whether everything past the end of the underlying contents was appended, and therefore moves with that
+    /// end.
     is_appended: bool,
-    /// Where the last write ended, and the bytes of the *run* that it is part of: writes of which each began
-    /// behind the one before.
+    /// End offset of the last write. `run` counts the bytes in that write's *run*: a sequence of writes that
+    /// each start at or after the end of the previous one.
     written: u64,
     run: u64,
-    /// There was only one run.
+    /// Whether all writes so far form a single run.
     is_in_order: bool,
     is_changed: bool,
-    /// What was written, by where it begins. Pieces do not overlap, and are one if their sources follow each
-    /// other.
+    /// Written ranges, keyed by start offset. Pieces do not overlap, and adjacent pieces with contiguous
+    /// sources are merged.
     pieces: BTreeMap<u64, Piece>,
 }
 
@@ -92,7 +94,7 @@ struct Piece {
 }
 
 impl Draft {
-    /// A draft that changes nothing of the `below` bytes below it.
+    /// Creates an empty draft on top of `below` bytes of underlying contents.
     pub fn on(below: u64) -> Draft {
         Draft {
             below,
@@ -108,7 +110,7 @@ impl Draft {
         }
     }
 
-    /// The draft of a file that was made just now: it is worth a version even if nothing is written.
+    /// Creates the draft of a newly created file, which needs a version even if nothing is written.
     pub fn of_new_file() -> Draft {
         Draft { is_changed: true, ..Draft::on(0) }
     }
@@ -125,44 +127,46 @@ impl Draft {
         self.is_changed
     }
 
-    /// Whether it changes no byte and not the size, although it may be worth a version.
+    /// Returns whether the draft changes neither contents nor size. A blank draft may still need a version.
     pub fn is_blank(&self) -> bool {
         self.pieces.is_empty() && !self.is_sized
     }
 
-    /// Whether there are bytes in it, and not only another size.
+    /// Returns whether the draft contains data, rather than only a size change.
     pub fn has_bytes(&self) -> bool {
         !self.pieces.is_empty()
     }
 
-    /// How many pieces it remembers.
+    /// Returns the number of pieces in the draft.
     pub fn pieces(&self) -> usize {
         self.pieces.len()
     }
 
-    /// Whether it has nothing of what is below, and was written from front to back.
+    /// Returns whether the draft keeps none of the underlying contents and was written from front to back.
     pub fn is_new_in_order(&self) -> bool {
         self.shown_below() == 0 && self.is_in_order
     }
 
-    /// The bytes of the run that a write at `start` would continue.
+    /// Returns the number of bytes in the run that a write at `start` would continue.
     pub fn run_before(&self, start: u64) -> u64 {
         if start >= self.written { self.run } else { 0 }
     }
 
-    /// Whether the first `streamed` bytes were all written, and are where the writer of the stream has them.
+    /// Returns whether the first `streamed` bytes were all written and are at the same offsets in the stream
+    /// writer.
     pub fn begins_with_stream(&self, streamed: u64) -> bool {
         let whole = Source { origin: Origin::Stream, at: 0 };
         self.pieces.get(&0).is_some_and(|piece| piece.end == streamed && piece.source == whole)
     }
 
-    /// Whether it adds to the end of the file, wherever that is, and takes nothing away from any version.
+    /// Returns whether the draft only appends to the end of the file, and so removes nothing from whichever
+    /// version it is applied to.
     pub fn only_appends(&self) -> bool {
         let first = self.pieces.first_key_value().map_or(self.below, |(&start, _)| start);
         self.is_appended && !self.is_sized && first >= self.below
     }
 
-    /// Whether the file begins with all of what is below.
+    /// Returns whether the underlying contents are an unchanged prefix of the file.
     pub fn only_grows(&self) -> bool {
         self.kept >= self.below && self.pieces.range(..self.below).next().is_none()
     }
@@ -178,12 +182,12 @@ impl Draft {
         })
     }
 
-    /// Bytes of what is below that can be seen through it.
+    /// Returns the length of the prefix of the underlying contents that the draft has not truncated.
     fn shown_below(&self) -> u64 {
         self.kept.min(self.below)
     }
 
-    /// `appends`: the bytes go to the end of the file, wherever that is.
+    /// Records a write. If `appends` is set, the bytes belong at the end of the file, even if that end moves.
     pub fn write(&mut self, range: Range<u64>, source: Source, appends: bool) {
         if range.start < self.written {
             self.end_run();
@@ -192,7 +196,7 @@ impl Draft {
         self.change(range, source, appends);
     }
 
-    /// Gives a range zeros, or the bytes of another version.
+    /// Points a range at zeros or at the bytes of another version.
     pub fn refer(&mut self, range: Range<u64>, source: Source) {
         self.change(range, source, false);
     }
@@ -208,7 +212,7 @@ impl Draft {
         self.insert(range, source);
     }
 
-    /// Cuts the file, or makes it longer by zeros.
+    /// Truncates the file, or extends it with zeros.
     pub fn resize(&mut self, size: u64) {
         self.is_changed = true;
         if size == 0 {
@@ -221,9 +225,9 @@ impl Draft {
         self.cut(size..u64::MAX);
     }
 
-    /// The writer of the stream has taken a range of the file. Holes in it count as written from now on, so
-    /// that they cost no memory. What shows of the version below does not: it must follow that version
-    /// (MT-5).
+    /// Records that the stream writer has taken a range of the file. Holes in the range count as written from
+    /// now on, so that they cost no memory. Parts that still come from the underlying version do not, because
+    /// they must follow that version (MT-5).
     pub fn streamed(&mut self, range: Range<u64>) {
         let behind = self.shown_below().clamp(range.start, range.end);
         let written: Vec<Part> = self.pieces_in(range.start..behind).collect();
@@ -233,16 +237,17 @@ impl Draft {
         }
     }
 
-    /// What the writer of the stream had is in a stage now, where it can be read.
+    /// Records that the stream writer's bytes are now in `stage`, where they can be read.
     pub fn settle(&mut self, stage: StageId) {
-        // Otherwise a program that reads what it writes would have all of the file copied for each write.
+        // End the run. Otherwise a program that reads back its writes would cause the whole file to be copied
+        // for each write.
         self.end_run();
         for piece in self.pieces.values_mut().filter(|piece| piece.source.origin == Origin::Stream) {
             piece.source.origin = Origin::Version(stage);
         }
     }
 
-    /// Applies the draft to something else that has `below` bytes. Returns whether pieces have moved.
+    /// Moves the draft onto different underlying contents of `below` bytes. Returns whether any pieces moved.
     pub fn rebase(&mut self, below: u64) -> bool {
         let before = std::mem::replace(&mut self.below, below);
         if before == below {
@@ -255,7 +260,7 @@ impl Draft {
             BTreeMap::new()
         };
         let written = self.written_end();
-        // What was written inside may be behind the end now.
+        // Data written inside the old contents may now lie past the end.
         self.is_appended &= written <= below;
         let end = written.max(below);
         let has_moved = !appended.is_empty();
@@ -268,7 +273,7 @@ impl Draft {
         has_moved
     }
 
-    /// One draft that does what this one and then `newer` does, which was made on top of it.
+    /// Merges this draft with `newer`, which was made on top of it, into one draft with the same effect.
     #[must_use]
     pub fn then(mut self, newer: Draft) -> Draft {
         self.cut(newer.kept..u64::MAX);
@@ -289,7 +294,7 @@ impl Draft {
         self.pieces.last_key_value().map_or(0, |(_, piece)| piece.end)
     }
 
-    /// Puts a piece into the place of what is in `range`.
+    /// Inserts a piece, replacing whatever is in `range`.
     fn insert(&mut self, range: Range<u64>, source: Source) {
         if range.is_empty() {
             return;
@@ -313,7 +318,7 @@ impl Draft {
         self.pieces.insert(start, Piece { end, source: first });
     }
 
-    /// Forgets what was written in `range`.
+    /// Removes the written data in `range`.
     fn cut(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
@@ -323,7 +328,7 @@ impl Draft {
         self.pieces.extract_if(range, |_, _| true).for_each(drop);
     }
 
-    /// Makes two pieces of one that goes across `at`.
+    /// Splits the piece that spans `at`, if any, in two.
     fn split(&mut self, at: u64) {
         let Some((&start, piece)) = self.pieces.range_mut(..at).next_back() else { return };
         if piece.end > at {
@@ -333,7 +338,7 @@ impl Draft {
         }
     }
 
-    /// The parts of pieces that are in `range`.
+    /// Returns the pieces that overlap `range`, clipped to it.
     fn pieces_in(&self, range: Range<u64>) -> impl Iterator<Item = Part> {
         let first = self.pieces.range(..=range.start).next_back().map_or(range.start, |(&start, _)| start);
         self.pieces.range(first..range.end).filter_map(move |(&start, piece)| {
@@ -344,8 +349,8 @@ impl Draft {
     }
 }
 
-/// Where the bytes of a range are, in order and without gaps, seen through drafts of which the newest is the
-/// last. The range ends with the file at the latest.
+/// Returns the locations of the bytes in `range`, in order and without gaps, as seen through `drafts` (oldest
+/// first). The range must not extend past the end of the file.
 pub fn parts(drafts: &[&Draft], range: Range<u64>) -> Vec<Part> {
     let mut parts = Vec::new();
     look(drafts, range, &mut parts);
@@ -369,14 +374,15 @@ fn look(drafts: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     look_below(draft, below, at..range.end, parts);
 }
 
-/// What a draft shows where nothing was written: what is below, as far as it is kept, and then zeros.
+/// Collects the parts of a range that the draft has not written: the underlying contents as far as they are
+/// kept, then zeros.
 fn look_below(draft: &Draft, below: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     let kept = draft.shown_below().clamp(range.start, range.end);
     look(below, range.start..kept, parts);
     add(parts, Part { range: kept..range.end, source: Source::ZEROS });
 }
 
-/// Neighbours whose bytes follow each other become one part.
+/// Appends a part, merging it with the previous one if their bytes are contiguous.
 fn add(parts: &mut Vec<Part>, part: Part) {
     if part.range.is_empty() {
         return;

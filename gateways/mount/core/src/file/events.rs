@@ -1,4 +1,4 @@
-//! All that goes into a [`FileCore`] and comes out.
+//! Inputs and outputs of a [`FileCore`].
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub enum WriteKind {
     AtOffset,
     /// The bytes go to the end of the file, wherever that is when they are published.
     Append,
-    /// They were changed in mapped memory, and stay where they are, whatever the flags of the handle say.
+    /// Writeback of memory-mapped pages. The bytes keep their offset regardless of the handle's flags.
     Page,
 }
 
@@ -31,103 +31,111 @@ pub struct Destination {
     pub kind: WriteKind,
 }
 
-/// What the name of a file leads to, if that is not what was expected.
+/// The version that a file's name points to, when it is not the expected one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Newest {
     pub version: Version,
-    /// It is a version of the same file, and not another file.
+    /// Whether this is a version of the same file rather than a different file.
     pub is_same_file: bool,
 }
 
-/// What has happened. Requests are answered by an [`Output::Reply`] each.
+/// An input to the state machine. Each request is answered by one [`Output::Reply`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A program has the file open, for reading too.
+    /// A program has opened the file. Read-only opens are reported too.
     Opened { handle: HandleId, opener: Opener },
-    /// The bytes are where [`FileCore::place`] said.
+    /// The bytes were written to the destination that [`FileCore::place`] returned.
     Wrote { handle: HandleId, to: Destination, shape: Shape },
-    /// These bytes are those of the version in `stage` from `at` on, as [`FileCore::prepare_borrow`] allowed.
+    /// The range now refers to the version in `stage`, starting at offset `at`, as
+    /// [`FileCore::prepare_borrow`] allowed.
     Borrowed { handle: HandleId, range: Range<u64>, stage: StageId, at: u64 },
-    /// The file was cut or made longer, as [`FileCore::prepare_resize`] allowed.
+    /// The file was truncated or extended, as [`FileCore::prepare_resize`] allowed.
     Resized { handle: Option<HandleId>, size: u64 },
-    /// These bytes are zeros now, as [`FileCore::prepare_hole`] allowed. A range that goes beyond its end
-    /// makes the file longer.
+    /// The range was zeroed, as [`FileCore::prepare_hole`] allowed. A range that ends past the end of the
+    /// file extends the file.
     Zeroed { handle: HandleId, range: Range<u64> },
-    /// A descriptor was closed. `closer` is what was found out, if [`FileCore::look`] asked for it.
+    /// A descriptor was closed. `closer` describes the closing process, if [`FileCore::look`] asked for that.
     Flushed { request: RequestId, handle: HandleId, closer: Option<Closer> },
-    /// Somebody asks for what was written so far to be published.
+    /// A request to publish everything written so far.
     Synced { request: RequestId },
-    /// The same for the next holder of a lock, or at the end of a mapping. What killed writers have left
-    /// half-way stays unpublished.
+    /// A request to publish everything written so far, for the next holder of a lock or at the end of a
+    /// mapping. Partial writes left by killed writers stay unpublished.
     HandedOver { request: RequestId },
-    /// The changes so far were made under a lock that has lapsed. They are given up when the publication
-    /// under way has ended.
+    /// The changes so far were made under a lock that has expired. They are discarded once the publication in
+    /// progress has ended.
     LockLost,
-    /// A file of [`FileCore::unnamed`] gets a name by its first publication. If that is refused, it has none
-    /// again.
+    /// A file created with [`FileCore::unnamed`] gets a name through its first publication. If the
+    /// publication is refused, the file becomes unnamed again.
     Named { request: RequestId },
-    /// The last descriptor of a handle is gone, which is reported once. The answer comes when what it left is
-    /// published, or was given up.
+    /// The last descriptor of a handle is gone. This is reported once. The reply comes when the handle's
+    /// remaining changes have been published or discarded.
     Released { request: RequestId, handle: HandleId },
-    /// A request that waits was answered with an error, because nothing has moved for too long. What it waits
-    /// for goes on.
+    /// A waiting request was answered with an error because there was no progress for too long. The operation
+    /// that it waited for continues.
     GaveUp { request: RequestId },
-    /// While a release waits, nothing has moved for the whole grace time. If another mount has saved the file
-    /// since, the publication under way does not replace that, unless a program still waits for it.
+    /// A release has waited for the whole grace time without progress. If another mount has saved the file
+    /// since, the publication in progress does not replace that version, unless a program is still waiting
+    /// for the publication.
     Delayed,
     /// The mount has ended. Programs that have not closed the file yet cannot finish it. A release of each
     /// handle follows.
     CutOff,
-    /// A [`super::pace::ROUND`] has passed, so it is time to show others how logs have grown. `since`: the
-    /// end of the last publication, or the beginning. `shares`: a version can borrow from the one before.
+    /// A [`super::pace::ROUND`] has passed, so it is time to publish appended log data for other clients.
+    /// `since` is the time since the last publication ended, or since the start. `shares` is set if a version
+    /// can reference the previous version's bytes.
     LogsDue { since: Duration, shares: bool },
-    /// The name is about to be changed. The answer comes when nothing is on its way to it. Nothing will be
-    /// until [`Event::Resumed`].
+    /// The file's name is about to change. The reply comes when no publication to that name is in progress,
+    /// and none starts until [`Event::Resumed`].
     Paused { request: RequestId },
-    /// The name was changed, or was not. `is_named`: the file still has one.
+    /// The name change has finished, successfully or not. `is_named` is set if the file still has a name.
     Resumed { is_named: bool },
     /// A newer version of the same file was seen.
     Seen(Version),
-    /// The publication under way has ended with this version.
+    /// The publication in progress succeeded and produced this version.
     Published(Version),
-    /// The publication under way was refused, as the name leads to something else: to nothing, or to this.
+    /// The publication in progress was refused because the name now points to this other version, or to
+    /// nothing.
     Changed(Option<Newest>),
-    /// The publication under way was refused for another reason.
+    /// The publication in progress was refused for another reason.
     Refused(Errno),
-    /// All that was streamed is in this stage.
+    /// All streamed data is now in this stage.
     Settled(StageId),
-    /// The writer of the stream has failed, perhaps while it published. What it had is gone.
+    /// The stream writer has failed, possibly while publishing. The data handed to it is lost.
     StreamLost(Errno),
 }
 
-/// What the shell does.
+/// An action for the I/O shell to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Answers a request.
     Reply { request: RequestId, result: Result<(), Errno> },
-    /// Makes a version and gives it the name. The writer of a stream that is refused is used again.
+    /// Creates a version and links it under the file's name. If a streamed publication is refused, its writer
+    /// is reused.
     Publish(Publication),
-    /// Puts all that was streamed into this stage. Its end is [`Event::Settled`] or [`Event::StreamLost`].
+    /// Moves all streamed data into this stage. Completion is reported as [`Event::Settled`] or
+    /// [`Event::StreamLost`].
     Settle(StageId),
-    /// Removes the name, if it leads to the last published version. The program that made the file was killed
-    /// before it had written it.
+    /// Removes the name if it points to the last published version. Used when the program that created the
+    /// file was killed before it finished writing.
     Remove,
-    /// As [`Output::Settle`], for the [`Output::Bury`] that follows. Its end is not reported.
+    /// Like [`Output::Settle`], in preparation for the [`Output::Bury`] that follows. Completion is not
+    /// reported.
     SettleDiscarded(StageId),
-    /// Puts what will not be published where it can be undeleted, if that works.
+    /// Stores contents that will not be published as a deleted file, so that they can be undeleted. This is
+    /// best effort.
     Bury(Contents),
-    /// Makes this stage of the version that a preview replaces.
+    /// Keeps the version that a preview replaces, as this stage.
     Keep(StageId),
-    /// Gives the file back the time that it had before it was emptied. The next publication has the older
+    /// Restores the time that the file had before it was emptied. The next publication restores the older
     /// contents.
     Backdate,
-    /// Gives up the writer of the stream.
+    /// Abandons the stream writer.
     Abandon,
-    /// Frees a stage: nothing in it is needed any more.
+    /// Frees a stage whose contents are no longer needed.
     Forget(StageId),
-    /// Makes the kernel forget the file's contents: other bytes have changed than those that were written
-    /// here.
+    /// Invalidates the kernel's cache of the file's contents, because bytes have changed that were not
+    /// written through this mount.
     Reread,
-    /// Logs that changes will never be published. Programs that wait are answered.
+    /// Logs that changes will never be published. Waiting programs get a reply.
     Lost(Errno),
 }

@@ -1,4 +1,4 @@
-//! Finds the newest bytes of a file in chunks to which its writes were appended.
+//! Maps file offsets to their most recently written bytes, in the chunks that writes are appended to.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +19,7 @@ impl<C: Clone> Extent<C> {
     }
 }
 
-/// Extents that do not overlap, by their ends.
+/// Non-overlapping extents, keyed by end offset.
 #[derive(Debug)]
 pub struct Extents<C>(BTreeMap<u64, Extent<C>>);
 
@@ -34,7 +34,7 @@ impl<C: Clone + PartialEq> Extents<C> {
         self.0.len()
     }
 
-    /// Replaces what was in the range of `new`, which must not be empty.
+    /// Inserts `new`, replacing whatever was in its range. The range must not be empty.
     pub fn insert(&mut self, mut new: Extent<C>) {
         for old in self.overlapping(&new.range).cloned().collect::<Vec<_>>() {
             self.0.remove(&old.range.end);
@@ -53,7 +53,7 @@ impl<C: Clone + PartialEq> Extents<C> {
         self.0.insert(new.range.end, new);
     }
 
-    /// The parts of extents in a range, in order.
+    /// Returns the extents that overlap `range`, clipped to it and in order.
     pub fn within(&self, range: &Range<u64>) -> Vec<Extent<C>> {
         self.overlapping(range).filter_map(|extent| extent.cut_to(range)).collect()
     }

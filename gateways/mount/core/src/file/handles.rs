@@ -1,19 +1,18 @@
-//! Who has a file open, and what a close means: whether the last program that means to write is done.
+//! Tracks a file's open handles and decides whether a close means that the last writing program is done.
 //!
-//! The kernel reports every closed descriptor in the same way: that of a program that has finished, the one
-//! that a shell closes after it has redirected output, that of a child that inherited it, and those of a
-//! killed process. So the core asks what the closing process is doing ([`Look`]), and decides by the answer
-//! ([`Closer`]):
+//! The kernel reports every closed descriptor in the same way, whether a program has finished, a shell closes
+//! it after redirecting output, a child inherited it, or its process was killed. The core therefore asks what
+//! the closing process is doing ([`Look`]) and decides based on the answer ([`Closer`]):
 //!
-//! - A process that is ended by a signal publishes like any other, unless the file is *guarded*: the writer
-//!   was replacing older contents, or the mount keeps whole files. Then `is_kept` says what becomes of its
-//!   changes.
-//! - A close while the process still has another descriptor of the file, or while the process that opened the
-//!   file still has it, does not publish: a later close will.
-//! - Neither does a close by a program that has changed nothing, such as `touch`, while another one writes
-//!   the file.
-//! - Neither does a close of an empty file by a process that cannot be seen: it may be that of a shell. The
-//!   release publishes it.
+//! - A process terminated by a signal publishes like any other, unless the file is *guarded*: the writer was
+//!   replacing older contents, or the mount keeps whole files. In that case `is_kept` decides what happens to
+//!   its changes.
+//! - A close does not publish while the process has another descriptor of the file, or while the process that
+//!   opened the file still has it open. A later close will.
+//! - A close by a program that has changed nothing, such as `touch`, does not publish while another program
+//!   is writing the file.
+//! - A close of an empty file by a process that cannot be inspected does not publish, because the process may
+//!   be a shell. The release publishes the file.
 //! - Any other close publishes.
 
 use std::collections::BTreeMap;
@@ -26,45 +25,46 @@ pub struct Opener {
     /// The thread that opened the file.
     pub thread: u32,
     pub writes: bool,
-    /// `O_APPEND`. For a handle that has written: at its last write.
+    /// Whether `O_APPEND` is set. Once the handle has been written to, this is the flag at its last write.
     pub appends: bool,
     /// `O_TRUNC`.
     pub empties: bool,
-    /// This open has made the file.
+    /// Whether this open created the file.
     pub creates: bool,
 }
 
-/// What the shell must find out before it reports a close.
+/// The information that the I/O shell must gather before it reports a close.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Look {
     Nothing,
     /// Whether the closing process is exiting.
     Process,
-    /// Also whether it, and the process that opened the file, have other descriptors of the file.
+    /// Whether the closing process is exiting, and whether it or the process that opened the file has other
+    /// descriptors of the file.
     Descriptors,
 }
 
-/// What the process that closes a descriptor is doing.
+/// State of the process that closes a descriptor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closer {
-    /// It lives. `has_another`: it has another descriptor of the file. `opener_has_it`: another process has
-    /// opened the file, and still has it.
+    /// The process keeps running. `has_another` is set if it has another descriptor of the file.
+    /// `opener_has_it` is set if a different process opened the file and still has it open.
     Living { has_another: bool, opener_has_it: bool },
-    /// It is in the middle of `exec`, which waits for the answer. `has_another`: it has another descriptor of
-    /// the file.
+    /// The process is in the middle of `exec`, which waits for the reply. `has_another` is set if it has
+    /// another descriptor of the file.
     InExec { has_another: bool },
-    /// It ends, by this signal, or by itself if that is 0.
+    /// The process is exiting because of `signal`, or normally if `signal` is 0.
     Exiting { signal: u8, opener_has_it: bool },
-    /// /proc does not tell.
+    /// The state could not be determined from `/proc`.
     Unknown,
 }
 
 impl Closer {
-    /// A living process closes its last descriptor of the file.
+    /// A running process closes its last descriptor of the file.
     pub const DONE: Closer = Closer::Living { has_another: false, opener_has_it: false };
 }
 
-/// What a close asks for.
+/// The action that a close triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Close {
     Publish,
@@ -72,23 +72,23 @@ pub(crate) enum Close {
     Later,
 }
 
-/// What a released handle leaves behind.
+/// The unpublished state that a released handle leaves behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left {
     /// Changes that must be published.
     Changes,
-    /// Nothing, or something that another handle decides about.
+    /// No changes, or changes that another handle will decide about.
     Nothing,
-    /// Changes by killed writers only, and no writer has the file any more.
+    /// Only changes by killed writers, and no writer has the file open any more.
     Ruins,
 }
 
-/// How a process ended that had the handle.
+/// The kind of signal that ended a process that had the handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// It was asked to stop: HUP, INT, QUIT, PIPE, ALRM, TERM.
+    /// The process was asked to stop: HUP, INT, QUIT, PIPE, ALRM, TERM.
     Stopped,
-    /// It died: KILL, SEGV, ABRT, BUS and the others.
+    /// The process was killed or crashed: KILL, SEGV, ABRT, BUS and all other signals.
     Killed,
 }
 
@@ -101,12 +101,12 @@ impl End {
     }
 }
 
-/// What keeps the changes of killed writers from being published (MT-1).
+/// The reason, if any, not to publish the changes of killed writers (MT-1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum Guard {
     #[default]
     None,
-    /// An open has emptied a file that had bytes. This ends with the next publication that is not a preview.
+    /// An open truncated a non-empty file. This guard lasts until the next publication that is not a preview.
     OlderContents,
     /// The file is new, in a mount that keeps whole files.
     WholeFile,
@@ -116,21 +116,21 @@ pub(crate) enum Guard {
 struct Handle {
     opener: Opener,
     has_written: bool,
-    /// It has changed something since the last publication was begun.
+    /// Whether the handle has changed anything since the last publication started.
     has_changes: bool,
-    /// A descriptor of it was closed, and another one stayed.
+    /// Whether a descriptor of the handle was closed earlier while another stayed open.
     was_closed: bool,
-    /// As far as is known, its last descriptor was closed. A mapping may be left.
+    /// Whether the handle's last descriptor was closed, as far as is known. A mapping may remain.
     is_closed: bool,
-    /// It was opened by a shell, or by another program, for the output of the one that writes.
+    /// Whether a shell or another program opened the handle to redirect the writer's output.
     is_redirected: bool,
-    /// The last process that closed a descriptor of it did so because of a signal.
+    /// Set if the last process that closed a descriptor of the handle did so because of a signal.
     end: Option<End>,
 }
 
 impl Handle {
-    /// Whether its changes are published. If its last process was ended by a signal, older contents stay, and
-    /// a whole file has:
+    /// Returns whether the handle's changes should be published. If its last process was ended by a signal,
+    /// guarded older contents are never replaced, and changes to a guarded whole file are kept as follows:
     ///
     /// | | opened by the program itself | redirected output | opened with `O_APPEND` |
     /// |---|---|---|---|
@@ -151,11 +151,11 @@ impl Handle {
 pub(crate) struct Handles {
     open: BTreeMap<HandleId, Handle>,
     guard: Guard,
-    /// There are unpublished changes that must be published, and no open handle has made them.
+    /// Whether there are changes that must be published and that belong to no open handle.
     has_left_changes: bool,
-    /// Killed writers have left changes that must not be published by themselves.
+    /// Whether killed writers have left changes that must not be published on their own.
     has_ruins: bool,
-    /// Mapped memory was changed. The kernel does not say through which handle.
+    /// Whether mapped memory was changed. The kernel does not report through which handle.
     has_pages: bool,
 }
 
@@ -204,7 +204,7 @@ impl Handles {
         self.open.values().any(|handle| handle.opener.writes)
     }
 
-    /// The file was changed through a handle, or by its path.
+    /// Records that the file was changed through a handle, or by path if `id` is `None`.
     pub fn changed(&mut self, id: Option<HandleId>, has_written: bool) {
         match id.and_then(|id| self.open.get_mut(&id)) {
             Some(handle) => {
@@ -219,14 +219,14 @@ impl Handles {
         self.has_pages = true;
     }
 
-    /// Whether all changes are of programs that have not closed the file yet, and none was made through this
-    /// handle.
+    /// Returns whether all changes come from programs that have not closed the file yet, and none was made
+    /// through this handle.
     pub fn are_of_others(&self, id: HandleId) -> bool {
         let has_changes = self.open.get(&id).is_some_and(|handle| handle.has_changes);
         !has_changes && !self.has_left_changes && !self.has_pages
     }
 
-    /// All changes so far are part of a publication.
+    /// Records that all changes so far are part of a publication.
     pub fn sealed(&mut self) {
         (self.has_left_changes, self.has_ruins, self.has_pages) = (false, false, false);
         self.open.values_mut().for_each(|handle| handle.has_changes = false);
@@ -235,27 +235,28 @@ impl Handles {
         }
     }
 
-    /// They are unpublished changes again. Somebody wanted them published.
+    /// Marks the sealed changes as unpublished again. They must still be published, because that was already
+    /// requested.
     pub fn reopened(&mut self) {
         self.has_left_changes = true;
     }
 
-    /// Whether nothing was changed but by handles that append. `left`: that holds for changes that no open
-    /// handle has made.
+    /// Returns whether all changes were made through appending handles. `left` says whether that is true of
+    /// the changes that belong to no open handle.
     pub fn have_only_appended(&self, left: bool) -> bool {
         let mut writers = self.open.values().filter(|handle| handle.has_changes).peekable();
         let are_there = self.has_left_changes || writers.peek().is_some();
         are_there && (left || !self.has_left_changes) && writers.all(|handle| handle.opener.appends)
     }
 
-    /// Whether it is not known yet if a handle is for the output of another program.
+    /// Returns whether the handle may still turn out to be redirected output of another program.
     pub fn may_be_redirected(&self, id: HandleId) -> bool {
         let is_unused =
             |handle: &Handle| handle.opener.writes && !handle.has_written && !handle.is_redirected;
         self.open.get(&id).is_some_and(is_unused)
     }
 
-    /// What must be known of a thread that closes a descriptor of a changed file.
+    /// Returns what must be found out about a thread that closes a descriptor of a changed file.
     pub fn look(&self, id: HandleId, thread: u32) -> Look {
         match self.open.get(&id) {
             Some(handle) if !handle.opener.writes => Look::Nothing,
@@ -267,7 +268,7 @@ impl Handles {
         }
     }
 
-    /// A close about which nothing had to be found out.
+    /// Records a close that did not require inspecting the process.
     pub fn close_unseen(&mut self, id: HandleId) -> Close {
         if let Some(handle) = self.open.get_mut(&id) {
             (handle.was_closed, handle.is_closed, handle.end) = (true, true, None);
@@ -299,9 +300,9 @@ impl Handles {
         if is_last && self.want_publication() { Close::Publish } else { Close::Later }
     }
 
-    /// Programs that still have the file count as if they had been killed. A close does not say that they are
-    /// done: each child that they start closes its own descriptor. They were not asked to stop, so half of
-    /// their output replaces nothing.
+    /// Treats programs that still have the file open as killed. An earlier close does not mean that they are
+    /// done, because each child they start closes its own descriptor. They were not asked to stop, so their
+    /// partial output must not replace anything.
     pub fn cut_off(&mut self) {
         for handle in self.open.values_mut() {
             handle.end.get_or_insert(End::Killed);
@@ -310,8 +311,8 @@ impl Handles {
 
     pub fn release(&mut self, id: HandleId) -> Left {
         let Some(mut handle) = self.open.remove(&id) else { return Left::Nothing };
-        // No program ever had a descriptor of it: the kernel has given up the open, because its program was
-        // killed in it.
+        // No program ever got a descriptor for this handle: the kernel abandoned the open because the program
+        // was killed during it.
         if !handle.was_closed && !handle.has_written {
             handle.end = Some(End::Killed);
         }
@@ -327,7 +328,7 @@ impl Handles {
         }
     }
 
-    /// Whether there are changes by others than killed writers.
+    /// Returns whether there are changes that were not made by killed writers.
     pub fn want_publication(&self) -> bool {
         let mut writers = self.open.values().filter(|handle| handle.has_changes);
         self.has_left_changes || writers.any(|handle| handle.is_kept(self.guard))
@@ -381,7 +382,7 @@ mod tests {
         {
             for guard in [Guard::None, Guard::OlderContents, Guard::WholeFile] {
                 let ends = |closer| ends(guard, opener, is_redirected, closer);
-                // `killed(0)`: by itself, with any code.
+                // `killed(0)` is a normal exit, with any exit code.
                 assert_eq!([LAST, killed(0), Closer::Unknown].map(ends), [kept; 3]);
                 let by_signal = match guard {
                     Guard::None => [kept; 2],
@@ -419,8 +420,8 @@ mod tests {
 
     #[test]
     fn output_is_kept_whoever_has_redirected_it_and_closes_first() {
-        // A parent opens the file for a server. The server's first descriptor of it closes in exec, and the
-        // parent's own about then.
+        // A parent opens the file for a server. The server's first descriptor is closed during exec, and the
+        // parent closes its own at about the same time.
         let in_exec = Closer::InExec { has_another: true };
         for closers in [[in_exec, LAST], [LAST, in_exec]] {
             for (signal, left) in [(TERM, Left::Changes), (KILL, Left::Ruins)] {

@@ -1,26 +1,27 @@
-//! A file that is open for writing: what was changed in it, who has it open, and what is published when.
+//! State of a file that is open for writing: its changes, its open handles, and the decision of what to
+//! publish when.
 //!
-//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell
-//! (`gateways/mount/src/write/task.rs`) owns it and drives it:
+//! [`FileCore`] makes these decisions without a clock, I/O or threads. One task of the I/O shell
+//! (`gateways/mount/src/write/task.rs`) owns and drives it:
 //!
-//! 1. It *asks* before it acts: [`FileCore::place`] says where the bytes of a write go, [`FileCore::read`]
-//!    where those of a range are, and [`FileCore::look`] what must be known of a process that closes the
-//!    file. These change nothing.
-//! 2. It acts: it stores bytes, or looks into `/proc`.
-//! 3. It *reports* what has happened with [`FileCore::step`], and carries out the [`Output`]s in their order.
-//!    Between question and report, nothing else is reported.
+//! 1. The task *queries* the core before it acts. [`FileCore::place`] says where the bytes of a write go,
+//!    [`FileCore::read`] where the bytes of a range are, and [`FileCore::look`] what must be found out about
+//!    a process that closes the file. Queries change nothing.
+//! 2. The task acts: it stores bytes, or inspects `/proc`.
+//! 3. The task *reports* what happened with [`FileCore::step`], and carries out the [`Output`]s in order. No
+//!    other event is reported between a query and its report.
 //!
-//! If a question is answered with [`Unready::Settle`], the shell first makes a readable version without a
-//! name of what it has streamed, reports [`Event::Settled`], and asks again. [`Output::Publish`] is the only
-//! one that runs beside other events; its end is [`Event::Published`], [`Event::Changed`], [`Event::Refused`]
-//! or [`Event::StreamLost`].
+//! If a query returns [`Unready::Settle`], the shell first turns the streamed data into a readable, unnamed
+//! version, reports [`Event::Settled`], and repeats the query. [`Output::Publish`] is the only output that
+//! runs concurrently with other events. It ends with [`Event::Published`], [`Event::Changed`],
+//! [`Event::Refused`] or [`Event::StreamLost`].
 //!
-//! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in
-//! which steps), [`handles`] (what a close means), [`pace`] and `preview` (what is shown before its close),
-//! `waiters` (who waits for a version).
+//! Reading order: [`draft`] (a patch on the underlying contents), [`publish`] (turning drafts into versions),
+//! [`plan`] (the steps for that), [`handles`] (what a close means), [`pace`] and `preview` (what is published
+//! before the file is closed), `waiters` (requests that wait for a version).
 //!
-//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `gateways/mount/core/tests/mount/file.rs`
-//! checks them.
+//! This core maintains the invariants MT-1, 2, 4, 5 and 6 ([`crate`]).
+//! `gateways/mount/core/tests/mount/file.rs` checks them.
 
 pub mod draft;
 mod events;
@@ -45,29 +46,29 @@ use self::waiters::Waiters;
 use crate::errno::Errno;
 use crate::request::{HandleId, RequestId};
 
-/// The largest size that a program can give a file, which is that of ext4. A version lists its holes too, so
-/// `truncate` to an exabyte would take years, and the disk on which changes wait has no such offsets.
+/// The largest size that a program can give a file, the same as on ext4. A version also lists its holes, so
+/// `truncate` to an exabyte would take years, and the local staging disk does not support such offsets.
 pub const FILE_BYTES_MAX: u64 = (16 << 40) - 4096;
-/// A publication gives up when other mounts were faster this often in a row.
+/// A publication fails after losing the race against other mounts this many times in a row.
 const REBASES_MAX: u32 = 32;
 
-/// What people have said about files that are written.
+/// User-configured options for written files.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     /// Contents that are written in order are sent to the cluster after this many bytes ([`Streams`]).
     /// Shorter files wait in their stage for the close.
     pub stream_after: u64,
-    /// A killed writer leaves no part of a new file.
+    /// If set, a killed writer never leaves a partially written new file.
     pub whole_files: bool,
 }
 
-/// What has become of the file's name.
+/// Whether the file still has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Name {
     Kept,
-    /// The file was removed or replaced. What is written to it goes when the last program closes it.
+    /// The file was removed or replaced. Data written to it is dropped when the last program closes it.
     Removed,
-    /// Another mount has removed or moved it, or given the name to another file, which must not be
+    /// Another mount has removed or moved the file, or given its name to another file, which must not be
     /// overwritten.
     Taken,
 }
@@ -80,27 +81,28 @@ pub struct FileCore {
     handles: Handles,
     pace: Pace,
     waiters: Waiters,
-    /// Those that wait for the name to be left alone.
+    /// Pause requests that wait until no publication to the name is in progress.
     pausing: Vec<RequestId>,
-    /// Changes of the name that are going on.
+    /// Number of name changes in progress.
     pauses: u32,
     name: Name,
-    /// The program that made the file has not closed it, and nothing was published yet: the name leads to a
-    /// placeholder.
+    /// Whether the creating program has not closed the file and nothing has been published yet, so that the
+    /// name points to a placeholder.
     is_new: bool,
-    /// The file was made without a name.
+    /// Whether the file was created without a name.
     was_unnamed: bool,
     due: Due,
     older: Option<Older>,
-    /// [`Event::LockLost`] waits for the publication under way.
+    /// Whether [`Event::LockLost`] is waiting for the publication in progress to end.
     is_giving_up: bool,
-    /// A publication was refused, and nothing has changed since.
+    /// The error of the last refused publication, if nothing has changed since.
     refused: Option<Errno>,
     streams: Streams,
 }
 
 impl FileCore {
-    /// `base`: what the name leads to; `None` for a file that this mount has made and not published.
+    /// Creates the state for an open file. `base` is the version that the name points to, or `None` for a
+    /// file that this mount has created and not yet published.
     pub fn new(base: Option<Version>, rules: Rules) -> FileCore {
         let mut handles = Handles::default();
         if rules.whole_files && base.is_none_or(|base| base.size == 0) {
@@ -125,22 +127,23 @@ impl FileCore {
         }
     }
 
-    /// A file that has neither name nor version (`O_TMPFILE`). Nothing is published before [`Event::Named`].
+    /// Creates the state for a file that has neither name nor version (`O_TMPFILE`). Nothing is published
+    /// before [`Event::Named`].
     pub fn unnamed(rules: Rules) -> FileCore {
         FileCore { name: Name::Removed, was_unnamed: true, ..FileCore::new(None, rules) }
     }
 
-    /// When [`FileCore::place`] may ask for a new stream.
+    /// Sets when [`FileCore::place`] may ask for a new stream.
     pub fn allow_streams(&mut self, streams: Streams) {
         self.streams = streams;
     }
 
-    /// The size as programs of this host see it.
+    /// Returns the size as programs on this host see it.
     pub fn size(&self) -> u64 {
         self.layers.size()
     }
 
-    /// The last published version.
+    /// Returns the last published version.
     pub fn version(&self) -> Option<Version> {
         self.layers.base()
     }
@@ -149,23 +152,24 @@ impl FileCore {
         self.name == Name::Kept
     }
 
-    /// Whether there is something that is not published.
+    /// Returns whether there are unpublished changes.
     pub fn is_changed(&self) -> bool {
         self.layers.is_changed() || self.layers.under_way().is_some()
     }
 
-    /// Whether the program that made the file is still writing it, so that its first version is yet to come.
+    /// Returns whether the program that created the file is still writing it, so that it has no first version
+    /// yet.
     pub fn is_unfinished(&self) -> bool {
         self.is_new && self.layers.is_changed()
     }
 
-    /// Whether changes that are made now would be given up with those of a lost lock.
+    /// Returns whether changes made now would be discarded together with the changes made under a lost lock.
     pub fn is_giving_up(&self) -> bool {
         self.is_giving_up
     }
 
-    /// Where the bytes of a write go. The offset of an append is the end of the file, whatever the kernel
-    /// believes.
+    /// Returns where the bytes of a write go. An append goes to the end of the file, regardless of the offset
+    /// from the kernel.
     pub fn place(&self, offset: u64, length: u64, kind: WriteKind) -> Result<Destination, Unready> {
         let start = if kind == WriteKind::Append { self.size() } else { offset };
         let end = start.checked_add(length).filter(|&end| end <= FILE_BYTES_MAX);
@@ -175,13 +179,13 @@ impl FileCore {
         Ok(Destination { range: start..end, target, kind })
     }
 
-    /// Where the bytes of a range are, as far as the file goes.
+    /// Returns the locations of the bytes in `range`, clipped to the file size.
     pub fn read(&self, range: Range<u64>) -> Result<Vec<Part>, Unready> {
         self.layers.read(range)
     }
 
-    /// What a writer that has the first `from` bytes must get before a write at `to`, which may lie behind
-    /// the end of the file.
+    /// Returns the data that a writer with the first `from` bytes needs before a write at `to`, which may lie
+    /// past the end of the file.
     pub fn gap(&self, from: u64, to: u64) -> Result<Plan, Unready> {
         let mut parts = self.read(from..to)?;
         if to > self.size() {
@@ -190,7 +194,7 @@ impl FileCore {
         Ok(Plan::new(parts))
     }
 
-    /// Whether the size can be changed at once.
+    /// Checks whether the file can be resized immediately.
     pub fn prepare_resize(&self, size: u64) -> Result<(), Unready> {
         if size <= FILE_BYTES_MAX {
             self.layers.prepare_resize(size)
@@ -199,7 +203,7 @@ impl FileCore {
         }
     }
 
-    /// Whether bytes can be made zeros at once.
+    /// Checks whether a range can be zeroed immediately.
     pub fn prepare_hole(&self, range: &Range<u64>) -> Result<(), Unready> {
         if range.end <= FILE_BYTES_MAX {
             self.layers.prepare_change(range.start)
@@ -208,32 +212,33 @@ impl FileCore {
         }
     }
 
-    /// Whether bytes can be made those of another version at once. Returns a stage for a version that has
-    /// none yet.
+    /// Checks whether a range can immediately be pointed at another version's bytes. Returns the stage to use
+    /// if that version does not have one yet.
     pub fn prepare_borrow(&self, range: &Range<u64>) -> Result<StageId, Unready> {
         self.prepare_hole(range)?;
         self.layers.prepare_borrow(range.start)
     }
 
-    /// Whether pages of a handle come from a mapping after which no close will publish them.
+    /// Returns whether a handle's pages come from a mapping that outlives its descriptors, so that no close
+    /// will publish them.
     pub fn is_only_mapped(&self, handle: HandleId) -> bool {
         self.handles.is_closed(handle) && !self.handles.is_guarded() && self.is_named()
     }
 
-    /// Whether a handle for writing is not released yet.
+    /// Returns whether any writable handle has not been released yet.
     pub fn has_writers(&self) -> bool {
         self.handles.have_writers()
     }
 
-    /// Who opened a handle.
+    /// Returns how and by which thread a handle was opened.
     pub fn opener(&self, handle: HandleId) -> Option<Opener> {
         self.handles.opener(handle)
     }
 
-    /// What must be known of a thread that closes a descriptor.
+    /// Returns what must be found out about a thread that closes a descriptor.
     pub fn look(&self, handle: HandleId, thread: u32) -> Look {
-        // Output that was redirected goes to an empty file. The program that has opened it may have closed
-        // it, and published that.
+        // Redirected output starts with an empty file. The program that opened the file may already have
+        // closed it, which published the empty file.
         let may_be_output = self.size() == 0 && self.handles.may_be_redirected(handle);
         if (self.is_changed() || may_be_output || self.has_preview()) && self.is_named() {
             self.handles.look(handle, thread)
@@ -246,7 +251,8 @@ impl FileCore {
     pub fn step(&mut self, event: Event) -> Vec<Output> {
         let mut outputs = Vec::new();
         self.apply(event, &mut outputs);
-        // Ends: each round answers those that wait for the draft it has sealed.
+        // This loop terminates, because each iteration answers the requests that wait for the draft it
+        // sealed.
         while self.begin(&mut outputs) {}
         self.end_preview(&mut outputs);
         outputs
@@ -260,7 +266,7 @@ impl FileCore {
                     self.handles.guard(Guard::OlderContents);
                 }
                 if opener.creates {
-                    // A placeholder is not part of the past, so even a file that stays empty needs a version.
+                    // Placeholders are not part of history, so even a file that stays empty needs a version.
                     self.is_new = true;
                     self.layers.touch();
                 }
@@ -290,7 +296,7 @@ impl FileCore {
             Event::CutOff => self.handles.cut_off(),
             Event::LogsDue { since, shares } => {
                 let due = self.end_round();
-                // A file that was emptied copies nothing of the version before.
+                // A truncated file copies nothing from the previous version.
                 if shares || self.handles.guard_older_contents() || self.layers.is_worth_a_copy(since) {
                     self.due = self.due.max(due);
                 }
@@ -308,7 +314,7 @@ impl FileCore {
             Event::Seen(version) => {
                 let is_newer = self.version().is_some_and(|base| base != version);
                 if is_newer && self.waiters.is_empty() && self.layers.follow(version) {
-                    // If the file was made here, another mount has given it its first version.
+                    // If the file was created here, another mount has published its first version.
                     self.finish();
                     outputs.push(Output::Reread);
                 }
@@ -361,7 +367,8 @@ impl FileCore {
     }
 
     fn resize(&mut self, handle: Option<HandleId>, size: u64, outputs: &mut Vec<Output>) {
-        // An open that cuts an empty file is a change: a program is about to write it.
+        // Truncating an already empty file on open counts as a change, because a program is about to write
+        // it.
         if size == self.size() && size > 0 {
             return;
         }
@@ -387,10 +394,10 @@ impl FileCore {
             Some(closer) => self.handles.close(handle, closer, self.size() == 0),
             None => self.handles.close_unseen(handle),
         };
-        // What was written through this handle may be on its way.
+        // Data written through this handle may be part of the publication in progress.
         let is_idle = self.layers.under_way().is_none() && self.handles.are_of_others(handle);
         let is_later = (close == Close::Later || is_idle) && self.layers.is_changed();
-        // On some kernels, every `ps` of the host waits for an `exec`.
+        // Do not block an `exec`: on some kernels, that would block every `ps` on the host.
         let is_in_exec = matches!(closer, Some(Closer::InExec { .. }));
         if (is_later || is_in_exec) && self.is_named() {
             return outputs.push(Output::Reply { request, result: Ok(()) });
@@ -401,7 +408,7 @@ impl FileCore {
         self.wait(request, true, outputs);
     }
 
-    /// A program is done with the file.
+    /// Records that a program is done with the file.
     fn finish(&mut self) {
         self.is_new = false;
         if !self.layers.is_changed() {
@@ -409,8 +416,8 @@ impl FileCore {
         }
     }
 
-    /// Answers a request when all that was changed before is published (MT-2). A file without a name has
-    /// nothing to wait for. `is_heard`: a program gets the answer.
+    /// Answers a request once all earlier changes are published (MT-2). A file without a name has nothing to
+    /// wait for. `is_heard` is set if a program receives the reply.
     fn wait(&mut self, request: RequestId, is_heard: bool, outputs: &mut Vec<Output>) {
         let number =
             if self.layers.is_changed() { Some(self.layers.number()) } else { self.layers.under_way() };
@@ -436,8 +443,8 @@ impl FileCore {
         }
     }
 
-    /// The answer to a request that no publication follows. A file that is and was empty loses nothing with
-    /// its name.
+    /// Returns the result for a request that needs no publication. Losing the name is not an error for a file
+    /// that is and was empty.
     fn without_publication(&self) -> Result<(), Errno> {
         let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
         if self.name == Name::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
@@ -446,7 +453,7 @@ impl FileCore {
     fn release(&mut self, request: RequestId, handle: HandleId, outputs: &mut Vec<Output>) {
         let left = self.handles.release(handle);
         self.put_aside(outputs);
-        // Somebody who has asked for it gets it published.
+        // If a request is waiting for these changes, they are published anyway.
         let is_awaited = self.waiters.want(self.layers.number());
         if left == Left::Ruins && !is_awaited && self.is_named() {
             self.give_up(outputs);
@@ -464,7 +471,7 @@ impl FileCore {
         }
         match (left, self.refused) {
             (Left::Nothing, _) => outputs.push(Output::Reply { request, result: Ok(()) }),
-            // Its close was told, and nobody can change anything about it any more.
+            // The close has already returned the error, and no writer is left that could fix it.
             (_, Some(errno)) if !is_awaited && !self.handles.have_writers() => {
                 self.lose(errno, outputs);
                 outputs.push(Output::Reply { request, result: Err(errno) });
@@ -473,7 +480,7 @@ impl FileCore {
         }
     }
 
-    /// Killed writers have left a guarded file half-way (MT-1).
+    /// Discards the partial writes that killed writers left in a guarded file (MT-1).
     fn give_up(&mut self, outputs: &mut Vec<Output>) {
         if std::mem::take(&mut self.is_new) && self.pauses == 0 && self.version().is_some() {
             self.name = Name::Removed;
@@ -482,7 +489,7 @@ impl FileCore {
         self.discard(true, outputs);
     }
 
-    /// Goes back to what is published, or on its way to be.
+    /// Reverts to the contents that are published or being published.
     fn discard(&mut self, is_buried: bool, outputs: &mut Vec<Output>) {
         if let Some(stage) = self.layers.stale_stream().filter(|_| is_buried) {
             self.layers.settle(stage);
@@ -501,7 +508,7 @@ impl FileCore {
         self.forget(outputs);
     }
 
-    /// Begins with the next publication, if somebody waits for one. Returns whether it was refused at once.
+    /// Starts the next publication if one is wanted. Returns whether it was refused immediately.
     fn begin(&mut self, outputs: &mut Vec<Output>) -> bool {
         if self.layers.under_way().is_some() {
             return false;
@@ -538,20 +545,22 @@ impl FileCore {
         }
     }
 
-    /// Another version was in the way of a publication.
+    /// Handles a publication that conflicted with another version.
     fn meet(&mut self, newest: Option<Newest>, outputs: &mut Vec<Output>) {
         let was_published = self.version().is_some();
-        // A preview now replaces what the other mount has saved, which the older contents must not.
+        // A preview will now replace the other mount's version, so the older contents must not be restored
+        // over it.
         outputs.extend(self.older.take().map(Older::forget));
         match newest {
             _ if self.is_giving_up => return self.refuse(Errno::IO, outputs),
-            // Another host has removed or moved the file, or has put another one there. If it was moved, it
-            // must not miss these changes without a word. A file that was never published was made on two
-            // hosts at the same time: to programs, they have opened the same one.
+            // Another host has removed, moved or replaced the file. If it was moved, these changes must not
+            // be dropped silently. A file that was never published is different: two hosts created it at the
+            // same time, and their programs should see it as the same file.
             _ if was_published && newest.is_none_or(|newest| !newest.is_same_file) => {
                 return self.lose_name(Name::Taken, outputs);
             }
-            // Programs were told that this is not stored, and somebody else has saved the file since.
+            // Programs were told that these changes were not stored, and another mount has saved the file
+            // since.
             Some(_) if self.is_given_up() && !self.layers.only_append() => {
                 return self.refuse(Errno::STALE, outputs);
             }
@@ -586,14 +595,14 @@ impl FileCore {
         }
     }
 
-    /// Changes were refused, and no program has the file open any more that could save it again. They can be
-    /// undeleted, unless the cluster has no room for them.
+    /// Discards refused changes when no program has the file open to save it again. The changes can be
+    /// undeleted, unless the cluster is out of space.
     fn lose(&mut self, errno: Errno, outputs: &mut Vec<Output>) {
         outputs.push(Output::Lost(errno));
         self.discard(errno != Errno::NOSPC, outputs);
     }
 
-    /// From now on, nothing is published (MT-6). Programs that have the file open go on with it.
+    /// Stops all further publication (MT-6). Programs that have the file open can keep using it.
     fn lose_name(&mut self, name: Name, outputs: &mut Vec<Output>) {
         (self.name, self.due) = (name, Due::Not);
         self.layers.reopen();
@@ -603,15 +612,15 @@ impl FileCore {
         self.put_aside(outputs);
     }
 
-    /// Once nobody writes a file any more whose name does not lead to it, what was written to it goes where
-    /// it can be undeleted.
+    /// Stores the changes as a deleted file, which can be undeleted, once the file has lost its name to
+    /// another mount and has no writers left.
     fn put_aside(&mut self, outputs: &mut Vec<Output>) {
         if self.name == Name::Taken && self.layers.is_changed() && !self.handles.have_writers() {
             self.discard(true, outputs);
         }
     }
 
-    /// Says which stages are not needed any more.
+    /// Emits an output for each stage that is no longer needed.
     fn forget(&mut self, outputs: &mut Vec<Output>) {
         outputs.extend(self.layers.forgotten().into_iter().map(Output::Forget));
     }

@@ -1,32 +1,32 @@
-//! Tells the output of a running program from a file that is being copied (ADR 0031).
+//! Distinguishes the output of a running program from a file that is being copied (ADR 0031).
 //!
-//! `tee log` and `curl -o file` open and write a file in the same way, and so do `job > log` and
-//! `dd of=file`. Only the writes differ: output is text or short records that come slowly, and a copy comes
-//! fast or in large blocks. Time passes in *rounds*, each of which ends with [`super::Event::LogsDue`].
+//! `tee log` and `curl -o file` open and write a file in the same way, and so do `job > log` and `dd
+//! of=file`. Only the writes differ: output is text or short records that arrive slowly, while a copy arrives
+//! fast or in large blocks. Time is divided into *rounds*, each of which ends with [`super::Event::LogsDue`].
 
 use std::time::Duration;
 
-/// How long a round is. Other hosts see output after a round, a publication, and the second for which they
-/// believe a size.
+/// Length of a round. Other hosts see new output after one round, one publication, and the second for which
+/// they cache a file's size.
 pub const ROUND: Duration = Duration::from_secs(2);
-/// More bytes in a round are a copy. Single lines do not count.
+/// Writing more bytes than this in one round indicates a copy. Single lines are not counted.
 const ROUND_BYTES_MAX: u64 = 128 << 10;
-/// The buffer of stdio and `tee`. Programs that copy have larger ones.
+/// Buffer size of stdio and `tee`. Programs that copy files use larger buffers.
 const BUFFER_BYTES: usize = 8192;
-/// Less than a packet of a download.
+/// Maximum size of a short record, which is less than one network packet of a download.
 const RECORD_BYTES_MAX: usize = 1023;
-/// A write of a multiple of this is a full buffer, whatever it ends with.
+/// A write whose length is a multiple of this counts as a full buffer, whatever its last byte is.
 const SECTOR_BYTES: usize = 512;
-/// After a sign of a copy, this many rounds with slow writes make the file output again. So does one whole
-/// line.
+/// After a sign of a copy, the file counts as program output again after this many rounds of slow writes, or
+/// after one complete line.
 const DOUBT_ROUNDS: u8 = 3;
 
-/// What the bytes of a write look like.
+/// Classification of the bytes of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// Text that ends with a line.
+    /// Text that ends with a complete line.
     Lines,
-    /// A buffer of text with the end of a line in it.
+    /// A buffer of text that contains a line ending.
     Text,
     /// Part of a line, or a short binary record.
     Record,
@@ -57,31 +57,32 @@ impl Shape {
     }
 }
 
-/// What the writes so far say about a file.
+/// Classification of a file, based on its writes so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It may be a copy.
+    /// The file may be a copy.
     Unknown,
-    /// It has got lines in one round. A dump or a generated source file can begin like that, too.
+    /// The file has received lines during one round. A dump or a generated source file can also start like
+    /// that.
     FirstLines,
-    /// It has kept growing like output.
+    /// The file has kept growing like program output.
     Output,
 }
 
 /// How a file was written since it was opened or emptied.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// Since the last publication began, it was changed otherwise than by writes at its end.
+    /// Whether the file was changed other than by writes at its end since the last publication started.
     is_patched: bool,
     has_lines: bool,
-    /// Rounds with writes.
+    /// Number of rounds that had writes.
     rounds: u8,
     /// See [`DOUBT_ROUNDS`].
     doubt: u8,
-    /// Of this round.
+    /// Bytes written in the current round.
     bytes: u64,
     has_writes: bool,
-    /// The bytes of the short writes since the last line. Python writes the end of a line by itself.
+    /// Bytes in short writes since the last complete line. Python writes the line ending separately.
     begun_line: u64,
 }
 
@@ -100,7 +101,7 @@ impl Pace {
         if shape == Shape::Lines {
             self.doubt = 0;
         } else if shape == Shape::Bulk || self.bytes > ROUND_BYTES_MAX {
-            // The end of this round does not count.
+            // Add one, because the end of the current round does not count.
             self.doubt = DOUBT_ROUNDS + 1;
         }
     }

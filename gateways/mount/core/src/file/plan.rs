@@ -1,22 +1,23 @@
-//! How a draft becomes a version: steps for a writer, in the order of the file, each with a bounded number of
-//! bytes in memory.
+//! Plans how a draft becomes a version: a sequence of steps for a writer, in file order, each with a bounded
+//! number of bytes in memory.
 //!
-//! Holes and what the cluster has already are steps of their own, so that a change costs what was changed.
+//! Holes and data that the cluster already has get separate steps, so that the cost is proportional to the
+//! size of the change.
 
 use std::ops::Range;
 
 use super::draft::{Origin, Part};
 
-/// Bytes that are put together in memory at once.
+/// Maximum number of bytes assembled in memory at a time.
 pub const WINDOW_BYTES: u64 = 4 << 20;
 
-/// Fewer zeros than a page are written like other bytes.
+/// Runs of zeros shorter than a page are written as ordinary data.
 const HOLE_BYTES_MIN: u64 = 4096;
 
-/// What a new version is made of.
+/// The contents of a new version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contents {
-    /// The writer of the stream has its beginning, and this is the rest.
+    /// The stream writer already has the start of the file, and the plan covers the rest.
     Stream(Plan),
     Plan(Plan),
 }
@@ -27,25 +28,26 @@ impl Contents {
     }
 }
 
-/// A file from some offset on, as parts.
+/// A file's contents from some offset to the end, as a list of parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     parts: Vec<Part>,
 }
 
-/// What a writer does next.
+/// The next action for a writer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanStep {
     /// Leaves a hole up to this offset.
     Hole { end: u64 },
-    /// Takes a range of a version that the cluster has. The writer copies it if it cannot borrow it.
+    /// Takes a range of a version stored in the cluster. The writer copies the range if it cannot reference
+    /// it.
     Borrow(Part),
     /// Writes these parts, at most [`WINDOW_BYTES`] together.
     Bytes(Vec<Part>),
 }
 
 impl PlanStep {
-    /// The offset in the file at which the next step begins.
+    /// Returns the file offset at which the next step begins.
     pub fn end(&self) -> u64 {
         match self {
             PlanStep::Hole { end } => *end,
@@ -58,7 +60,7 @@ impl PlanStep {
 #[doc(hidden)]
 pub use PlanStep as Step;
 
-/// Bytes to read in one go.
+/// A range of bytes to fetch in a single read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     pub origin: Origin,
@@ -66,17 +68,17 @@ pub struct Fetch {
 }
 
 impl Plan {
-    /// `parts` follow each other.
+    /// Creates a plan from contiguous `parts`.
     pub fn new(parts: Vec<Part>) -> Plan {
         Plan { parts }
     }
 
-    /// Where it ends.
+    /// Returns the file offset at which the plan ends.
     pub fn size(&self) -> u64 {
         self.parts.last().map_or(0, |part| part.range.end)
     }
 
-    /// Bytes that only this host has.
+    /// Returns the number of bytes that exist only on this host.
     pub fn staged(&self) -> u64 {
         self.bytes_from(|origin| matches!(origin, Origin::Stage(_)))
     }
@@ -91,7 +93,8 @@ impl Plan {
         parts.map(|part| part.range.end - part.range.start).sum()
     }
 
-    /// Ranges of versions that are shorter than `borrowed_min` are read, and written with their neighbours.
+    /// Returns the plan's steps. Ranges of stored versions that are shorter than `borrowed_min` are read and
+    /// then written together with their neighbours.
     pub fn steps(&self, borrowed_min: u64) -> Steps<'_> {
         Steps { parts: &self.parts, at: self.parts.first().map_or(0, |part| part.range.start), borrowed_min }
     }
@@ -100,14 +103,14 @@ impl Plan {
 /// The steps of a [`Plan`].
 #[derive(Debug)]
 pub struct Steps<'a> {
-    /// Those that are not done; the first one may be done in part.
+    /// The remaining parts. The first one may be partly done.
     parts: &'a [Part],
     at: u64,
     borrowed_min: u64,
 }
 
 impl Steps<'_> {
-    /// The step of a part that needs no window.
+    /// Returns a separate step for a part that does not need to be assembled in memory.
     fn own_step(&self, part: &Part) -> Option<PlanStep> {
         let length = part.range.end - part.range.start;
         match part.source.origin {
@@ -146,8 +149,8 @@ impl Iterator for Steps<'_> {
     }
 }
 
-/// What must be read for parts that are put together in memory. Parts that are near each other at their
-/// origin are read together with what is between them.
+/// Returns the reads needed to assemble `parts` in memory. Parts that are close together in their origin are
+/// fetched in one read, including the gap between them.
 pub fn fetches(parts: &[Part]) -> Vec<Fetch> {
     let mut fetches: Vec<Fetch> = Vec::new();
     for part in parts.iter().filter(|part| part.source.origin != Origin::Zeros) {

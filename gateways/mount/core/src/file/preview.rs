@@ -22,7 +22,7 @@ impl Older {
     }
 }
 
-/// Why the draft should be published, although no request waits for it.
+/// The kind of publication that is due even though no request waits for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Due {
     Not,
@@ -49,7 +49,7 @@ impl FileCore {
         }
     }
 
-    /// A preview is about to replace the last published version.
+    /// Keeps the last published version, which a preview is about to replace.
     pub(super) fn keep_older(&mut self, outputs: &mut Vec<Output>) {
         if self.older.is_none() {
             let older = Older { stage: self.layers.spare_stage(), size: self.layers.size_below() };
@@ -58,19 +58,20 @@ impl FileCore {
         }
     }
 
-    /// Forgets the older contents once no killed writer can bring them back.
+    /// Forgets the older contents once a killed writer can no longer cause them to be restored.
     pub(super) fn end_preview(&mut self, outputs: &mut Vec<Output>) {
         let is_final = !self.handles.guard_older_contents() || !self.is_named();
         outputs.extend(self.older.take_if(|_| is_final).map(Older::forget));
     }
 
-    /// Makes a draft of the older contents. Returns whether a preview had replaced them.
+    /// Creates a draft that restores the older contents. Returns whether a preview had replaced them.
     pub(super) fn restore_older(&mut self, outputs: &mut Vec<Output>) -> bool {
         let Some(Older { stage, size }) = self.older.take() else { return false };
         self.layers.resize(0);
         self.layers.refer(0..size, Source { origin: Origin::Version(stage), at: 0 });
         self.changed(None, false);
-        // Like a publication that no program waits for, it yields to what another mount has saved since.
+        // Like any publication that no program waits for, the restore yields to a version that another mount
+        // has saved since.
         self.waiters.delay(self.layers.number());
         outputs.push(Output::Backdate);
         true

@@ -1,9 +1,9 @@
-//! How drafts become versions, one after the other (MT-4).
+//! Turns drafts into versions, one at a time (MT-4).
 //!
-//! A publication *seals* the draft: what is written from then on goes into a new draft on top, so a file can
-//! be published while it is written on. When the version is there, it becomes the base of the new draft. If
-//! another mount has published the file meanwhile, both drafts are applied to that version, and the sealed
-//! one is tried again. If the publication is refused, the two become one draft again, and nothing is lost.
+//! A publication *seals* the draft. Later writes go into a new draft on top, so a file can be published while
+//! it is still being written. Once the version exists, it becomes the base of the new draft. If another mount
+//! has published the file in the meantime, both drafts are rebased onto that version and the sealed one is
+//! retried. If the publication is refused, the two drafts are merged again, and nothing is lost.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,78 +15,78 @@ use super::draft::{Draft, Origin, Part, Source, StageId, parts};
 use super::plan::{Contents, Plan};
 use crate::errno::Errno;
 
-/// Without sharing, each publication of a log copies all of it, and the version before takes room for as long
-/// as the past is kept. So a log that grows slowly is copied no faster than this on average, and no more
-/// often.
+/// Limits on republishing a slowly growing log: the average copy rate and, below, the minimum interval.
+/// Without sharing, each publication copies the whole log, and the previous version takes up space for as
+/// long as history is kept.
 const LOG_BYTES_PER_SECOND: u64 = 16 << 10;
 const LOGS_EVERY_MIN: Duration = Duration::from_secs(60);
 
-/// Pieces of one draft. Beyond, a file that is written in very many places is refused more, as if the staging
-/// directory were full.
+/// Maximum number of pieces in one draft. Beyond this, further writes fail as if the staging directory were
+/// full.
 const PIECES_MAX: usize = 1 << 20;
 
-/// What the cluster has of a file.
+/// A version of a file that is stored in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Version {
     pub inode: InodeId,
     pub size: u64,
 }
 
-/// A version to be made.
+/// A version to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
     pub contents: Contents,
-    /// What the name must lead to; `None`: to nothing.
+    /// The inode that the name must point to, or `None` if the name must not exist.
     pub expected: Option<InodeId>,
-    /// The new version begins with all of that one, so programs that read it on other hosts may follow
-    /// (MT-17).
+    /// Whether the expected version is a prefix of the new one, so that readers on other hosts may switch to
+    /// the new one (MT-17).
     pub only_grows: bool,
 }
 
 /// Where the bytes of a write go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// Into this stage, at the offset they have in the file.
+    /// This stage, at the same offset as in the file.
     Stage(StageId),
-    /// To a new writer, after all that the file has before the write. What lies between the end of the file
-    /// and the write is zeros.
+    /// A new stream writer, which first receives all of the file before the write. Any gap between the end of
+    /// the file and the write is zeros.
     NewStream,
-    /// To the writer of the stream, in the same way: it first gets what lies between its end and the write.
+    /// The existing stream writer, which first receives the data between its current end and the write.
     Stream,
 }
 
-/// When a stream may begin. Each takes much memory, and a write or read behind its end makes all of it a copy
-/// in vain.
+/// Conditions under which a stream may start. Each stream uses a lot of memory, and a write or read before
+/// its end makes everything streamed so far a wasted copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Streams {
     None,
-    /// If nothing of an older version is left, and all was written in order.
+    /// Stream only if nothing of an older version is left and all writes were sequential.
     OfNewContents,
-    /// Also if only the last writes were in order, and if a version must be copied for it. For when stages
-    /// run out of room.
+    /// Stream even if only the latest writes were sequential, and even if a version must be copied first.
+    /// Used when staging runs out of space.
     OfAnyRun,
 }
 
-/// Why something cannot be done at once.
+/// The reason why an operation cannot be done immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unready {
-    /// What was streamed must be in this stage first ([`super::Event::Settled`]).
+    /// The streamed data must first be moved into this stage ([`super::Event::Settled`]).
     Settle(StageId),
-    /// The bytes are being published. Ask again when that has ended.
+    /// The bytes are being published. Retry when the publication has ended.
     Later,
-    /// It cannot be done at all.
+    /// The operation fails with this error.
     Failed(Errno),
 }
 
-/// The beginning of the file, sent to the cluster while it is written.
+/// State of the stream, which sends the start of the file to the cluster while it is being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stream {
     None,
-    /// The draft has what was streamed.
+    /// The streamed data belongs to the current draft.
     Open,
-    /// The sealed draft has it, and is being published.
+    /// The streamed data belongs to the sealed draft, which is being published.
     Sealed,
-    /// The writer has failed, and what it had is gone.
+    /// The writer has failed, and the data handed to it is lost.
     Lost(Errno),
 }
 
@@ -94,7 +94,7 @@ enum Stream {
 struct Sealed {
     draft: Draft,
     number: u64,
-    /// How often another version was in the way.
+    /// Number of times the draft was rebased after a conflict with another version.
     rebased: u32,
 }
 
@@ -104,27 +104,28 @@ pub(crate) struct Layers {
     base: Option<Version>,
     sealed: Option<Sealed>,
     draft: Draft,
-    /// Of the publication that the draft will be part of.
+    /// Number of the publication that the current draft will be part of.
     number: u64,
     stream: Stream,
-    /// Bytes that the writer of the stream has.
+    /// Number of bytes handed to the stream writer.
     streamed: u64,
-    /// They are not how the file begins any more, so the stream can only be settled.
+    /// Whether the streamed bytes no longer match the start of the file, so that the stream can only be
+    /// settled.
     is_stream_stale: bool,
-    /// Its publication was refused. The writer can try that again, but takes no more bytes.
+    /// Whether the stream's publication was refused. The writer can retry it, but accepts no more bytes.
     is_stream_ended: bool,
-    /// Where the draft's bytes go. In this stage, and only there, every byte is at the offset it has in the
-    /// file.
+    /// The stage that receives the draft's writes. Only in this stage is every byte at the same offset as in
+    /// the file.
     stage: StageId,
     unused: StageId,
-    /// Stages that may have something.
+    /// Stages that may contain data.
     stages: BTreeSet<StageId>,
-    /// The size of the file when a publication began last.
+    /// File size at the start of the last publication.
     copied: u64,
 }
 
 impl Layers {
-    /// A file that has a version, or one that was made just now.
+    /// Creates the layers for a file that has a version, or for a newly created file if `base` is `None`.
     pub fn new(base: Option<Version>) -> Layers {
         Layers {
             base,
@@ -150,39 +151,39 @@ impl Layers {
         self.draft.size()
     }
 
-    /// The size of what the draft changes.
+    /// Returns the size of the contents underneath the current draft.
     pub fn size_below(&self) -> u64 {
         let base = self.base.map_or(0, |base| base.size);
         self.sealed.as_ref().map_or(base, |sealed| sealed.draft.size())
     }
 
-    /// The draft is worth a version, even if nothing is written.
+    /// Marks the draft as needing a version, even if nothing is written.
     pub fn touch(&mut self) {
         self.draft.touch();
     }
 
-    /// Whether there are changes that no publication has begun with.
+    /// Returns whether there are changes that are not part of any publication yet.
     pub fn is_changed(&self) -> bool {
         self.draft.is_changed()
     }
 
-    /// The publication that the draft will be part of.
+    /// Returns the number of the publication that the draft will be part of.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// The publication that has begun.
+    /// Returns the number of the publication in progress.
     pub fn under_way(&self) -> Option<u64> {
         self.sealed.as_ref().map(|sealed| sealed.number)
     }
 
-    /// Whether the unpublished changes take nothing away from any version.
+    /// Returns whether all unpublished changes are appends, which remove nothing from any version.
     pub fn only_append(&self) -> bool {
         self.draft.only_appends() && self.sealed.as_ref().is_none_or(|sealed| sealed.draft.only_appends())
     }
 
-    /// Whether a log should be copied once more, `since` the last time: it has grown by a quarter, or it is
-    /// worth that after this time.
+    /// Returns whether a log should be copied again, `since` after the last copy: either it has grown by a
+    /// quarter, or enough time has passed for its size.
     pub fn is_worth_a_copy(&self, since: Duration) -> bool {
         let has_grown = self.size().saturating_sub(self.copied) >= self.copied / 4;
         let pause = Duration::from_secs(self.size() / LOG_BYTES_PER_SECOND);
@@ -194,7 +195,7 @@ impl Layers {
         self.unused.0 += 1;
     }
 
-    /// Where the bytes of a range are, as far as the file goes.
+    /// Returns the locations of the bytes in `range`, clipped to the file size.
     pub fn read(&self, range: Range<u64>) -> Result<Vec<Part>, Unready> {
         let range = range.start.min(self.size())..range.end.min(self.size());
         let parts = match &self.sealed {
@@ -211,8 +212,8 @@ impl Layers {
         })
     }
 
-    /// Where a write at `start` goes. `stream_after`: the bytes that must have been written in order before a
-    /// stream begins.
+    /// Returns where a write at `start` goes. `stream_after` is the number of bytes that must be written
+    /// sequentially before a stream starts.
     pub fn target(&self, start: u64, streams: Streams, stream_after: u64) -> Result<Target, Unready> {
         self.prepare_change(start)?;
         let may_begin = match streams {
@@ -232,13 +233,13 @@ impl Layers {
         }
     }
 
-    /// Whether the size can be changed at once.
+    /// Checks whether the file can be resized immediately.
     pub fn prepare_resize(&self, size: u64) -> Result<(), Unready> {
-        // Nothing is left of what was streamed if the file is emptied.
+        // Truncating to zero discards all streamed data, so the stream's state does not matter.
         if size == 0 { Ok(()) } else { self.prepare_change(size) }
     }
 
-    /// Whether the file can be changed from `start` on. The writer of the stream cannot go back.
+    /// Checks whether the file can be changed from `start` on. The stream writer cannot seek backwards.
     pub fn prepare_change(&self, start: u64) -> Result<(), Unready> {
         match self.stream {
             Stream::Lost(errno) => Err(Unready::Failed(errno)),
@@ -270,7 +271,7 @@ impl Layers {
         }
     }
 
-    /// Returns whether the writer of the stream is not needed any more.
+    /// Resizes the draft. Returns whether the stream writer is no longer needed.
     pub fn resize(&mut self, size: u64) -> bool {
         self.draft.resize(size);
         let is_abandoned = size == 0 && self.has_stream();
@@ -280,13 +281,13 @@ impl Layers {
         is_abandoned
     }
 
-    /// Whether a range from `start` on can refer to another version. Returns a stage for a version that has
-    /// none yet.
+    /// Checks whether a range from `start` on can refer to another version. Returns the stage to use if that
+    /// version does not have one yet.
     pub fn prepare_borrow(&self, start: u64) -> Result<StageId, Unready> {
         self.target(start, Streams::None, 0).map(|_| self.unused)
     }
 
-    /// Gives a range zeros, or the bytes of another version.
+    /// Points a range at zeros or at the bytes of another version.
     pub fn refer(&mut self, range: Range<u64>, source: Source) {
         if let Origin::Version(stage) = source.origin {
             self.unused = self.unused.max(StageId(stage.0 + 1));
@@ -295,13 +296,13 @@ impl Layers {
         self.draft.refer(range, source);
     }
 
-    /// Returns a stage that is not forgotten unless a draft has used it.
+    /// Allocates a stage that is not freed automatically unless a draft has used it.
     pub fn spare_stage(&mut self) -> StageId {
         self.unused.0 += 1;
         StageId(self.unused.0 - 1)
     }
 
-    /// What was streamed is in this stage now.
+    /// Records that the streamed data is now in this stage.
     pub fn settle(&mut self, stage: StageId) {
         self.unused = StageId(stage.0 + 1);
         self.stages.insert(stage);
@@ -316,7 +317,7 @@ impl Layers {
         self.stream = Stream::Lost(errno);
     }
 
-    /// From now on, changes go into a new draft.
+    /// Seals the draft for publication. Later changes go into a new draft.
     pub fn seal(&mut self) {
         self.copied = self.draft.size();
         let next = Draft::on(self.draft.size());
@@ -329,7 +330,7 @@ impl Layers {
         self.new_stage();
     }
 
-    /// How the sealed draft becomes a version; `None` if there is none.
+    /// Returns the publication for the sealed draft, or `None` if no draft is sealed.
     pub fn publication(&self) -> Option<Result<Publication, Unready>> {
         let draft = &self.sealed.as_ref()?.draft;
         let contents = self.contents(draft);
@@ -347,7 +348,7 @@ impl Layers {
         }
     }
 
-    /// The sealed draft is this version now.
+    /// Records that the sealed draft was published as `version`.
     pub fn published(&mut self, version: Version) {
         self.sealed = None;
         self.base = Some(version);
@@ -359,13 +360,13 @@ impl Layers {
         }
     }
 
-    /// Applies the drafts to a version that was published elsewhere. Returns how often that has happened to
-    /// the sealed one.
+    /// Rebases the drafts onto a version that was published elsewhere. Returns how many times the sealed
+    /// draft has been rebased.
     pub fn rebase(&mut self, newest: Option<Version>) -> u32 {
         let Some(sealed) = &mut self.sealed else { return 0 };
         sealed.rebased += 1;
         let rebased = sealed.rebased;
-        // The writer has got the rest of the file for the publication.
+        // The writer was given the rest of the file for the publication.
         self.is_stream_stale |= sealed.draft.size() != self.streamed;
         if let Some(newest) = newest {
             self.base = Some(newest);
@@ -379,7 +380,8 @@ impl Layers {
         rebased
     }
 
-    /// A version that was published elsewhere while nothing was changed here. Returns whether it was taken.
+    /// Switches to a version that was published elsewhere, if there are no local changes. Returns whether it
+    /// switched.
     pub fn follow(&mut self, newest: Version) -> bool {
         let is_clean = self.sealed.is_none() && self.draft.is_blank();
         if is_clean {
@@ -389,7 +391,7 @@ impl Layers {
         is_clean
     }
 
-    /// The sealed draft was not published: it is one with the newer one again.
+    /// Merges the sealed draft, which was not published, with the newer one.
     pub fn reopen(&mut self) {
         let Some(sealed) = self.sealed.take() else { return };
         let newer = std::mem::replace(&mut self.draft, Draft::on(0));
@@ -405,19 +407,20 @@ impl Layers {
         matches!(self.stream, Stream::Open | Stream::Lost(_))
     }
 
-    /// The stage for a stream that no longer has the beginning of the draft, so that its writer cannot finish
-    /// the file.
+    /// Returns the stage to settle the stream into, if the stream no longer matches the start of the draft
+    /// and its writer therefore cannot finish the file.
     pub fn stale_stream(&self) -> Option<StageId> {
         let is_stale = self.stream == Stream::Open && self.is_stream_stale && self.draft.uses_stream();
         is_stale.then_some(self.unused)
     }
 
-    /// Forgets the draft. Returns what the file would have been, if that can be put together and has new
-    /// bytes. `is_on_preview`: the version below has such bytes.
+    /// Discards the draft. Returns the contents that the file would have had, if they can be assembled and
+    /// include new bytes. `is_on_preview` is set if the underlying version is a preview, which has new bytes
+    /// itself.
     pub fn discard(&mut self, is_on_preview: bool) -> Option<Contents> {
         let size = self.size_below();
         let draft = std::mem::replace(&mut self.draft, Draft::on(size));
-        // On a sealed draft, it is not known yet what it changes.
+        // While a sealed draft exists, the version that this draft applies to is not known yet.
         let contents = if self.sealed.is_none() && (draft.has_bytes() || is_on_preview) {
             self.contents(&draft).ok()
         } else {
@@ -429,7 +432,7 @@ impl Layers {
         contents
     }
 
-    /// Stages in which no draft has anything any more.
+    /// Removes and returns the stages that no draft uses any more.
     pub fn forgotten(&mut self) -> Vec<StageId> {
         let drafts = self.sealed.iter().map(|sealed| &sealed.draft).chain([&self.draft]);
         let used: BTreeSet<StageId> = drafts.flat_map(Draft::stages).collect();

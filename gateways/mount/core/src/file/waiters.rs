@@ -1,4 +1,4 @@
-//! Requests that wait until something is published, and those whose programs have stopped waiting.
+//! Tracks requests that wait for a publication, and publications that programs have stopped waiting for.
 
 use super::Output;
 use crate::errno::Errno;
@@ -7,16 +7,16 @@ use crate::request::RequestId;
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
     request: RequestId,
-    /// It is answered when this publication has ended.
+    /// The request is answered when the publication with this number has ended.
     number: u64,
-    /// A program will hear of it, as after close(2) and fsync(2).
+    /// Whether a program receives the reply, as with close(2) and fsync(2).
     is_heard: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     waiting: Vec<Waiting>,
-    /// The last publication that has taken too long.
+    /// Number of the last publication that took too long.
     given_up: u64,
 }
 
@@ -29,29 +29,29 @@ impl Waiters {
         self.waiting.is_empty()
     }
 
-    /// Whether somebody waits for just this publication.
+    /// Returns whether a request waits for exactly this publication.
     pub fn want(&self, number: u64) -> bool {
         self.waiting.iter().any(|waiting| waiting.number == number)
     }
 
-    /// Answers those that wait for a publication, or for one before it.
+    /// Answers the requests that wait for this publication or an earlier one.
     pub fn answer(&mut self, number: u64, result: Result<(), Errno>, outputs: &mut Vec<Output>) {
         let answered = self.waiting.extract_if(.., |waiting| waiting.number <= number);
         outputs.extend(answered.map(|waiting| Output::Reply { request: waiting.request, result }));
     }
 
-    /// This request was answered with an error, as nothing has moved for too long.
+    /// Removes a request that was answered with an error because there was no progress for too long.
     pub fn give_up(&mut self, request: RequestId) {
         let gone = self.waiting.extract_if(.., |waiting| waiting.request == request);
         self.given_up = gone.map(|waiting| waiting.number).fold(self.given_up, u64::max);
     }
 
-    /// A publication has taken too long.
+    /// Records that a publication has taken too long.
     pub fn delay(&mut self, number: u64) {
         self.given_up = self.given_up.max(number);
     }
 
-    /// Whether a publication has taken too long, and no program waits for it any more.
+    /// Returns whether a publication has taken too long and no program waits for it any more.
     pub fn have_given_up(&self, number: u64) -> bool {
         self.given_up >= number && self.waiting.iter().all(|waiting| !waiting.is_heard)
     }

@@ -1,4 +1,5 @@
-//! What the mount holds of one file in the cluster, what it has asked for, and what other hosts want of it.
+//! The mount's cluster-side lock state for one file: ranges held, ranges requested, and ranges that other
+//! hosts want.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,16 +12,16 @@ use super::{Job, Mode, Range};
 
 #[derive(Debug, Default)]
 pub(super) struct Claim {
-    /// What programs may be granted.
+    /// Ranges that may be granted to programs.
     pub usable: Ranges,
-    /// What the shard may have for this mount: also what is on its way back, and what was asked for without
-    /// an answer.
+    /// Ranges that the shard may have recorded for this mount, including ones being returned and ones
+    /// requested without a reply.
     recorded: Ranges,
-    /// Ranges have left `usable` since the last publication began.
+    /// Whether ranges have been removed from `usable` since the last publication started.
     must_publish: bool,
     /// Requests that may be in the shard's queue, and when each is sent again.
     queued: BTreeMap<(LockAction, Range), Duration>,
-    /// What other hosts wait for, and what they try.
+    /// Ranges that other hosts wait for. `tried` has the ranges that they try to lock without waiting.
     pub wanted: BTreeSet<Range>,
     pub tried: BTreeSet<Range>,
 }
@@ -34,14 +35,14 @@ impl Claim {
         self.recorded.is_empty() && self.queued.is_empty()
     }
 
-    /// What must be taken next to grant `range`. A shared request leaves out what is held, because it would
-    /// weaken that.
+    /// Returns the next range to acquire in order to grant `range`. A shared request excludes ranges that are
+    /// already held, because it would downgrade them.
     pub fn lack(&self, range: Range) -> Option<Range> {
         let range = range.in_cluster();
         self.usable.lack(range).map(|part| if range.mode == Mode::Shared { part } else { range })
     }
 
-    /// When a request may be sent.
+    /// Returns the earliest time at which a request may be sent.
     pub fn due_at(&self, request: (LockAction, Range)) -> Duration {
         self.queued.get(&request).copied().unwrap_or_default()
     }
@@ -58,21 +59,21 @@ impl Claim {
         !self.wanted.is_empty() || !self.tried.is_empty()
     }
 
-    /// Drops the demands that this mount is not in the way of.
+    /// Drops the demands of other hosts that no longer conflict with this mount's ranges.
     pub fn forget_met_demands(&mut self) {
         for demands in [&mut self.wanted, &mut self.tried] {
             demands.retain(|range| self.usable.conflict(*range).is_some());
         }
     }
 
-    /// Begins to give back everything but `used`.
+    /// Starts returning all ranges except `used`.
     pub fn shrink(&mut self, used: impl Iterator<Item = Range>) {
         let before = std::mem::take(&mut self.usable);
         used.for_each(|range| self.usable.raise(range.in_cluster()));
         self.must_publish |= self.usable != before;
     }
 
-    /// The next step of giving back: first the publication, then the ranges (MT-14).
+    /// Returns the next job for giving ranges back: first publish, then release the ranges (MT-14).
     pub fn give_back(&self) -> Option<Job> {
         if self.must_publish {
             return Some(Job::Publish);
@@ -85,27 +86,27 @@ impl Claim {
         })
     }
 
-    /// Takes a request out of the queue that is not `needed` any more.
+    /// Returns a job that cancels a queued request that is no longer `needed`.
     pub fn cancel(&self, needed: &BTreeSet<(LockAction, Range)>) -> Option<Job> {
         let (_, range) = self.queued.keys().find(|request| !needed.contains(request))?;
         Some(Job::Tell(LockAction::Cancel, *range))
     }
 
-    /// Refuses the try of another host.
+    /// Returns a job that denies another host's non-blocking lock attempt.
     pub fn deny(&mut self) -> Option<Job> {
         Some(Job::Tell(LockAction::Keep, self.usable.conflict(self.tried.pop_first()?)?))
     }
 
     pub fn begin(&mut self, job: Job, now: Duration) {
         match job {
-            // The shard's call may overtake its reply.
+            // Record the request as queued now, because the shard's notification may arrive before its reply.
             Job::Take(action, range) => drop(self.queued.insert((action, range), now + ASK_AGAIN)),
             Job::Publish => self.must_publish = false,
             _ => {}
         }
     }
 
-    /// Without a reply, the job may or may not have been done.
+    /// Records the end of a job. If `reply` is `None`, the job may or may not have taken effect.
     pub fn end(&mut self, job: Job, reply: Option<&pb::LockReply>) {
         match (job, reply) {
             (Job::Take(action, range), Some(reply)) if !reply.queued => {

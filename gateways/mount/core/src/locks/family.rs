@@ -1,7 +1,7 @@
-//! The files that a lock covers beside its own.
+//! The related files that a lock covers in addition to the locked file.
 //!
 //! A database locks one file and keeps others open, such as its journal. These must be refreshed, published
-//! and fenced with the lock. Doing that to every open file would show half-written files of other programs,
+//! and fenced with the lock. Doing that to every open file would expose half-written files of other programs,
 //! so the names decide: `app.db`, `app.db-journal` and `app.db.lock` in one directory are a family.
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ const SUFFIXES: [&str; 7] = ["-journal", "-wal", ".wal", "-shm", "-lock", ".lock
 const LOCK_MDB: &[u8] = b"lock.mdb";
 const DATA_MDB: &[u8] = b"data.mdb";
 
-/// A name without its suffix.
+/// A family of related files, identified by their name without its suffix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Family(NameInDir);
 

@@ -1,7 +1,7 @@
-//! The locks of one kind on one file: which call is answered, and which job runs next.
+//! The locks of one kind on one file. Decides which calls are answered and which job runs next.
 //!
-//! Each step takes in its event, lets go of ranges that are not used, answers the calls that it can, and
-//! begins a job. Letting go comes before answering, so programs of this host cannot pass a lock among
+//! Each step applies its event, releases unused ranges, answers the calls that it can, and starts a job.
+//! Ranges are released before calls are answered, so that programs on this host cannot pass a lock among
 //! themselves while another host waits.
 
 use std::time::Duration;
@@ -13,14 +13,13 @@ use super::holders::Holders;
 use super::{Action, Blocker, Event, Job, KEPT_FOR, LockCall, Mode, Output, Range};
 use crate::{Errno, NodeId, RequestId};
 
-/// Ranges that programs of this host may have locked in one file.
+/// Maximum number of ranges that programs on this host may have locked in one file.
 const RANGES_MAX: usize = 16_384;
-/// More unused ranges are not kept, because the shard has room for few.
+/// Maximum number of unused ranges that the mount keeps, because the shard can store only a few.
 const KEPT_MAX: usize = 16;
-/// How long a call that must not block waits for another host to say whether it uses a range. That host may
-/// be dead.
+/// How long a non-blocking call waits for another host to say whether it uses a range. That host may be dead.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a job that has failed.
+/// Delay after a failed job.
 const PAUSE: Duration = Duration::from_secs(1);
 
 type Answer = Result<Option<Blocker>, Errno>;
@@ -29,20 +28,20 @@ type Answer = Result<Option<Blocker>, Errno>;
 struct Waiter {
     id: RequestId,
     call: LockCall,
-    /// When the shard first queued its request.
+    /// When the shard first queued this call's request.
     queued_at: Option<Duration>,
-    /// The cluster has granted its range, which stays until the call is answered.
+    /// Whether the cluster has granted this call's range. The range is then kept until the call is answered.
     has_turn: bool,
-    /// Its program has got a signal, which the kernel reports only once.
+    /// Whether the calling program has received a signal, which the kernel reports only once.
     is_interrupted: bool,
 }
 
 impl Waiter {
-    /// What the cluster must grant first. A test takes the range too, since only that tells a kept range from
-    /// a used one.
+    /// Returns the request that the cluster must grant first. A test call also acquires the range, since that
+    /// is the only way to tell whether another host merely keeps it or uses it.
     fn request(&self, claim: &Claim) -> Option<(LockAction, Range)> {
-        // A program that waited for shared memory would take what another host has left there for
-        // initialised.
+        // Never wait for a shared-memory lock: the program would mistake what another host left there for
+        // initialised memory.
         let waits = self.call.action == Action::Wait && self.call.range.mode != Mode::SharedHere;
         Some((if waits { LockAction::Wait } else { LockAction::Try }, claim.lack(self.call.range)?))
     }
@@ -56,13 +55,14 @@ impl Waiter {
     }
 }
 
-/// What is left to do after the lease has ended.
+/// The remaining cleanup after the lease has ended.
 #[derive(Debug, Clone, Copy)]
 enum Loss {
     Discard {
         was_locked: bool,
     },
-    /// The former holders must unlock or close. Until then the lease stays, and fences what they write.
+    /// Wait for the former holders to unlock or close. Until then the ended lease is kept, so that it fences
+    /// their writes.
     Drain,
     Leave,
 }
@@ -71,14 +71,14 @@ enum Loss {
 pub(super) struct File {
     kind: LockKind,
     pub holders: Holders,
-    /// In the order in which they came.
+    /// Waiting calls, in arrival order.
     waiters: Vec<Waiter>,
     claim: Claim,
     job: Option<Job>,
-    /// The node that shows all that was written under earlier locks. A file has several nodes while programs
+    /// The node that shows everything written under earlier locks. A file has several nodes while programs
     /// read older versions.
     fresh: Option<NodeId>,
-    /// The latest grant that no refresh has followed.
+    /// The latest grant that has not been followed by a refresh.
     grant: Option<u64>,
     loss: Option<Loss>,
     kept_until: Option<Duration>,
@@ -106,7 +106,7 @@ impl File {
         self.fresh = None;
     }
 
-    /// The calls that wait.
+    /// Returns the waiting calls.
     pub fn calls(&self) -> impl Iterator<Item = &LockCall> {
         self.waiters.iter().map(|waiter| &waiter.call)
     }
@@ -115,7 +115,7 @@ impl File {
         self.now = now;
         self.apply(event);
         self.shrink();
-        // A lock that becomes shared may let earlier calls through.
+        // Downgrading a lock to shared may unblock earlier calls.
         while self.answer(|file, waiter| file.decide(waiter, is_trusted)) {
             self.shrink();
         }
@@ -153,7 +153,7 @@ impl File {
 
     fn ask(&mut self, id: RequestId, call: LockCall) {
         let call = self.holders.note(call);
-        // flock(2) gives a shared lock up before it takes an exclusive one.
+        // flock(2) releases a shared lock before it takes an exclusive one.
         if call.action == Action::Unlock || (self.kind == LockKind::Flock && !self.holders.has(&call)) {
             self.holders.unlock(&call);
             self.unlocked(call.node);
@@ -177,7 +177,8 @@ impl File {
         self.holders.close(is_closed).into_iter().for_each(|node| self.unlocked(node));
     }
 
-    /// Other nodes do not show what was written through this one.
+    /// Records an unlock through `node`. Other nodes become stale, because they do not show what was written
+    /// through it.
     fn unlocked(&mut self, node: NodeId) {
         self.fresh.take_if(|fresh| *fresh != node);
         self.keep();
@@ -187,14 +188,15 @@ impl File {
         self.kept_until = Some(self.now + KEPT_FOR);
     }
 
-    /// Lets go of the ranges that no program uses, if it is time.
+    /// Releases the ranges that no program uses, once they have expired, are wanted by another host, or are
+    /// too many.
     fn shrink(&mut self) {
         let is_over = self.kept_until.take_if(|until| *until <= self.now).is_some();
         if is_over || self.claim.is_in_demand() || self.claim.usable.len() > self.holders.count() + KEPT_MAX {
             let granted = self.waiters.iter().filter(|waiter| waiter.has_turn);
             self.claim.shrink(self.holders.ranges().chain(granted.map(|waiter| waiter.call.range)));
         }
-        // A demand may overtake the grant that it is about.
+        // Another host's demand may arrive before the grant that it refers to.
         if !matches!(self.job, Some(Job::Take(..))) {
             self.claim.forget_met_demands();
         }
@@ -239,7 +241,8 @@ impl File {
         Some(Ok(None))
     }
 
-    /// Whether a call blocks because of another program or host, and not just until the cluster has answered.
+    /// Returns whether a call is blocked by another program or host, rather than just waiting for the
+    /// cluster's reply.
     fn waits_for_holder(&self, waiter: &Waiter) -> bool {
         let is_queued = |request @ (action, range)| {
             let is_being_sent = self.job == Some(Job::Take(action, range));
@@ -249,7 +252,7 @@ impl File {
             && (!self.is_free(waiter) || waiter.request(&self.claim).is_some_and(is_queued))
     }
 
-    /// Whether no program of this host is in its way.
+    /// Returns whether no program on this host holds a conflicting lock.
     fn is_free(&self, waiter: &Waiter) -> bool {
         self.holders.blockers(&waiter.call).next().is_none()
     }
@@ -257,7 +260,7 @@ impl File {
     fn begin_job(&mut self) {
         self.job = match self.loss {
             Some(Loss::Discard { was_locked }) => Some(Job::Discard { was_locked }),
-            // They may have opened and written other files of the family meanwhile.
+            // The former holders may have opened and written other files of the family in the meantime.
             Some(Loss::Drain) => (self.holders.count() == 0).then_some(Job::Discard { was_locked: false }),
             Some(Loss::Leave) => Some(Job::LeaveLease),
             None => self.claim.give_back().or_else(|| self.job_for_waiters()).or_else(|| self.claim.deny()),

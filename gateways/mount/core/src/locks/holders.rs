@@ -1,9 +1,9 @@
-//! The locks that programs of this host have on one file.
+//! The locks that programs on this host hold on one file.
 //!
-//! **Shared memory.** SQLite's WAL mode and LMDB map a file and work together through its pages, which two
-//! hosts cannot do. The kernel does not report mappings, but such programs give themselves away. The first
-//! one must initialise the memory, so each asks whether it could lock one byte exclusively, and then keeps a
-//! shared lock on that byte. That lock is [`Mode::SharedHere`].
+//! **Shared memory.** SQLite's WAL mode and LMDB map a file and coordinate through its pages, which does not
+//! work across hosts. The kernel does not report mappings, but such programs can be recognised. The first
+//! user must initialise the memory, so each one tests whether it could lock one byte exclusively, and then
+//! keeps a shared lock on that byte. That lock gets the mode [`Mode::SharedHere`].
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use crate::NodeId;
 
 #[derive(Debug)]
 struct Holder {
-    /// Its latest call. Its locks end with the handle of that call, at the latest.
+    /// The owner's latest call. The owner's locks end at the latest when that call's handle is released.
     call: LockCall,
     ranges: Ranges,
 }
 
 impl LockCall {
-    /// Whether a program may be asking if it is the first user of shared memory.
+    /// Returns whether the call may be a program checking if it is the first user of shared memory.
     fn is_probe(&self) -> bool {
         let Range { first, last, mode } = self.range;
         matches!(self.action, Action::Test | Action::Try) && mode == Mode::Exclusive && first == last
@@ -35,7 +35,7 @@ impl Holders {
         self.0.is_empty()
     }
 
-    /// How many ranges are locked.
+    /// Returns the number of locked ranges.
     pub fn count(&self) -> usize {
         self.0.values().map(|holder| holder.ranges.len()).sum()
     }
@@ -48,7 +48,7 @@ impl Holders {
         self.0.values().map(|holder| holder.call.node)
     }
 
-    /// Whether the caller has all that it asks for.
+    /// Returns whether the caller already holds the whole requested range.
     pub fn has(&self, call: &LockCall) -> bool {
         self.0.get(&call.owner).is_some_and(|holder| holder.ranges.lack(call.range).is_none())
     }
@@ -59,7 +59,7 @@ impl Holders {
         })
     }
 
-    /// Notes a call that has come in, and returns it with the mode that it needs.
+    /// Records an incoming call, and returns it with the mode that it needs.
     pub fn note(&mut self, mut call: LockCall) -> LockCall {
         if let Some(Holder { call: before, .. }) = self.0.get(&call.owner)
             && before.is_probe()
@@ -82,7 +82,7 @@ impl Holders {
 
     fn change(&mut self, call: &LockCall, change: impl FnOnce(&mut Ranges)) {
         let before = self.0.remove(&call.owner);
-        // The kernel names no process in tests and unlocks.
+        // The kernel passes no pid for tests and unlocks.
         let pid = before.as_ref().filter(|_| call.pid == 0).map_or(call.pid, |holder| holder.call.pid);
         let mut ranges = before.map(|holder| holder.ranges).unwrap_or_default();
         change(&mut ranges);

@@ -1,4 +1,4 @@
-//! Locked ranges of bytes, and sets of them that split and merge as POSIX says.
+//! Locked byte ranges, and sets of ranges that split and merge according to POSIX.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub enum Mode {
     Exclusive,
 }
 
-/// The bytes from `first` to `last`, both included.
+/// The inclusive byte range from `first` to `last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
     pub first: u64,
@@ -22,12 +22,12 @@ pub struct Range {
 }
 
 impl Range {
-    /// What flock(2) locks.
+    /// Returns the whole-file range that flock(2) locks.
     pub fn whole(mode: Mode) -> Range {
         Range { first: 0, last: u64::MAX, mode }
     }
 
-    /// What the mount must hold to grant it.
+    /// Returns the range that the mount must hold in the cluster to grant this one.
     pub(super) fn in_cluster(self) -> Range {
         if self.mode == Mode::Shared { self } else { Range { mode: Mode::Exclusive, ..self } }
     }
@@ -45,7 +45,7 @@ impl From<pb::LockRange> for Range {
     }
 }
 
-/// Ranges that do not overlap, by their last bytes.
+/// Non-overlapping ranges, keyed by their last byte.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Ranges(BTreeMap<u64, Range>);
 
@@ -66,12 +66,12 @@ impl Ranges {
         self.0.range(range.first..).map(|(_, own)| *own).take_while(move |own| own.first <= range.last)
     }
 
-    /// The first one that keeps others from locking `range`.
+    /// Returns the first range that prevents others from locking `range`.
     pub fn conflict(&self, range: Range) -> Option<Range> {
         self.overlapping(range).find(|own| own.mode.max(range.mode) == Mode::Exclusive)
     }
 
-    /// The first part of `range` that is not here in its mode or a stronger one.
+    /// Returns the first part of `range` that the set does not cover in the same mode or a stronger one.
     pub fn lack(&self, mut range: Range) -> Option<Range> {
         let mode = range.mode;
         for own in self.overlapping(range).filter(|own| own.mode >= mode) {
@@ -98,7 +98,7 @@ impl Ranges {
         }
     }
 
-    /// Puts `range` in the place of what is there.
+    /// Inserts `range`, replacing whatever it overlaps.
     pub fn set(&mut self, mut range: Range) {
         let around =
             Range { first: range.first.saturating_sub(1), last: range.last.saturating_add(1), ..range };
@@ -109,7 +109,7 @@ impl Ranges {
         self.0.insert(range.last, range);
     }
 
-    /// Adds `range` where nothing stronger is.
+    /// Inserts `range`, except where the set already has a stronger mode.
     pub fn raise(&mut self, mut range: Range) {
         while let Some(part) = self.lack(range) {
             self.set(part);

@@ -1,4 +1,4 @@
-//! POSIX ACLs. The kernel checks them, and the mount keeps them in step with the mode (ADR 0060).
+//! POSIX ACLs. The kernel checks them, and the mount keeps them consistent with the mode (ADR 0060).
 
 use std::time::Duration;
 
@@ -13,15 +13,16 @@ use crate::numbers::NodeId;
 use crate::request::{AclChange, Answer, Call, Groups, Question, Reply};
 
 impl Names {
-    /// Never asks the cluster: the kernel wants the ACL that belongs to the attributes which it has just got.
+    /// Replies with a node's cached ACL. This never asks the cluster, because the kernel wants the ACL that
+    /// matches the attributes it has just received.
     pub(super) fn acl(&self, id: NodeId, name: &Bytes, room: u32) -> Decision {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let (_, stored) = node.xattrs.iter().find(|(known, _)| known == name).ok_or(Errno::NODATA)?;
         reply_with(acl::current(name, stored, node.attributes.mode), room)
     }
 
-    /// Without a value, this removes the ACL. `cp -p` sets one for every file, so one that only repeats a
-    /// mode costs what `chmod` costs.
+    /// Sets an ACL, or removes it if `value` is `None`. `cp -p` sets one on every file, so an ACL that only
+    /// restates the mode is made as cheap as `chmod`.
     pub(super) fn set_acl(
         &self,
         id: NodeId,
@@ -46,12 +47,13 @@ impl Names {
         Ok(Next::Ask(Call::SetAcl { inode, change }))
     }
 
-    /// As with `chmod`, only a member of the inode's group keeps the setgid bit.
+    /// Returns the mode that remains after the change. As with `chmod`, the setgid bit is kept only for
+    /// members of the inode's group.
     fn mode_kept_by(&self, groups: &Groups, attributes: &Attributes) -> u32 {
         let keeps_setgid = match groups {
             Groups::All => true,
             Groups::Only(groups) => groups.contains(&self.settings.gid.unwrap_or(attributes.gid)),
-            // The bit of a directory gives no program more rights.
+            // On a directory, the setgid bit gives no program additional rights.
             Groups::Unknown => attributes.is_directory(),
         };
         if keeps_setgid { attributes.mode } else { attributes.mode & !SETGID }
@@ -64,7 +66,7 @@ impl Names {
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
-            // The file was saved meanwhile, or programs have its former version open.
+            // The file was saved in the meantime, or programs have its previous version open.
             return Ok(Next::Ask(Call::SetAcl { inode: node.inode(), change: change.clone() }));
         }
         // The task of a file that is open for writing has reported the change already.

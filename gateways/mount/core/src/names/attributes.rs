@@ -1,4 +1,4 @@
-//! Attributes: stat(2), chmod(2), chown(2), utimensat(2), and what links say.
+//! Attribute requests: stat(2), chmod(2), chown(2), utimensat(2), and reading symbolic links.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ impl Names {
         self.follow_written(id);
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let is_known_here = is_special(node.inode()) || node.written.is_some();
-        // The kernel asks again for what it was told a moment ago: for the time of birth, and after each
-        // read.
+        // The kernel asks again for attributes that it has just received: to get the birth time, and after
+        // each read.
         let known_for = node.known_until.saturating_sub(self.now);
         if (!is_known_here && known_for.is_zero()) || self.nodes.must_recount(node) {
             return Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }));
@@ -26,15 +26,15 @@ impl Names {
         Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
-    /// Takes in attributes that the cluster was asked for. The result is false if they may be older than a
-    /// change that was made here, or if the node stands for another version by now.
+    /// Stores attributes fetched from the cluster. Returns false if they may predate a change made through
+    /// this mount, or if the node now represents another version.
     pub(super) fn learn(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Result<bool, Errno> {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // It was purged, or it was a placeholder. An open file stays as it is. So does an empty one, or
-            // its open could not be repeated any more (`contested`). For others the kernel looks the path up
-            // again.
+            // The inode was purged, or was a placeholder. An open file keeps its attributes. So does an empty
+            // file, because otherwise its open could not be retried (`contested`). For other files, the
+            // kernel looks the path up again.
             Err(Errno::NOENT)
                 if self.nodes.get(id).is_some_and(|node| {
                     (node.handles > 0 || node.attributes.size == 0) && node.attributes.is_file()
@@ -59,8 +59,8 @@ impl Names {
 
     pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes) -> Decision {
         let inode = self.to_change(id)?;
-        // As on a FAT file system: what is shown as the owner of everything cannot be changed. The mount of
-        // one user stores the change without showing it, because `rsync -a` fails if it cannot give a file
+        // An owner that is forced by mount options cannot be changed, as on a FAT file system. A single-user
+        // mount stores the change without showing it, because `rsync -a` fails if it cannot give a file
         // another of the user's groups.
         let is_other = |shown: Option<u32>, given: Option<u32>| {
             given.is_some_and(|given| shown.is_some_and(|shown| shown != given))
@@ -94,19 +94,20 @@ impl Names {
         let Call::SetAttributes { inode, changes } = &question.call else {
             return self.have_attributes(id, question, answer);
         };
-        // Another host has replaced its placeholder. The kernel looks the path up again.
+        // ENOENT means that another host has replaced the file's placeholder. The kernel looks the path up
+        // again.
         let Answer::Done(done_at) = answer.map_err(stale_if_gone)? else { return Err(Errno::IO) };
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
-            // It was saved meanwhile, with the attributes of before. Or programs have the former version
-            // open, and look at that.
+            // Either the file was saved in the meantime with the old attributes, or programs have the
+            // previous version open and see its attributes.
             return Ok(Next::Ask(Call::SetAttributes { inode: node.inode(), changes: *changes }));
         }
-        // Whoever writes the file has told already.
+        // If the file is being written, its task has already reported the change.
         if node.written.is_none() {
             changes.apply(&mut node.attributes, done_at);
-            // The cluster knows better when exactly it changed: the next stat asks.
+            // Only the cluster knows the exact change time, so the next stat must ask it.
             (node.changed, node.known_until) = (self.changes, Duration::ZERO);
         }
         let attributes = node.attributes;

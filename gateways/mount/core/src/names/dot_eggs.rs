@@ -1,10 +1,10 @@
-//! `.eggs` at the top of a mount: `.eggs/at/TIME` is the tree as it was then, `.eggs/snapshots` lists the
-//! instants that snapshots keep, and `.eggs/dead` has what was deleted.
+//! The `.eggs` directory at the top of a mount: `.eggs/at/TIME` is the tree as it was at that time,
+//! `.eggs/snapshots` lists the instants that snapshots keep, and `.eggs/dead` has deleted entries.
 //!
-//! They are reached by name and never listed: otherwise `find`, `du` and `grep -r` would walk into every
-//! instant. They stand in only for names that the cluster does not have, so a real `.eggs` works as any
-//! directory, and has the three names as well. The kernel cannot say that a look-up is for mkdir(2), so
-//! `.eggs` always exists. It becomes a real directory with the first change in it.
+//! These directories can be looked up but are never listed, because `find`, `du` and `grep -r` would
+//! otherwise descend into every instant. They only stand in for names that the cluster does not have, so a
+//! real `.eggs` works like any directory and also has the three names. The kernel does not say when a lookup
+//! is for mkdir(2), so `.eggs` always exists. It becomes a real directory with the first change in it.
 
 use bytes::Bytes;
 use eggs_proto::InodeId;
@@ -16,7 +16,7 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, NameInDir, NewPermissions, Owner, Question, Reply, Request};
 
-/// The directories that are of no cluster. No shard makes such ids.
+/// Ids of the virtual directories, which do not exist in the cluster. No shard allocates such ids.
 const EGGS: InodeId = InodeId(u64::MAX);
 const TIMES: InodeId = InodeId(u64::MAX - 1);
 pub(super) const SNAPSHOTS: InodeId = InodeId(u64::MAX - 2);
@@ -28,7 +28,7 @@ pub(super) fn is_special(inode: InodeId) -> bool {
 }
 
 impl Names {
-    /// A look-up in a directory that is of no cluster. `None`: it is in another one.
+    /// Handles a lookup in a virtual directory. Returns `None` if `directory` is not virtual.
     pub(super) fn lookup_special(
         &mut self,
         directory: InodeId,
@@ -43,7 +43,7 @@ impl Names {
         }
     }
 
-    /// What stands in for a name that the cluster does not have.
+    /// Returns the virtual entry, if any, for a name that the cluster does not have.
     pub(super) fn stand_in(&mut self, view: View, place: &NameInDir, asked: u64) -> Option<Next> {
         let eggs = self.eggs_place();
         if view != self.settings.view {
@@ -60,7 +60,8 @@ impl Names {
         NameInDir { directory: self.nodes.root_inode(), name: Bytes::from_static(EGGS_NAME) }
     }
 
-    /// `.eggs` while there is no real one. It has the permissions of the root, in which it would be made.
+    /// Replies with the virtual `.eggs`, used while no real one exists. It has the permissions of the root,
+    /// in which it would be created.
     pub(super) fn eggs(&mut self, asked: u64) -> Next {
         let InodeInfo { attributes, mut xattrs } = self.nodes.root();
         xattrs.retain(|(name, _)| is_acl(name));
@@ -83,7 +84,7 @@ impl Names {
         InodeInfo { attributes, xattrs: Vec::new() }
     }
 
-    /// The node of `.eggs`, if a request changes it or makes a name in it, and there is no real one.
+    /// Returns the node of the virtual `.eggs` if the request changes it or creates a name in it.
     fn changed_eggs(&self, request: &Request) -> Option<NodeId> {
         let (Request::Make { parent: id, .. }
         | Request::Create { parent: id, .. }
@@ -108,9 +109,9 @@ impl Names {
         Some(self.to_change(NodeId::ROOT).map(|_| Next::Ask(make)))
     }
 
-    /// The node of `.eggs` stands for the real directory from now on, and the request begins again.
+    /// Points the `.eggs` node at the newly created real directory, and restarts the request.
     pub(super) fn have_made_eggs(&mut self, question: &Question, answer: Outcome) -> Decision {
-        // Another program was faster, or the root is gone. The kernel looks the path up again.
+        // Another program created it first, or the root is gone. The kernel looks the path up again.
         let is_outdated = |errno| errno == Errno::EXIST || errno == Errno::NOENT;
         let answer = answer.map_err(|errno| if is_outdated(errno) { Errno::STALE } else { errno })?;
         let (Answer::Made { inode, .. }, Call::MakeEggs { place, .. }) = (answer, &question.call) else {
@@ -124,13 +125,13 @@ impl Names {
         self.begin(&question.request)
     }
 
-    /// The place of a name that is to be made, removed or renamed.
+    /// Returns the location of a name that is about to be created, removed or renamed.
     pub(super) fn place_to_change(&self, parent: NodeId, name: &Bytes) -> Result<NameInDir, Errno> {
         self.directory(parent)?;
         Ok(NameInDir { directory: self.to_change(parent)?, name: name.clone() })
     }
 
-    /// The inode of a node that is to be changed.
+    /// Returns the inode of a node that is about to be changed, or EROFS if the node is read-only.
     pub(super) fn to_change(&self, node: NodeId) -> Result<InodeId, Errno> {
         let node = self.nodes.get(node).ok_or(Errno::STALE)?;
         let is_fixed = self.settings.read_only || node.view != View::Now || is_special(node.inode());
@@ -138,7 +139,8 @@ impl Names {
     }
 }
 
-/// The place of something below `.eggs`. No inode leads there, and the name is the path for people.
+/// Returns the location of an entry below `.eggs`. It has no parent inode, and its name is the human-readable
+/// path.
 pub(super) fn top(names: &[&[u8]]) -> NameInDir {
     NameInDir { directory: InodeId::NULL, name: [EGGS_NAME, &names.join(&b'/')].join(&b'/').into() }
 }

@@ -1,9 +1,9 @@
-//! A mount that an NFS server exports (MT-24). The kernel then names nodes by file handles, long after it has
-//! forgotten them.
+//! Support for exporting a mount through an NFS server (MT-24). The kernel then refers to nodes by file
+//! handle, long after it has forgotten them.
 //!
-//! A handle is the number of a node. That of a directory gives its inode. That of a file does not, so the
-//! shell stores where each file was seen. Before a request, the shell finds its nodes again, because no
-//! look-up of a path does that.
+//! A handle is a node number. A directory's number determines its inode. A file's number does not, so the I/O
+//! shell stores where each file was seen. Before a request, the shell finds the request's nodes again,
+//! because no path lookup does that.
 
 use std::time::Duration;
 
@@ -22,31 +22,34 @@ pub struct Sighting {
     pub name: NameInDir,
 }
 
-/// What the shell must check before a request about a node.
+/// The check that the I/O shell must make before a request about a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HandleCheck {
     Nothing,
     /// The file is being written in this directory, which must be below the root.
     Inside(InodeId),
-    /// It must be below the root, and have a node.
+    /// The directory must be below the root and have a node.
     Directory(InodeId),
-    /// The same, and its node must stand for its newest version. `None`: only the shell knows where it was.
+    /// The file must be below the root and have a node for its newest version. `None` means that only the
+    /// shell knows where the file was.
     File(Option<Sighting>),
 }
 
 impl Names {
-    /// Must come before the first step. `generation` tells this cluster's handles from those of others.
+    /// Enables export mode. Must be called before the first step. `generation` distinguishes this cluster's
+    /// handles from other clusters' handles.
     pub fn export(&mut self, generation: u16) {
         self.exported_generation = Some(generation);
         self.nodes.sightings = Some(Vec::new());
     }
 
-    /// The files that have got another name since the last call.
+    /// Returns the files that were seen under a new name since the last call.
     pub fn take_sightings(&mut self) -> Vec<Sighting> {
         self.nodes.sightings.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// A request that `opens` the node trusts no earlier answer.
+    /// Returns the check needed before a request about a node. A request that `opens` the node does not trust
+    /// earlier answers.
     pub fn handle_check(&self, id: NodeId, opens: bool, now: Duration) -> HandleCheck {
         let Some(node) = self.nodes.get(id) else {
             return id.directory().map_or(HandleCheck::File(None), HandleCheck::Directory);
@@ -68,13 +71,14 @@ impl Names {
         HandleCheck::File(node.name().map(|name| Sighting { node: id, identity, name: name.clone() }))
     }
 
-    /// Counts a look-up, so that the node stays if the kernel forgets it now. False: there is no such node.
+    /// Counts a lookup, so that the node survives if the kernel forgets it now. Returns false if the node
+    /// does not exist.
     pub fn borrow_node(&mut self, id: NodeId) -> bool {
         self.nodes.count_lookup(id);
         self.nodes.get(id).is_some()
     }
 
-    /// The number of changes so far, for [`Names::found_again`].
+    /// Returns the number of changes so far, for [`Names::found_again`].
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -83,21 +87,21 @@ impl Names {
         self.nodes.get(id).map(super::nodes::Node::inode)
     }
 
-    /// Takes in where the file of a handle is, as a look-up that began after `asked` changes. Returns the
-    /// node that it has, with one more look-up.
+    /// Records where a handle's file was found, like a lookup that started after `asked` changes. Returns the
+    /// file's node, with its lookup count incremented.
     pub fn found_again(&mut self, id: NodeId, name: NameInDir, found: InodeInfo, asked: u64) -> NodeId {
         if found.attributes.links.is_none() && self.is_as_asked(View::Now, &name, asked) {
             self.nodes.put(id, Some(name.clone()));
         }
         let id = self.seen((View::Now, name), found, asked, self.now).shown.node;
         if let Some(node) = self.nodes.get_mut(id) {
-            // An open by a handle is not repeated after ESTALE.
+            // The kernel does not retry an open by handle after ESTALE.
             node.has_news = false;
         }
         id
     }
 
-    /// The kernel looks `.` up in the node of a handle.
+    /// Handles the kernel's lookup of `.` in the node of a file handle.
     pub(super) fn lookup_itself(&mut self, id: NodeId) -> Decision {
         let attributes = self.nodes.get(id).ok_or(Errno::STALE)?.attributes;
         self.nodes.count_lookup(id);

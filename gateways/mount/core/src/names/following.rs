@@ -1,9 +1,9 @@
-//! Open files that move on to a newer version: because another host has appended to them, or because a
-//! program has taken a lock (MT-17).
+//! Moves open files to a newer version, because another host has appended to them or because a program has
+//! taken a lock (MT-17).
 //!
-//! The shell (`gateways/mount/src/follow.rs`) asks how a file is open, finds the newest version, lets the
-//! handles read that, and drops the kernel's pages. Only then does the node stand for the version. If the
-//! kernel learned the new size earlier, it would show the zeros with which it has filled the last page.
+//! The I/O shell (`gateways/mount/src/follow.rs`) queries how the file is open, finds the newest version,
+//! switches the handles to it, and drops the kernel's pages. Only then does the node move to that version. If
+//! the kernel learned the new size earlier, it would expose the zeros with which it padded the last page.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::attributes::{Attributes, InodeInfo, View};
 use crate::numbers::NodeId;
 use crate::request::{HandleId, NameInDir, Output};
 
-/// How often the cluster is asked whether a file has grown that is also open for writing.
+/// How often to ask the cluster whether a file has grown, if the file is also open for writing.
 const WRITTEN_FOLLOWED_EVERY: Duration = Duration::from_secs(1);
 
-/// What a node needs to follow its file while it is open.
+/// State that a node needs to follow newer versions of its file while it is open.
 #[derive(Debug, Default)]
 pub(super) struct Following {
-    /// The handles that only read.
+    /// The read-only handles.
     pub readers: BTreeSet<HandleId>,
     /// The handle that was opened last.
     pub last_opened: Option<HandleId>,
@@ -38,7 +38,7 @@ pub struct OpenVersion {
     /// Where the file was seen last.
     pub place: NameInDir,
     pub readers: Vec<HandleId>,
-    /// It is open for writing, so its task answers all handles.
+    /// Whether the file is open for writing, in which case its task serves all handles.
     pub is_written: bool,
     last_opened: Option<HandleId>,
 }
@@ -56,7 +56,7 @@ impl Node {
 }
 
 impl Names {
-    /// `None`: the node is not open, or has no newer versions.
+    /// Returns how a node is open, or `None` if it is not open or cannot have newer versions.
     pub fn open_version(&self, id: NodeId) -> Option<OpenVersion> {
         let node = self.nodes.get(id).filter(|node| node.view == View::Now && !node.removed)?;
         let following = node.following.as_ref()?;
@@ -74,7 +74,7 @@ impl Names {
         self.nodes.get(id).is_some_and(|node| node.follows_growth() && node.written.is_none())
     }
 
-    /// The node at a place, if it may have grown into the version that was found there.
+    /// Returns the node at `place` if its file may have grown into the version that was found there.
     pub fn may_have_grown(&self, place: &NameInDir, found: &Attributes) -> Option<NodeId> {
         let anchored = found.links.and_then(|links| self.nodes.at(View::Now, &links.place()));
         let id = self
@@ -87,17 +87,19 @@ impl Names {
         (found.is_file() && open.identity == found.identity && open.inode != found.inode).then_some(id)
     }
 
-    /// The file was rewritten or removed after `version`, so the cluster is not asked about its growth again.
+    /// Records that the file was rewritten or removed after `version`, so that the cluster is not asked about
+    /// its growth again.
     pub fn supersede(&mut self, id: NodeId, version: InodeId) {
         if let Some(following) = self.nodes.get_mut(id).and_then(|node| node.following.as_mut()) {
             following.superseded = Some(version);
         }
     }
 
-    /// Another host has renamed the file that was open as `from`.
+    /// Records that another host has renamed the file that was open as `from`.
     pub fn found_elsewhere(&mut self, id: NodeId, from: &OpenVersion, place: NameInDir) {
         if self.nodes.at(View::Now, &from.place) == Some(id) {
-            // The kernel still has it under the old name, and a look-up corrects both.
+            // The kernel still has the node under the old name. A lookup corrects both the kernel and the
+            // node.
             return;
         }
         if let Some(node) = self.nodes.get_mut(id) {
@@ -105,8 +107,9 @@ impl Names {
         }
     }
 
-    /// The readers of `from` read the version `to` now, and the kernel has no page that differs from it.
-    /// Returns false if the file was opened again or closed meanwhile: then the node stays with its version.
+    /// Records that the readers of `from` now read the version `to`, and that the kernel has no pages that
+    /// differ from it. Returns false, and leaves the node at its version, if the file was opened again or
+    /// closed in the meantime.
     pub fn move_on(&mut self, id: NodeId, from: &OpenVersion, to: InodeInfo) -> bool {
         let Some(node) = self.nodes.get_mut(id) else { return false };
         let last_opened = node.following.as_ref().and_then(|following| following.last_opened);

@@ -1,9 +1,9 @@
-//! What the kernel still has of former processes of the mount (MT-19).
+//! Handles kernel state left over from earlier processes of the same mount (MT-19).
 //!
-//! The number of a directory tells its inode, so it stays valid. Files do not: a program may have read half
-//! of a version, or written what is lost now. They get their usual numbers again, but with another
-//! generation, by which the kernel tells them from the former ones. Handles and the mount's own numbers are
-//! never given out again.
+//! A directory's number determines its inode, so it stays valid. File nodes do not stay valid, because a
+//! program may have read half of a version, or written data that is now lost. Files get their usual numbers
+//! again, but with a different generation, by which the kernel tells them from the old nodes. Handles and the
+//! mount's own numbers are never reused.
 
 use eggs_proto::InodeId;
 
@@ -13,19 +13,19 @@ use crate::numbers::{Incarnation, NodeId, number};
 use crate::request::{NameInDir, Request};
 
 impl Names {
-    /// Must come before the first step.
+    /// Sets this process's incarnation. Must be called before the first step.
     pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
         (self.incarnation, self.last_handle) = (incarnation, incarnation.first());
         self.nodes.begin_incarnation(incarnation);
     }
 
-    /// The mounted path leads nowhere, so the root stands for no directory until it does. Must come before
-    /// the first step.
+    /// Starts with a root that has no directory, because the mounted path does not exist yet. Must be called
+    /// before the first step.
     pub fn begin_without_root(&mut self) {
         self.nodes.set_inode(NodeId::ROOT, InodeId::NULL);
     }
 
-    /// The directories of a request that only a former process has known. The shell should
+    /// Returns the directories in a request that only an earlier process knew. The shell should
     /// [`adopt`](Names::adopt) them first.
     pub fn unknown_directories(&self, request: &Request) -> Vec<(NodeId, View, InodeId)> {
         let target = if let Request::Rename { to, .. } = request { Some(to.0) } else { None };
@@ -34,8 +34,8 @@ impl Names {
         unknown.filter_map(|node| Some((node, self.settings.view, node.directory()?))).collect()
     }
 
-    /// Notes a request about a file that only a former process has known. It is refused, and the kernel looks
-    /// its name up again.
+    /// Records a request about a file that only an earlier process knew. The request is refused, and the
+    /// kernel looks the name up again.
     pub(super) fn note_former_file(&mut self, request: &Request) {
         let is_former = |node: &NodeId| self.nodes.get(*node).is_none() && node.directory().is_none();
         if self.incarnation != Incarnation::default() {
@@ -43,21 +43,21 @@ impl Names {
         }
     }
 
-    /// The kernel has let go of look-ups. It names no generation, and of those of a former file only the last
-    /// one came from this process. Counting them all could drop the node that has the number now, before the
-    /// kernel has opened it.
+    /// Handles the kernel forgetting lookups. The kernel gives no generation, and for a file from an earlier
+    /// process only the last lookup came from this process. Subtracting all of them could drop the node that
+    /// now has the number, before the kernel has opened it.
     pub(super) fn forgotten(&mut self, node: NodeId, count: u64) {
         let count = if self.former_files.remove(&node) { 1 } else { count };
         self.nodes.forget(node, count);
     }
 
-    /// Whether a directory of the present has a node.
+    /// Returns whether a directory in the current view has a node.
     pub fn knows(&self, directory: InodeId) -> bool {
         self.nodes.of_inode(View::Now, directory).is_some()
     }
 
-    /// Takes in what the cluster says of such a directory, or of one above it. `place`: where it is, if that
-    /// is known.
+    /// Creates a node from the cluster's metadata for an inherited directory or one of its ancestors. `place`
+    /// is its location, if known.
     pub fn adopt(&mut self, found: InodeInfo, place: Option<NameInDir>) {
         self.nodes.adopt(number(found.attributes.inode, 0), found, place);
     }

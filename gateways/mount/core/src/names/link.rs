@@ -1,8 +1,8 @@
 //! Hard links: link(2), and files that have several names.
 //!
-//! The place of such a file's node is its name in the anchor (ADR 0044), by whichever name it was found. So
-//! all names have one node, and opens and writes go on when a name is removed. An open does not say by which
-//! name it came, so the kernel may not believe these names.
+//! The node of such a file is located at its name in the anchor (ADR 0044), whichever name it was found by.
+//! All names therefore share one node, and opens and writes continue when a name is removed. An open does not
+//! say which name was used, so the kernel must not cache these names.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::request::{Answer, Call, Entry, NameInDir, Notice, Output, Question, R
 impl Names {
     pub(super) fn link(&mut self, id: NodeId, parent: NodeId, name: &Bytes) -> Decision {
         let to = self.place_to_change(parent, name)?;
-        // Programs copy what is on another file system, and so they do with the past.
+        // Return EXDEV for historical files, so that programs fall back to copying, as they do across file
+        // systems.
         let version =
             self.to_change(id).map_err(|errno| if errno == Errno::ROFS { Errno::XDEV } else { errno })?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
@@ -45,7 +46,7 @@ impl Names {
         Ok(Next::Reply(Reply::Entry(entry)))
     }
 
-    /// The node stays where it is, as if another host had made the link. The kernel believes nothing of the
+    /// Leaves the node where it is, as if another host had made the link. The kernel caches nothing of the
     /// reply, so the next request finds the anchor, or a plain file if the old name is gone by then.
     fn have_linked_plain_file(
         &mut self,
@@ -67,7 +68,7 @@ impl Names {
         Ok(Next::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
     }
 
-    /// Whether it is a regular file without hard links that no program has open.
+    /// Returns whether the node is a regular file without hard links that no program has open.
     pub fn is_closed_plain_file(&self, id: NodeId) -> bool {
         let is_plain = |node: &Node| {
             node.attributes.is_file() && node.attributes.links.is_none() && node.linked.is_none()
@@ -75,17 +76,19 @@ impl Names {
         self.nodes.get(id).is_some_and(is_plain) && !self.is_open_in_kernel(id)
     }
 
-    /// Whether a program has opened a file while it got a link, of which the cluster was not asked since.
+    /// Returns whether a program opened the file while it was being linked, and the cluster has not been
+    /// asked about the file since.
     pub fn is_open_with_unseen_link(&self, id: NodeId) -> bool {
         self.nodes.get(id).is_some_and(|node| node.linked.is_some()) && self.is_open_in_kernel(id)
     }
 
-    /// A node counts a handle until its release is done, which may be after the program's next call.
+    /// Returns whether the kernel has the file open. The node's handle count is not enough: it includes a
+    /// handle until its release is done, which may be after the program's next call.
     fn is_open_in_kernel(&self, id: NodeId) -> bool {
         self.nodes.get(id).is_some_and(|node| node.handles > 0) && self.open_files().any(|open| open == id)
     }
 
-    /// As [`Names::seen`], for one of the names of a file with hard links.
+    /// Like [`Names::seen`], for one of the names of a file with hard links.
     pub(super) fn seen_link(
         &mut self,
         (view, name): (View, NameInDir),
@@ -111,7 +114,7 @@ impl Names {
         Entry { believed: if view == View::Now { Duration::ZERO } else { entry.believed }, ..entry }
     }
 
-    /// A file has got its first link since its node was found.
+    /// Moves a node to its anchor, because the file has gained its first hard link since the node was found.
     pub fn move_to_anchor(&mut self, id: NodeId, links: Links) {
         let Some(node) = self.nodes.get_mut(id) else { return };
         let Some(name) = node.place.clone().filter(|place| !place.directory.is_anchor()) else { return };
@@ -126,7 +129,7 @@ impl Names {
         self.outputs.extend(parent.map(|parent| Output::Notice(Notice::Forget { parent, name: name.name })));
     }
 
-    /// Of two names that were renamed, takes along those that are hard links.
+    /// Updates the recorded hard links after a rename, for whichever of the two names are hard links.
     pub(super) fn rename_links(&mut self, from: &NameInDir, to: &NameInDir, how: Renaming) {
         let moved = self.nodes.take_link(from);
         let other = self.nodes.take_link(to);
@@ -141,12 +144,12 @@ impl Names {
         }
     }
 
-    /// The version of a file that has no hard links, as far as is known here.
+    /// Returns the file's version if it has no hard links, as far as this mount knows.
     pub fn unlinked_version(&self, id: NodeId) -> Option<InodeId> {
         Some(self.nodes.get(id).filter(|node| node.attributes.links.is_none())?.inode())
     }
 
-    /// Where the versions of a file with hard links are published.
+    /// Returns the name under which the versions of a file with hard links are published.
     pub fn anchored(&self, id: NodeId) -> Option<NameInDir> {
         self.nodes.get(id)?.attributes.links.map(Links::place)
     }

@@ -1,12 +1,13 @@
 //! Open directories.
 //!
-//! Entries are numbered in the order of their names: 0 and 1 are `.` and `..`. The kernel goes on from a
-//! number, and the cluster after a name. So a listing remembers names by their numbers: those of its page,
-//! and a few of the pages before. Names that are made or removed meanwhile move no others: each is listed at
-//! most once, and `rm -r` may remove what it reads.
+//! Entries are numbered in name order, and 0 and 1 are `.` and `..`. The kernel resumes a listing from a
+//! number, but the cluster resumes after a name. A listing therefore remembers names by number: all names of
+//! its current page, and a few from earlier pages. Names that are created or removed in the meantime do not
+//! shift the others, so each name is listed at most once, and `rm -r` can remove what it reads.
 //!
-//! The root may move on to another directory while it is listed. Then the listing ends with ESTALE, unless it
-//! is complete: the kernel would take the rest of the former directory for names of the new one.
+//! The root may switch to another directory while it is being listed. The listing then ends with ESTALE
+//! unless it is complete, because the kernel would treat the rest of the old directory as names in the new
+//! one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,21 +26,21 @@ use crate::request::{
     Answer, Call, HandleId, Listed, NameInDir, Named, Opened, Page, Past, Question, Reply, Wanted,
 };
 
-/// Of so many entries, the name of one is remembered.
+/// A listing remembers the name of one entry in this many.
 const REMEMBERED_EACH: u64 = 256;
 /// `.` and `..`, and the number of the first entry after them.
 const DOTS: [&[u8]; 2] = [b".", b".."];
 pub(super) const FIRST: u64 = DOTS.len() as u64;
-/// What an entry takes in a reply beside its name, without and with attributes. All is rounded up to whole
-/// words.
+/// Size of an entry in a reply, excluding its name, without and with attributes. Each entry is padded to
+/// whole words.
 const ENTRY_BYTES: usize = 24;
 const ENTRY_PLUS_BYTES: usize = 152;
 const WORD: usize = 8;
-/// For this long after a directory was opened, its names of then are listed if it is being removed. Later
-/// they would be too old.
+/// If a directory is being removed, a listing shows its names as of the open for this long after the open.
+/// Later they would be too stale.
 const AS_OPENED_FOR: Duration = Duration::from_secs(10);
 
-/// What is left of a reply.
+/// The space left in a reply.
 struct Room {
     bytes: usize,
     entry_bytes: usize,
@@ -61,30 +62,30 @@ impl Room {
     }
 }
 
-/// What is known of an open directory.
+/// State of an open directory.
 #[derive(Debug)]
 pub(super) struct Listing {
     pub node: NodeId,
-    /// What the node stood for when the listing began.
+    /// The directory that the node represented when the listing started.
     directory: InodeId,
     opened_at: Duration,
     page: Page,
-    /// How long before the listing began its page was asked for ([`super::walk`]).
+    /// How long before the listing started its page was prefetched ([`super::walk`]).
     pub age: Duration,
     /// The number of the page's first entry.
     first: u64,
     /// Whether the page has attributes.
     plus: bool,
-    /// Until when the page may be used.
+    /// When the page expires.
     known_until: Duration,
-    /// The changes that had been made through this mount when the page was asked for.
+    /// The mount's change counter when the page was requested.
     asked: u64,
     /// Names by their numbers.
     remembered: BTreeMap<u64, Bytes>,
-    /// For `.eggs/snapshots`: what the names of the page lead to.
+    /// For `.eggs/snapshots`, the targets of the page's names.
     snapshots: BTreeMap<Bytes, Past>,
-    /// All entries, if the directory has not changed since an earlier listing. Otherwise those that were read
-    /// so far.
+    /// All entries, if the directory has not changed since an earlier listing. Otherwise `gathered` collects
+    /// the entries read so far.
     kept: Option<Arc<[KeptEntry]>>,
     gathered: Option<Gathered>,
 }
@@ -108,7 +109,7 @@ impl Listing {
         }
     }
 
-    /// Takes in all entries of a directory that is of no cluster. Only `.eggs/snapshots` has any.
+    /// Loads all entries of a virtual directory. Only `.eggs/snapshots` has any.
     fn load_special(&mut self, snapshots: BTreeMap<Bytes, Past>) {
         let listed = |(name, past): (&Bytes, &Past)| Listed {
             name: name.clone(),
@@ -119,7 +120,7 @@ impl Listing {
         (self.snapshots, self.known_until) = (snapshots, Duration::MAX);
     }
 
-    /// Where an entry is in the page, if it is there or the directory ends there.
+    /// Returns an entry's index in the page, if the page has the entry or the directory ends there.
     fn find(&self, number: u64, plus: bool) -> Option<usize> {
         let at = usize::try_from(number.checked_sub(self.first)?).unwrap_or(usize::MAX);
         let is_there = at < self.page.entries.len() || self.page.ended;
@@ -134,7 +135,7 @@ impl Listing {
         }
     }
 
-    /// The nearest known name before an entry, and the number that follows it.
+    /// Returns the nearest known name before an entry, and the number of the entry after that name.
     fn before(&self, number: u64) -> (Bytes, u64) {
         let before = number.checked_sub(FIRST + 1).and_then(|at| usize::try_from(at).ok());
         if let Some(entry) = before.and_then(|at| self.kept.as_ref()?.get(at)) {
@@ -150,7 +151,7 @@ impl Listing {
         }
     }
 
-    /// Takes in a page whose first entry has the number `first`.
+    /// Loads a page whose first entry has the number `first`.
     fn load(&mut self, first: u64, page: Page, plus: bool) {
         let last = page.entries.len().checked_sub(1);
         for (n, entry) in page.entries.iter().enumerate() {
@@ -179,7 +180,7 @@ impl Names {
         let (view, directory) = self.directory(self.listings.get(&handle).ok_or(Errno::BADF)?.node)?;
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if wanted.offset == 0 {
-            // rewinddir(3) shows what is there now.
+            // rewinddir(3) must show the current contents.
             *listing = Listing::new(listing.node, directory, listing.opened_at);
             if view == View::Now && self.kept.has(directory) {
                 return Ok(Next::Ask(Call::Stat { view, inode: directory }));
@@ -213,7 +214,7 @@ impl Names {
         Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
     }
 
-    /// The cluster has said how the directory is now.
+    /// Continues a listing once the directory's current times have arrived from the cluster.
     fn have_stamp(&mut self, handle: HandleId, wanted: Wanted, stamp: Stamp) -> Decision {
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         listing.kept = self.kept.get(stamp);
@@ -226,8 +227,8 @@ impl Names {
         Ok(Next::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
     }
 
-    /// The kernel always wants attributes with its first request. That gets only `.` and `..`, so the next
-    /// one shows what the program needs.
+    /// Replies from the cached listing. The kernel always wants attributes in its first request. That request
+    /// gets only `.` and `..`, so that the next one reveals whether the program needs attributes.
     fn list_kept(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let mut names = Vec::new();
@@ -249,7 +250,7 @@ impl Names {
         Ok(Next::Reply(Reply::Names(names)))
     }
 
-    /// `.` and `..`, as far as they are wanted.
+    /// Returns whichever of `.` and `..` are requested.
     fn dots(&self, directory: NodeId, wanted: Wanted, room: &mut Room) -> Vec<Named> {
         let dots = (0..FIRST).zip(DOTS).filter(|(number, name)| *number >= wanted.offset && room.takes(name));
         let named = |(number, name)| {
@@ -261,8 +262,8 @@ impl Names {
         dots.map(named).collect()
     }
 
-    /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`:
-    /// now, in the cluster.
+    /// Repeats `call` against the directory as it was when it was opened, because it is being removed. `time`
+    /// is the current cluster time.
     pub(super) fn list_as_opened(&self, handle: HandleId, call: &Call, time: Time) -> Decision {
         let Call::List { directory, after, first, plus, .. } = call.clone() else { return Err(Errno::IO) };
         let ago = self.now.saturating_sub(self.listings.get(&handle).ok_or(Errno::BADF)?.opened_at);
@@ -273,7 +274,7 @@ impl Names {
         Ok(Next::Ask(Call::List { view, directory, after, first, plus }))
     }
 
-    /// Replies with entries from a number on, or asks for them.
+    /// Replies with the entries from `number` on, or requests them from the cluster.
     fn list_from(&mut self, handle: HandleId, number: u64, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let (view, directory) = self.directory(listing.node)?;
@@ -286,7 +287,8 @@ impl Names {
                 if ended || !names.is_empty() {
                     return Ok(Next::Reply(Reply::Names(names)));
                 }
-                // All that was left of the page is gone. An empty reply would say that the directory ends.
+                // All remaining entries of the page are gone. An empty reply would signal the end of the
+                // directory.
                 self.listings.get(&handle).ok_or(Errno::BADF)?.before(end)
             }
         };
@@ -304,7 +306,7 @@ impl Names {
         if self.directory(listing.node)?.1 != listing.directory {
             return self.list(handle, wanted);
         }
-        // The C library takes ENOENT for the end of the directory.
+        // The C library would treat ENOENT as the end of the directory.
         let answer = answer.map_err(stale_if_gone)?;
         let (view, first, plus, page) = match (&question.call, answer) {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
@@ -324,7 +326,7 @@ impl Names {
         }
         self.small_files.have_listed(listing.directory, *first, &page);
         listing.load(*first, page, *plus);
-        // A page that was listed ahead may be older than the stamp.
+        // A prefetched page may be older than the stamp.
         let is_whole = listing.page.ended && *view == View::Now && listing.age.is_zero();
         if let Some(gathered) =
             listing.gathered.take_if(|_| is_whole || *view != View::Now).filter(|_| is_whole)
@@ -335,12 +337,12 @@ impl Names {
         self.list_from(handle, wanted.offset.max(*first), wanted)
     }
 
-    /// As many entries as there is room for: `.` and `..` if they are wanted, and those of the page from `at`
-    /// on.
+    /// Returns as many entries as fit in the reply: `.` and `..` if requested, then the page's entries from
+    /// `at` on.
     fn names_from(&mut self, handle: HandleId, at: usize, wanted: Wanted) -> Vec<Named> {
         let mut names = Vec::new();
         let Some(listing) = self.listings.get_mut(&handle) else { return names };
-        // Taken out, since entries change the nodes.
+        // Take the page out of the listing, because building entries mutates the nodes.
         let page = std::mem::take(&mut listing.page);
         let node = listing.node;
         let first = listing.first;
@@ -348,7 +350,7 @@ impl Names {
         let mut room = Room::of(wanted);
         names.extend(self.dots(node, wanted, &mut room));
         for (listed, offset) in page.entries.iter().zip(first + 1..).skip(at) {
-            // An inode that is gone since has nothing to show.
+            // Skip inodes that have disappeared since, as they have no attributes.
             if wanted.plus && listed.found.is_none() {
                 continue;
             }
@@ -371,7 +373,7 @@ impl Names {
         names
     }
 
-    /// The node of `.` or `..`.
+    /// Returns the node of `.` or `..`.
     fn dot(&self, directory: NodeId, number: u64) -> NodeId {
         let parent = || {
             let node = self.nodes.get(directory)?;

@@ -1,9 +1,9 @@
-//! Listings of large directories are kept while the directory has not changed.
+//! Caches the listings of large directories for as long as the directory does not change.
 //!
-//! A listing that has read a whole directory in order leaves its names here, with the directory's times as
-//! they were known before it began. The next listing asks only for these times. If they are the same, no name
-//! has changed, and it lists what was kept. Attributes of the entries are not kept: a program that wants them
-//! continues with pages from the cluster.
+//! A listing that has read a whole directory in order stores its names here, with the directory's times as
+//! they were known before it started. The next listing fetches only these times. If they are the same, no
+//! name has changed, and the cached names are used. Attributes of the entries are not cached: a program that
+//! wants them continues with pages from the cluster.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,12 +15,14 @@ use crate::attributes::Attributes;
 use crate::numbers::{NodeId, number};
 use crate::request::Listed;
 
-/// A smaller directory comes in one page, which costs little more than its times.
+/// Smaller directories are not cached. They fit in one page, which costs little more than fetching their
+/// times.
 const ENTRIES_MIN: usize = 256;
-/// Of all kept listings together, some 25 MiB. The oldest go first.
+/// Maximum number of entries in all cached listings together, about 25 MiB. The oldest listings are evicted
+/// first.
 const ENTRIES_MAX: usize = 1 << 18;
 
-/// Changes with every name of a directory.
+/// A directory's inode and times, which change whenever any name in it changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp(InodeId, Time, Time);
 
@@ -46,14 +48,14 @@ impl Gathered {
         Gathered(stamp, Vec::new())
     }
 
-    /// Adds a page that begins with entry `at`. `None`: the listing does not read in order, or is too long.
+    /// Adds a page that starts at entry `at`. Returns `None` if the listing is not sequential or is too long.
     pub fn add(mut self, at: u64, page: &[Listed]) -> Option<Gathered> {
         let at =
             usize::try_from(at).ok().filter(|&at| at <= self.1.len() && at + page.len() <= ENTRIES_MAX)?;
         self.1.truncate(at);
         self.1.extend(page.iter().map(|Listed { name, inode, found }| {
             let identity = found.as_ref().map_or(0, |found| found.attributes.identity);
-            // A copy, because the name shares the buffer of its whole page.
+            // Copy the name, because it shares the buffer of its whole page.
             KeptEntry { name: Bytes::copy_from_slice(name), inode: *inode, number: number(*inode, identity) }
         }));
         Some(self)
@@ -68,7 +70,8 @@ impl Kept {
         self.0.iter().any(|(stamp, _)| stamp.0 == directory)
     }
 
-    /// The names of a directory that has this stamp now. Older ones are dropped.
+    /// Returns the cached names of a directory whose current stamp is `now`. Outdated listings of that
+    /// directory are dropped.
     pub fn get(&mut self, now: Stamp) -> Option<Arc<[KeptEntry]>> {
         self.0.retain(|(stamp, _)| stamp.0 != now.0 || *stamp == now);
         self.0.iter().find(|(stamp, _)| *stamp == now).map(|(_, entries)| Arc::clone(entries))

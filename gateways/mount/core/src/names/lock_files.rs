@@ -1,7 +1,7 @@
-//! Lock files, which several hosts make, empty and remove many times a second.
+//! Handling of lock files, which several hosts create, truncate and remove many times a second.
 //!
-//! The kernel repeats an open only once after ESTALE ([`super::open`]), and such a name may have changed
-//! again by then. An empty file has no contents that could be outdated, so its second open is not refused.
+//! The kernel retries an open only once after ESTALE ([`super::open`]), and such a name may have changed
+//! again by then. An empty file has no contents that could be stale, so its second open is not refused.
 
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::View;
@@ -20,7 +20,7 @@ impl Names {
         }
     }
 
-    /// `None`: this is not the second open of an empty file.
+    /// Handles the retried open of an empty file. Returns `None` for any other open.
     pub(super) fn open_empty_again(&mut self, id: NodeId, how: Opening) -> Option<Decision> {
         self.nodes.get(id).filter(|node| node.attributes.size == 0)?;
         let place = self.found_since(how.thread, id, self.refused_at(how.thread)?)?;
@@ -35,14 +35,14 @@ impl Names {
         self.begin_open(id, handle, true);
         let mut file = self.nodes.writable(id).ok_or(Errno::STALE)?;
         if file.first == handle {
-            // Its task needs a name, even one that the file has just lost.
+            // The file's task needs a name, even one that the file has just lost.
             file.place.get_or_insert_with(|| place.clone());
         }
         Ok(Next::Ask(Call::Write { file, handle, how, is_new: false }))
     }
 
-    /// Another host was faster to make a file. The first time, the kernel looks again, and sees whether this
-    /// file may be opened.
+    /// Handles a create that lost the race against another host. The first time, ESTALE makes the kernel look
+    /// the name up again and check whether that file may be opened.
     pub(super) fn create_existing(&mut self, place: &NameInDir, thread: u32) -> Decision {
         if self.refused_at(thread).is_none() {
             return Err(Errno::STALE);
@@ -50,7 +50,8 @@ impl Names {
         Ok(Next::Ask(Call::Lookup { view: View::Now, place: place.clone(), open: None }))
     }
 
-    /// The kernel checks no permissions of a file that it takes for new, so only the caller's own is opened.
+    /// Opens the existing file that a create has found, but only if it belongs to the caller. The kernel does
+    /// not check permissions on a file that it considers new.
     pub(super) fn have_found_existing(&mut self, question: &Question, answer: Outcome) -> Decision {
         let (Request::Create { by, how, .. }, Call::Lookup { place, .. }) =
             (&question.request, &question.call)

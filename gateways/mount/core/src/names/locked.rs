@@ -1,8 +1,8 @@
-//! What [locks](crate::locks) need of names.
+//! Namespace support for [locks](crate::locks).
 //!
-//! A lock often protects other files than its own. Opens always ask the cluster, and missing names are never
-//! cached. That leaves the names that the kernel believes, with their attributes: after a grant by the
-//! cluster, all of these are looked up again (MT-14).
+//! A lock often protects other files besides the locked one. Opens always ask the cluster, and missing names
+//! are never cached. That leaves the names and attributes that the kernel has cached: after the cluster
+//! grants a lock, all of them are looked up again (MT-14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,19 +20,19 @@ use crate::request::{HandleId, NameInDir};
 
 #[derive(Debug, Default)]
 pub(super) struct Locked {
-    /// The kernel leaves locks to the mount.
+    /// Whether the kernel forwards lock calls to the mount.
     pub is_on: bool,
-    /// The change that stands for the last grant. What was asked before it is not believed.
+    /// The change counter at the last grant. Answers to requests sent before that are not cached.
     pub granted: u64,
 }
 
-/// A file as locks know it.
+/// The properties of a file that locking needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lockable {
     pub identity: u64,
     /// The version that the node has now.
     pub inode: InodeId,
-    /// Locks on files of the past hold on this host only.
+    /// Whether the file is in the current view. Locks on historical files apply to this host only.
     pub is_present: bool,
     pub family: Option<Family>,
 }
@@ -45,8 +45,8 @@ pub struct Doubted {
     pub is_directory: bool,
 }
 
-/// A directory that the kernel has cached under a name, and that the mount must look up in the kernel's
-/// place.
+/// A directory that the kernel has cached under a name, and that the mount must look up on the kernel's
+/// behalf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BelievedDirectory {
     pub parent: NodeId,
@@ -56,7 +56,7 @@ pub struct BelievedDirectory {
 }
 
 impl Node {
-    /// Where an open file was, until a look-up found another version or nothing there.
+    /// Returns the name that an open file had until a lookup found another version or nothing there.
     fn former_place(&self) -> Option<&NameInDir> {
         let is_displaced = self.place.is_none() && !self.removed && self.view == View::Now;
         self.last_place.as_deref().filter(|_| is_displaced)
@@ -64,7 +64,8 @@ impl Node {
 }
 
 impl Names {
-    /// From now on the mount hears of each close, because any close ends the locks of fcntl(2).
+    /// Enables locks. From now on the mount is notified of every close, because any close ends fcntl(2)
+    /// locks.
     pub fn keep_locks(&mut self) {
         self.locked.is_on = true;
     }
@@ -72,7 +73,7 @@ impl Names {
     pub fn lockable(&self, id: NodeId) -> Option<Lockable> {
         let node = self.nodes.get(id)?;
         let is_present = node.view == View::Now;
-        // Nodes of the past have numbers that no identity has.
+        // Historical nodes have numbers that never collide with an identity.
         let identity = if is_present { node.attributes.identity } else { id.0 };
         let name = node.name().or_else(|| node.former_place());
         Some(Lockable {
@@ -83,7 +84,8 @@ impl Names {
         })
     }
 
-    /// A file with hard links has the family of the name by which the handle was opened.
+    /// Returns the lockable file behind a handle. A file with hard links belongs to the family of the name by
+    /// which the handle was opened.
     pub fn lockable_through(&self, id: NodeId, handle: HandleId) -> Option<Lockable> {
         let file = self.lockable(id)?;
         let link = self.opened.get(&handle).and_then(|open| open.link.as_ref());
@@ -94,7 +96,7 @@ impl Names {
         self.opened.get(&handle).is_some_and(|open| !open.writes)
     }
 
-    /// The files of a family that are open, or not yet published.
+    /// Returns the files of a family that are open or not yet published.
     pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
         let nodes = family.members().filter_map(|place| self.nodes.called(&place));
         let displaced = self.open_files().filter(|id| {
@@ -108,7 +110,7 @@ impl Names {
             .collect()
     }
 
-    /// Later opens get higher handles.
+    /// Returns the most recent handle. Later opens get higher handles.
     pub fn last_handle(&self) -> HandleId {
         HandleId(self.last_handle)
     }
@@ -122,12 +124,13 @@ impl Names {
         self.opened.iter().filter(|(_, open)| open.node == node).map(|(handle, _)| *handle).collect()
     }
 
-    /// The version that had a name when this mount last looked or published.
+    /// Returns the version that had this name when this mount last looked it up or published it.
     pub fn version_at(&self, place: &NameInDir) -> Option<InodeId> {
         Some(self.nodes.get(self.nodes.called(place)?)?.inode())
     }
 
-    /// Another host has removed an open file. Programs that get its lock look for that in `st_nlink`.
+    /// Records that another host has removed an open file. Programs that acquire its lock check for that in
+    /// `st_nlink`.
     pub fn found_nowhere(&mut self, id: NodeId) {
         self.changes += 1;
         if let Some(node) = self.nodes.get_mut(id) {
@@ -135,8 +138,8 @@ impl Names {
         }
     }
 
-    /// The identities of the open files that are at a place, or were there until a look-up found something
-    /// else.
+    /// Returns the identities of the open files that are at `place`, or were there until a lookup found
+    /// something else.
     pub fn open_identities(&self, place: &NameInDir) -> BTreeSet<u64> {
         let open = self.open_files().filter_map(|id| self.nodes.get(id));
         open.filter(|node| node.name().or_else(|| node.former_place()) == Some(place))
@@ -144,8 +147,8 @@ impl Names {
             .collect()
     }
 
-    /// The cluster has granted a lock. Returns the names that the kernel believes, and after how long it
-    /// would ask by itself.
+    /// Invalidates cached metadata after the cluster has granted a lock. Returns the names that the kernel
+    /// has cached, and the time after which it would revalidate them by itself.
     pub fn doubt_all(&mut self) -> (Vec<Doubted>, Duration) {
         self.changes += 1;
         self.locked.granted = self.changes;
@@ -156,7 +159,7 @@ impl Names {
         let doubt = |id| {
             let node = self.nodes.get_mut(id).filter(|node| node.view == View::Now)?;
             node.known_until = Duration::ZERO;
-            // The kernel counts from when it gets a reply.
+            // The kernel's cache timeout starts only when it receives the reply.
             node.named_at.filter(|named_at| self.now < *named_at + 2 * believed)?;
             let (NameInDir { directory, name }, is_directory) =
                 (node.place.clone()?, node.attributes.is_directory());
@@ -165,8 +168,8 @@ impl Names {
         (named.into_iter().filter_map(doubt).collect(), believed)
     }
 
-    /// Notes that the kernel goes on believing a doubted directory, so that the next grant doubts it again.
-    /// Returns `None` for the directories of `.eggs` that the cluster does not have.
+    /// Records that the kernel keeps an invalidated directory cached, so that the next grant invalidates it
+    /// again. Returns `None` for the virtual directories of `.eggs`.
     pub fn keep_believing(&mut self, doubted: &Doubted) -> Option<BelievedDirectory> {
         let (_, directory) = self.directory(doubted.parent).ok()?;
         let place = NameInDir { directory, name: doubted.name.clone() };

@@ -1,4 +1,4 @@
-//! Look-ups: which node a name leads to.
+//! Lookups: resolving names to nodes.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl Names {
             return step;
         }
         let place = NameInDir { directory, name: name.clone() };
-        // Elsewhere than now, names are believed.
+        // Outside the current view, the kernel caches names.
         let open = if view == View::Now { self.expect_open(thread, &place) } else { None };
         if view == View::Now
             && open.is_none()
@@ -32,7 +32,7 @@ impl Names {
         Ok(Next::Ask(Call::Lookup { view, place, open }))
     }
 
-    /// The view and the inode of a directory that the kernel has.
+    /// Returns the view and the inode of a directory node.
     pub(super) fn directory(&self, node: NodeId) -> Result<(View, InodeId), Errno> {
         let node = self.nodes.get(node).ok_or(Errno::STALE)?;
         if node.attributes.is_directory() { Ok((node.view, node.inode())) } else { Err(Errno::NOTDIR) }
@@ -66,7 +66,7 @@ impl Names {
         }
     }
 
-    /// `open`: the handle under which the thread's look-up has opened the file.
+    /// Handles the result of a lookup. `open` is the handle under which the lookup has also opened the file.
     fn have_looked_up(
         &mut self,
         (view, place): (View, &NameInDir),
@@ -107,7 +107,7 @@ impl Names {
         }
     }
 
-    /// Nothing has the name. Says how long that may be believed.
+    /// Records that a name does not exist. Returns how long the kernel may cache that.
     fn missing(&mut self, view: View, place: &NameInDir, asked: u64) -> Duration {
         if !self.is_as_asked(view, place, asked) {
             return Duration::ZERO;
@@ -130,11 +130,12 @@ impl Names {
         view != View::Now || self.changed_names.is_as_asked(place, asked)
     }
 
-    /// What the kernel is told of a name and of what it leads to. It counts as a look-up.
+    /// Builds the entry that is sent to the kernel for a name. This counts as a lookup.
     pub(super) fn entry(&mut self, place: (View, NameInDir), found: InodeInfo, asked: u64) -> Entry {
         let open = self.may_have_grown(&place.1, &found.attributes).filter(|_| place.0 == View::Now);
         if let Some(node) = open.and_then(|id| self.nodes.get(id)) {
-            // Only a look-up finds out whether the open file follows, so the kernel must ask for one.
+            // Only a lookup can find out whether the open file should follow the new version, so force the
+            // kernel to send one.
             let open = InodeInfo { attributes: node.attributes, xattrs: node.xattrs.clone() };
             let shown = self.seen(place, open, asked, self.now).shown;
             self.nodes.outdate(shown.node);
@@ -145,7 +146,7 @@ impl Names {
         entry
     }
 
-    /// Notes that the kernel may know a file by its name from now on.
+    /// Records that the kernel may have the node's name cached from now on.
     pub(super) fn believe(&mut self, entry: &Entry) {
         if let Some(node) = self.nodes.get_mut(entry.shown.node) {
             node.named_at = Some(self.now);
@@ -153,7 +154,8 @@ impl Names {
         }
     }
 
-    /// `learned_at`: from when on the answer ages.
+    /// Records what was found under a name, and returns its entry. The answer's age is counted from
+    /// `learned_at`.
     pub(super) fn seen(
         &mut self,
         (view, place): (View, NameInDir),

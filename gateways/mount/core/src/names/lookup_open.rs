@@ -1,14 +1,14 @@
-//! Files that are opened with their look-up.
+//! Opens files together with their lookup, to save a round trip.
 //!
-//! When a program opens a file whose name the kernel does not know, the kernel asks what the name leads to,
-//! and then to open that. To the cluster, both are the same question. So when a thread has opened what it
-//! looked up last, its next look-up opens the file as well, which also brings the contents of a small one.
-//! The open that follows has its answer then. Where a hold answers, the shell opens nothing.
+//! When a program opens a file whose name the kernel has not cached, the kernel sends a lookup and then an
+//! open. For the cluster, both are the same request. So if a thread opened what it last looked up, its next
+//! lookup also opens the file, which also fetches the contents of a small one. The open that follows is then
+//! answered locally. If a delegation can answer the lookup, the I/O shell opens nothing.
 //!
-//! An open must find what another host has closed before the program called open(2), and the look-up may have
-//! been for a stat(2) long before. So the kernel is told not to believe such a name: each open(2) then begins
-//! with a look-up of its own, and the last one of the thread is that one. If the kernel was told otherwise
-//! since, the open asks.
+//! An open must see what another host closed before the program called open(2), but the lookup may have been
+//! for a stat(2) long before. The kernel is therefore told not to cache such a name. Each open(2) then starts
+//! with its own lookup, which is the thread's latest one. If the kernel has been allowed to cache the name
+//! since, the open asks the cluster.
 
 use std::time::Duration;
 
@@ -18,32 +18,32 @@ use super::Names;
 use crate::numbers::NodeId;
 use crate::request::{HandleId, NameInDir, Output};
 
-/// Of more threads, nothing is expected.
+/// Maximum number of threads whose lookups are tracked.
 const THREADS_MAX: usize = 64;
-/// A thread that has looked nothing up for this long is forgotten when another one does so.
+/// A thread that has made no lookup for this long is forgotten when another thread makes one.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
-/// An open that comes later after its look-up asks.
+/// An open that comes later than this after its lookup asks the cluster again.
 const SOON: Duration = Duration::from_millis(200);
 
-/// What a thread has looked up last.
+/// A thread's most recent lookup.
 #[derive(Debug)]
 pub(super) struct LookUp {
     place: NameInDir,
     at: Duration,
-    /// The thread opens what it looks up, as far as is known.
+    /// Whether the thread is expected to open what it looks up.
     opens: bool,
     /// The file that was found, once there is an answer.
     node: Option<NodeId>,
-    /// Which version is open since then, and under which handle.
+    /// The version that the lookup opened, and its handle.
     open: Option<(InodeId, HandleId)>,
 }
 
 impl Names {
-    /// A thread looks up a name. Returns a handle to open the file under, if an open is expected to follow.
+    /// Records a thread's lookup. Returns a handle to open the file under, if an open is expected to follow.
     pub(super) fn expect_open(&mut self, thread: u32, place: &NameInDir) -> Option<HandleId> {
         let before = self.look_ups.remove(&thread);
         let opens = before.as_ref().is_some_and(|before| {
-            // The second look-up of a name is that of an open, if the first one was that of a stat.
+            // If the first lookup of a name was for a stat, the second one is for an open.
             before.opens || (before.open.is_some() && before.place == *place)
         });
         self.forget_look_up(before);
@@ -52,7 +52,7 @@ impl Names {
             others.find(|(_, look_up)| self.now > look_up.at + REMEMBERED_FOR).map(|(&thread, _)| thread);
         let old = old.and_then(|thread| self.look_ups.remove(&thread));
         self.forget_look_up(old);
-        // A thread that cannot be seen from here has no number.
+        // Threads that are not visible to the mount process have the id 0.
         if thread == 0 || self.look_ups.len() >= THREADS_MAX {
             return None;
         }
@@ -61,7 +61,8 @@ impl Names {
         opens.then(|| self.next_handle())
     }
 
-    /// Where the thread's last look-up has found a file, if it began at `since` or later.
+    /// Returns the name under which the thread's last lookup found node `id`, if that lookup started at
+    /// `since` or later.
     pub(super) fn found_since(&self, thread: u32, id: NodeId, since: Duration) -> Option<NameInDir> {
         let look_up = self.look_ups.get(&thread)?;
         (look_up.node == Some(id) && look_up.at >= since).then(|| look_up.place.clone())
@@ -72,7 +73,8 @@ impl Names {
         self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));
     }
 
-    /// The look-up of a thread has found a file. `open`: the version and the handle, if it was opened.
+    /// Records that a thread's lookup has found a file. `open` is the version and the handle, if the lookup
+    /// also opened it.
     pub(super) fn have_found_file(
         &mut self,
         thread: u32,
@@ -88,15 +90,15 @@ impl Names {
         }
     }
 
-    /// The thread opens a file to change it, which asks again. Otherwise each of its later opens of that name
-    /// would ask twice, too.
+    /// Closes the speculative handle when the thread opens the file to change it, which needs its own
+    /// request. Otherwise each of the thread's later opens of that name would also cost two requests.
     pub(super) fn open_unexpected(&mut self, thread: u32) {
         let open = self.look_ups.get_mut(&thread).and_then(|look_up| look_up.open.take());
         self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));
     }
 
-    /// The handle under which a file is open already, if it was opened by the look-up with which this open(2)
-    /// began.
+    /// Returns the handle under which the file is already open, if the lookup at the start of this open(2)
+    /// opened it.
     pub(super) fn open_expected(&mut self, id: NodeId, thread: u32) -> Option<HandleId> {
         let look_up = self.look_ups.get_mut(&thread).filter(|look_up| look_up.node == Some(id))?;
         look_up.opens = true;

@@ -1,14 +1,14 @@
-//! Names beside those that programs look up.
+//! Prefetches the names next to the ones that programs look up.
 //!
-//! git and make look up every file of a directory by its name. Each look-up costs a request to the cluster,
-//! and a page of the directory costs as much as some ten of them. So after a number of names were found in
-//! one directory, the next look-up asks for a page that begins with its name, and those that follow find
-//! their names there. In the worst case, no page is ever of use, and looking up takes twice as long.
+//! git and make look up every file of a directory by name. Each lookup costs a request to the cluster, and a
+//! page of the directory costs about as much as ten lookups. So after a number of names were found in one
+//! directory, the next lookup requests a page that starts at its name, and the following lookups are answered
+//! from that page. In the worst case no page is ever useful, and lookups take twice as long.
 //!
-//! A page answers for a moment only, because the kernel also looks up a name again when it must be sure: for
-//! `O_EXCL`, `mkdir` and the new name of a rename. While it still believes the name, such a look-up is known
-//! to be one, and asks. So does one for a name that the page does not have: another host may have made it
-//! since.
+//! A page is valid only briefly, because the kernel also repeats a lookup when it must be sure: for `O_EXCL`,
+//! `mkdir` and the target of a rename. While the kernel still has the name cached, such a lookup can be
+//! recognised, and it asks the cluster. So does a lookup of a name that is not in the page, because another
+//! host may have created it since.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,27 +22,28 @@ use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::request::{Answer, Call, Listed, NameInDir, Page, Reply};
 
-/// Single look-ups that succeed before a page is requested.
+/// Number of successful single lookups before a page is requested.
 const LOOK_UPS: u32 = 16;
-/// Look-ups with a longer pause between them do not belong together.
+/// Lookups that are further apart than this are treated as unrelated.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a page answers.
+/// How long a page may be used to answer lookups.
 const ANSWERS_FOR: Duration = Duration::from_millis(200);
-/// Directories in which names are looked up at the same time, and the pages that are kept of each.
+/// Maximum number of directories tracked at the same time and, below, of pages kept for each.
 const DIRECTORIES_MAX: usize = 8;
 const PAGES_MAX: usize = 4;
 
-/// The directories in which names were found last, the latest at the end.
+/// The directories in which names were most recently found, with the latest at the end.
 #[derive(Debug, Default)]
 pub(super) struct Nearby(VecDeque<Directory>);
 
 #[derive(Debug)]
 struct Directory {
     inode: InodeId,
-    /// Single look-ups that have succeeded since the last page was requested, and when the last one did.
+    /// Number of successful single lookups since the last page was requested. `last` is the time of the
+    /// latest one.
     found: u32,
     last: Duration,
-    /// When the page was requested that has not arrived yet.
+    /// When the outstanding page, if any, was requested.
     asked_at: Option<Duration>,
     pages: VecDeque<Known>,
 }
@@ -50,10 +51,10 @@ struct Directory {
 /// A page that was requested to look up one name.
 #[derive(Debug)]
 struct Known {
-    /// In the order of their names.
+    /// The page's entries, sorted by name.
     entries: Vec<Listed>,
     asked_at: Duration,
-    /// The changes that had been made through this mount when it was requested.
+    /// The mount's change counter when the page was requested.
     asked: u64,
 }
 
@@ -68,8 +69,8 @@ impl Nearby {
         self.0.iter_mut().find(|directory| directory.inode == inode)
     }
 
-    /// A single look-up has succeeded. Missing names do not count, because a program may be about to make
-    /// them.
+    /// Records a successful single lookup. Missing names do not count, because a program may be about to
+    /// create them.
     pub fn have_found(&mut self, inode: InodeId, now: Duration) {
         let known = self.0.iter().position(|directory| directory.inode == inode);
         let mut directory = known.and_then(|at| self.0.remove(at)).unwrap_or_else(|| Directory {
@@ -89,7 +90,7 @@ impl Nearby {
         self.0.push_back(directory);
     }
 
-    /// Whether a look-up that must ask asks for a page.
+    /// Returns whether a lookup that has to go to the cluster should request a whole page.
     fn asks(&mut self, place: &NameInDir, now: Duration) -> bool {
         let Some(directory) = self.get(place.directory) else { return false };
         let is_one_of_many = directory.found >= LOOK_UPS && now <= directory.last + PAUSE_MAX;
@@ -100,7 +101,7 @@ impl Nearby {
         asks
     }
 
-    /// Nothing has the name any more.
+    /// Records that a name no longer exists.
     pub fn forget_name(&mut self, place: &NameInDir) {
         for page in self.get(place.directory).into_iter().flat_map(|directory| &mut directory.pages) {
             if let Some(at) = page.find(&place.name) {
@@ -109,7 +110,8 @@ impl Nearby {
         }
     }
 
-    /// Something else was found in a directory than a page may say, also one that is on its way.
+    /// Drops a directory's pages, including an outstanding one, because newer information may contradict
+    /// them.
     pub fn forget(&mut self, inode: InodeId) {
         if let Some(directory) = self.get(inode) {
             directory.pages.clear();
@@ -119,7 +121,8 @@ impl Nearby {
 }
 
 impl Names {
-    /// Answers a look-up from a page, or asks for one. `None`: it asks for its name alone.
+    /// Answers a lookup from a page, or requests a page. Returns `None` if the lookup should ask for its name
+    /// alone.
     pub(super) fn look_nearby(&mut self, place: &NameInDir, thread: u32) -> Option<Decision> {
         let answers_for = self.settings.believed.min(ANSWERS_FOR);
         for directory in &mut self.nearby.0 {
@@ -144,7 +147,7 @@ impl Names {
         asks.then(|| Ok(Next::Ask(Call::Nearby { directory, after, asked_at: self.now })))
     }
 
-    /// What a page says of a name, if nothing later is known, and the kernel does not believe anything of it.
+    /// Returns a page's entry for a name, unless newer information exists or the kernel has the name cached.
     fn known_nearby(&mut self, place: &NameInDir) -> Option<(InodeInfo, Duration, u64)> {
         let pages = &self.nearby.get(place.directory)?.pages;
         let (found, page) = pages
@@ -156,7 +159,7 @@ impl Names {
         let mut nodes = nodes.into_iter().flatten().filter_map(|node| self.nodes.get(node));
         let believed = self.settings.believed;
         let is_newest = asked >= self.nodes.last_forgotten_change()
-            // The look-up of a hard link is part of its open.
+            // The lookup of a hard link is part of its open.
 && found.attributes.links.is_none()
 && self.changed_names.is_as_asked(place, asked)
             && nodes.all(|node| {
@@ -167,8 +170,8 @@ impl Names {
         is_newest.then_some((found, asked_at, asked))
     }
 
-    /// A page that begins with a name that was looked up. Returns what has the name; `None`: only a look-up
-    /// can say that.
+    /// Stores a page that starts at a looked-up name. Returns the result for that name, or `None` if a
+    /// separate lookup is needed.
     pub(super) fn have_nearby(
         &mut self,
         place: &NameInDir,
@@ -194,11 +197,11 @@ impl Names {
     }
 }
 
-/// What sorts before a name and after every other name before it.
+/// Returns a key that sorts before `name`, with no valid name between the two.
 fn just_before(name: &Bytes) -> Bytes {
     let mut before = name.to_vec();
     match before.pop() {
-        // Names have no zeros.
+        // Names cannot contain zero bytes.
         None | Some(0 | 1) => {}
         Some(last) => {
             before.push(last - 1);

@@ -1,4 +1,4 @@
-//! New names, removed ones and renamed ones.
+//! Creating, removing and renaming names.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ impl Names {
         Ok(Next::Ask(Call::Make { place, what, permissions }))
     }
 
-    /// The permissions of what is made in a directory. The kernel has just refreshed the directory's own, to
-    /// check them.
+    /// Returns the permissions for a new entry in a directory. The directory's own permissions are current,
+    /// because the kernel has just refreshed them for its access check.
     pub(super) fn inherit(&self, parent: NodeId, what: &New, by: Creator) -> Result<NewPermissions, Errno> {
         let Node { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
         let parent = acl::ParentAttributes { mode: attributes.mode, gid: attributes.gid, xattrs };
@@ -32,7 +32,7 @@ impl Names {
         Ok(NewPermissions { mode, owner: Owner { gid, ..owner }, acls: xattrs })
     }
 
-    /// The entry of what was made. It counts as a look-up.
+    /// Returns the entry for a newly created inode. This counts as a lookup.
     pub(super) fn made(
         &mut self,
         parent: NodeId,
@@ -40,14 +40,15 @@ impl Names {
         answer: Outcome,
     ) -> Result<Entry, Errno> {
         let Call::Make { place, what, permissions } = &question.call else { return Err(Errno::IO) };
-        // The directory is gone. Another host may have made one of the same name, which the kernel finds if
-        // it looks again.
+        // ENOENT means that the directory is gone. Another host may have created one with the same name,
+        // which the kernel finds if it repeats the lookup.
         let answer = answer.map_err(stale_if_gone)?;
         let Answer::Made { inode, at, is_exact } = answer else { return Err(Errno::IO) };
-        // Once the program that made it was killed, others may have found it and changed its attributes.
+        // If the creating program was killed, others may already have found the inode and changed its
+        // attributes.
         let is_known = is_exact && self.nodes.of_inode(View::Now, inode).is_none();
-        // Then one write has made it and named it in the directory, so the directory has changed at the same
-        // instant.
+        // If `is_exact` is set, a single write created the inode and its name, so the directory changed at
+        // the same instant.
         self.has_changed(parent, place, Some(at).filter(|_| is_exact));
         let found = new_inode(inode, what, permissions.clone(), at);
         let mut entry = self.entry((View::Now, place.clone()), found, self.changes);
@@ -133,9 +134,9 @@ impl Names {
         })
     }
 
-    /// A name was made, removed or renamed in a directory, exactly `at` this instant if that is known. The
-    /// kernel asks for the directory's attributes after each such change. The cluster need not be asked if
-    /// only their times are new.
+    /// Records that a name was created, removed or renamed in a directory. `at` is the exact instant, if
+    /// known. The kernel requests the directory's attributes after each such change, and the cluster need not
+    /// be asked if only the times have changed.
     pub(super) fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());
@@ -143,7 +144,7 @@ impl Names {
         let Some(node) = self.nodes.get_mut(directory) else { return };
         node.changed = self.changes;
         match at {
-            // An answer that came later may be of an earlier change.
+            // Answers may arrive out of order, so never move the times backwards.
             Some(at) if at > node.attributes.changed_at => {
                 (node.attributes.mtime, node.attributes.changed_at) = (at, at);
             }
@@ -153,7 +154,7 @@ impl Names {
     }
 }
 
-/// What the cluster will say of an inode that was made `at` this instant.
+/// Returns the metadata that the cluster will report for an inode created at the instant `at`.
 pub(super) fn new_inode(inode: InodeId, what: &New, permissions: NewPermissions, at: Time) -> InodeInfo {
     let NewPermissions { mode, owner, acls } = permissions;
     let size = if let New::Link(target) = what { target.len() as u64 } else { 0 };

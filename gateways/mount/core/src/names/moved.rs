@@ -1,12 +1,12 @@
-//! Names to which another host has just moved something.
+//! Handles names to which another host has just moved something.
 //!
-//! rename(2) succeeds without a request if the kernel finds the same node under both names. It looks the new
-//! name up, but believes what it knows of the old one. So two hosts that take a job by the same rename would
-//! both get it. Therefore a look-up that finds a node under a new name is refused with ESTALE. The kernel
-//! looks both names up again, and the rename gets ENOENT.
+//! rename(2) succeeds without a request if the kernel finds the same node under both names. The kernel looks
+//! up the new name, but trusts its cache for the old one. Two hosts that claim a job with the same rename
+//! would therefore both succeed. To prevent this, a lookup that finds a node under a new name is refused with
+//! ESTALE. The kernel then looks up both names again, and the rename gets ENOENT.
 //!
-//! Only look-ups of renames are refused, which the shell finds out: mkdir(2) would pass the error on to the
-//! program, and open(2) needs its second try for new versions.
+//! Only lookups made for a rename are refused, which the I/O shell detects: mkdir(2) would pass the error on
+//! to the program, and open(2) needs its one retry for new versions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,29 +19,29 @@ use crate::request::{Answer, Call, NameInDir, Reply};
 
 /// How long the look-ups of one system call may take.
 const CALL_MAX: Duration = Duration::from_secs(5);
-/// If more nodes were moved at once, the others are not noticed.
+/// Maximum number of moved nodes tracked at a time. Further moves go unnoticed.
 const NODES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Moved {
     /// When nodes were found under a new name that the kernel does not have yet.
     nodes: BTreeMap<NodeId, Duration>,
-    /// By thread: when a look-up was refused. The kernel repeats a rename only once.
+    /// When a lookup was refused, by thread. The kernel retries a rename only once.
     refused: BTreeMap<u32, Duration>,
 }
 
 impl Moved {
-    /// The rename of this thread has got past its look-ups, or has met a missing name, which is the last one
-    /// that it looks up.
+    /// Records that this thread's rename has finished its lookups, or has hit a missing name, after which it
+    /// looks up nothing more.
     pub fn have_passed(&mut self, thread: u32) {
         self.refused.remove(&thread);
     }
 }
 
 impl Names {
-    /// Whether a look-up that has found this must be refused if it is that of a rename.
+    /// Returns whether a lookup with this result must be refused if it was made for a rename.
     pub(super) fn may_fool_rename(&mut self, thread: u32, place: &NameInDir, found: &Attributes) -> bool {
-        // A file with hard links has many names, and the kernel believes none.
+        // A file with hard links has several names, and the kernel caches none of them.
         let Some(id) = self.nodes.of_inode(View::Now, found.inode).filter(|_| found.links.is_none()) else {
             return false;
         };
@@ -53,7 +53,8 @@ impl Names {
         if former.is_some_and(|former| former != place) && moved.nodes.len() < NODES_MAX {
             moved.nodes.insert(id, now);
         }
-        // The kernel ignores errors while it checks a name that it knows. Another node makes it ask again.
+        // The kernel ignores errors while it revalidates a cached name. Returning a different node makes it
+        // ask again.
         if !moved.nodes.contains_key(&id) || self.nodes.at(View::Now, place).is_some_and(|there| there != id)
         {
             return false;
@@ -64,7 +65,7 @@ impl Names {
         moved.nodes.contains_key(&id)
     }
 
-    /// The shell has looked at the thread whose look-up has found a moved node.
+    /// Continues a lookup that found a moved node, once the shell has checked whether its thread is renaming.
     pub(super) fn have_seen_thread(&mut self, call: &Call, answer: &Outcome) -> Decision {
         let Call::IsRenaming { thread, entry } = call else { return Err(Errno::IO) };
         let node = entry.shown.node;

@@ -1,9 +1,9 @@
-//! Which version of a file gets a change of attributes.
+//! Chooses the version of a file that an attribute change applies to.
 //!
-//! The kernel names a node, and another host may have saved the file since that was looked up. So a change
-//! first asks what the name leads to, as an open does. A newer version gets the change. If the name has
-//! another file or none, ESTALE makes the kernel look the path up again. That is impossible while the file is
-//! open, because the request may be that of fchmod(2).
+//! The kernel refers to a node, but another host may have saved the file since that node was looked up. So,
+//! like an open, a change first asks what the name points to. If that is a newer version, the change applies
+//! to it. If the name points to another file or to nothing, ESTALE makes the kernel look the path up again.
+//! That is impossible while the file is open, because the request may come from fchmod(2).
 
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::View;
@@ -33,7 +33,7 @@ impl Names {
         }
     }
 
-    /// The cluster has said what has the name of the file that is to be changed.
+    /// Continues an attribute change once the cluster has reported what the file's name points to.
     pub(super) fn change_named(
         &mut self,
         place: &NameInDir,
@@ -55,7 +55,7 @@ impl Names {
         }
         self.nearby.forget(place.directory);
         match found {
-            // The kernel has checked the rights against the owner that it knows.
+            // The kernel has checked permissions against the owner that it has cached.
             Some(found)
                 if node.is_same_file(&found.attributes) && found.attributes.uid == node.attributes.uid =>
             {
@@ -79,8 +79,7 @@ impl Names {
             }
             _ if node.handles > 0 || is_second => self.change_of(id, &question.request),
             found => {
-                // The second try must succeed, also if it comes through /proc/PID/fd or the name changes
-                // again.
+                // The retry must succeed, even if it comes through `/proc/PID/fd` or the name changes again.
                 self.refused_change = found.map(|_| place.clone());
                 self.nodes.put(id, None);
                 Err(Errno::STALE)

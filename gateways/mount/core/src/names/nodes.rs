@@ -12,55 +12,56 @@ use crate::attributes::{Attributes, InodeInfo, View, Xattrs};
 use crate::numbers::{Incarnation, NodeId, OwnNumbers, number};
 use crate::request::{HandleId, NameInDir, Notice, Writable};
 
-/// Nodes beyond this number are given back by the kernel, some with each new one. Each takes about 400 bytes
-/// here, and more there.
+/// Above this many nodes, each new node makes the mount ask the kernel to forget some others. A node takes
+/// about 400 bytes here, and more in the kernel.
 const NODES_MAX: usize = 1_000_000;
-/// Nodes that are looked at for each new one, when there are too many.
+/// Number of eviction candidates examined for each new node, when there are too many nodes.
 const LOOKED_AT: usize = 4;
-/// A path for people has so many names at most.
+/// Maximum number of components in a human-readable path.
 const PATH_NAMES_MAX: usize = 256;
-/// Names that are remembered of an open file with hard links.
+/// Maximum number of names remembered for an open file with hard links.
 const LINKS_MAX: usize = 64;
 
 /// A file, directory or link that the kernel has.
 #[derive(Debug)]
 pub(super) struct Node {
     pub view: View,
-    /// As the cluster last said. The inode is the version that the node stands for.
+    /// The attributes that the cluster last reported. Their inode is the version that the node represents.
     pub attributes: Attributes,
     pub xattrs: Xattrs,
-    /// Until when attributes are taken from here.
+    /// When the cached attributes expire.
     pub known_until: Duration,
-    /// The last change through this mount that also changed an attribute.
+    /// Number of the last change through this mount that affected an attribute.
     pub changed: u64,
-    /// Where it was found. `None`: no name leads to it, as far as is known here.
+    /// Where the node was found, or `None` if no name is known to point to it.
     pub place: Option<NameInDir>,
-    /// While it has no place: where it was seen last. The cluster can tell from this what has become of the
-    /// file.
+    /// Where the node was last seen, while `place` is `None`. The cluster can use this to find out what
+    /// happened to the file.
     pub last_place: Option<Box<NameInDir>>,
-    /// Of a file with hard links, whose place is in its anchor: the names by which it was found while it is
-    /// open, the latest last.
+    /// For a file with hard links, whose `place` is in its anchor, the names by which it was found while
+    /// open. The latest name is last.
     links: Vec<NameInDir>,
-    /// The changes that had been made when the cluster was asked how many names it has.
+    /// The mount's change counter when the cluster was last asked for the link count.
     counted: u64,
-    /// The change that has given it a link, until the cluster is asked what has become of that.
+    /// Number of the change that gave the file a hard link, until the cluster has been asked about the
+    /// result.
     pub linked: Option<u64>,
-    /// When the kernel was last told a name of it that it may believe.
+    /// When the kernel last received a cacheable name for this node.
     pub named_at: Option<Duration>,
-    /// Its name was removed through this mount.
+    /// Whether the node's name was removed through this mount.
     pub removed: bool,
     /// The version whose pages the kernel may have (MT-10).
     pub pages: Option<InodeId>,
-    /// The kernel may believe another size or name than the file has now.
+    /// Whether the kernel may have cached an outdated size or name.
     pub has_news: bool,
-    /// Its writer has lost the name, of which the kernel may not know.
+    /// Whether the file's writer has lost the name, which the kernel may not know yet.
     pub has_lost_name: bool,
-    /// The file is open for writing since this handle was opened.
+    /// If the file is open for writing, the handle with which that started.
     pub written: Option<HandleId>,
-    /// While it is an open file.
+    /// State for following newer versions, present while the file is open.
     pub following: Option<Box<Following>>,
     lookups: u64,
-    /// A handle for writing counts until what was written through it is published.
+    /// Number of handles. A writable handle counts until the data written through it is published.
     pub handles: u64,
 }
 
@@ -73,30 +74,30 @@ impl Node {
         InodeInfo { attributes: self.attributes, xattrs: self.xattrs.clone() }
     }
 
-    /// Its place as people know it.
+    /// Returns the node's user-visible name, which for a file with hard links differs from its place.
     pub fn name(&self) -> Option<&NameInDir> {
         self.place.as_ref().map(|place| self.links.last().unwrap_or(place))
     }
 
-    /// Whether programs of this host write a version of the same file.
+    /// Returns whether programs on this host are writing a version of the same file.
     pub fn is_written_as(&self, other: &Attributes) -> bool {
         self.written.is_some() && self.is_same_file(other)
     }
 
-    /// Whether a version that the cluster has told of may be older than what programs of this host have
-    /// written since it was asked.
+    /// Returns whether a version reported by the cluster may be older than what programs on this host have
+    /// written since the request was sent.
     fn is_newer_than(&self, other: &Attributes, asked: u64) -> bool {
         (self.written.is_some() || (self.changed > asked && !self.is_superseded()))
             && self.is_same_file(other)
     }
 
-    /// Returns the place that it had.
+    /// Sets the node's place, and returns the previous one.
     fn set_place(&mut self, place: Option<NameInDir>) -> Option<NameInDir> {
         self.last_place = if place.is_none() { self.place.clone().map(Box::new) } else { None };
         std::mem::replace(&mut self.place, place)
     }
 
-    /// The file has no name any more. `change` is the number of this change.
+    /// Records that the file has lost its last name. `change` is the number of this change.
     pub fn lose_last_name(&mut self, change: u64) {
         (self.removed, self.changed, self.counted) = (true, change, change);
         if let Some(links) = &mut self.attributes.links {
@@ -108,15 +109,16 @@ impl Node {
         other.is_file() && self.attributes.is_file() && self.attributes.identity == other.identity
     }
 
-    /// Takes in what the cluster says, unless something was changed here since it was asked. False: it was.
+    /// Stores metadata from the cluster. Returns false, and keeps the current attributes, if the node was
+    /// changed through this mount since the request was sent.
     pub fn learn(&mut self, found: InodeInfo, asked: u64, until: Duration) -> bool {
         self.linked.take_if(|linked| *linked <= asked);
-        // A file never loses its anchor, and its names change whoever writes it.
+        // A file never loses its anchor, and its link count can change regardless of who is writing it.
         if found.attributes.links.is_some() && asked >= self.counted {
             (self.attributes.links, self.counted) = (found.attributes.links, asked);
         }
         if self.written.is_some() {
-            // The cluster does not know yet what is written here.
+            // The cluster does not know about the local writes yet.
             return true;
         }
         let is_new = self.changed <= asked;
@@ -128,36 +130,36 @@ impl Node {
     }
 }
 
-/// What a look-up has found.
+/// The node that a lookup resolved to.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
     pub id: NodeId,
     pub attributes: Attributes,
-    /// Nothing about them was changed through this mount since the cluster was asked.
+    /// Whether the attributes were not changed through this mount since the cluster was asked.
     pub is_new: bool,
-    /// Where it was before. The kernel may still believe that this name leads to it.
+    /// The node's previous name, which the kernel may still have cached.
     pub former: Option<NameInDir>,
 }
 
 /// All nodes, by number, by inode and by place.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    /// The one whose nodes have the numbers of their identities.
+    /// The view whose nodes get the numbers derived from their identities.
     view: View,
     nodes: BTreeMap<NodeId, Node>,
     by_inode: BTreeMap<(View, InodeId), NodeId>,
     by_place: BTreeMap<(View, NameInDir), NodeId>,
     by_link: BTreeMap<(View, NameInDir), NodeId>,
-    /// Those whose names the kernel was told since the cluster last granted a lock.
+    /// Nodes whose names were sent to the kernel since the cluster last granted a lock.
     pub named: BTreeSet<NodeId>,
     pub own: OwnNumbers,
-    /// Only an exported mount collects them.
+    /// Observed file locations. Only an exported mount collects them.
     pub sightings: Option<Vec<Sighting>>,
     /// The mount asks the kernel to forget files when it has more nodes than this.
     pub count_max: usize,
-    /// Where looking for nodes to give back goes on.
+    /// Where the scan for nodes to evict continues.
     looked_at: NodeId,
-    /// The last change of attributes or contents of a node that is forgotten.
+    /// Number of the last change to the attributes or contents of any node that has been forgotten.
     last_forgotten_change: u64,
     /// The last change that may have added or removed a hard link.
     last_link_change: u64,
@@ -184,7 +186,7 @@ impl Nodes {
         nodes
     }
 
-    /// The root as the cluster last described it. It is never forgotten.
+    /// Returns the root as the cluster last described it. The root node is never forgotten.
     pub fn root(&self) -> InodeInfo {
         self.nodes[&NodeId::ROOT].info()
     }
@@ -193,20 +195,20 @@ impl Nodes {
         self.nodes[&NodeId::ROOT].inode()
     }
 
-    /// The root stands for the directory that has the mounted path now.
+    /// Points the root node at the directory that now has the mounted path.
     pub fn move_root(&mut self, found: InodeInfo, asked: u64, until: Duration) {
         let Some(root) = self.nodes.get_mut(&NodeId::ROOT) else { return };
         let before = root.inode();
         let after = found.attributes.inode;
         if before != after {
-            // What was changed here was the directory before.
+            // Earlier local changes applied to the previous directory.
             root.changed = 0;
         }
         root.learn(found, asked, until);
         self.stand_for(NodeId::ROOT, self.view, before, after);
     }
 
-    /// A directory stands for another inode from now on, whose attributes are not known yet.
+    /// Points a directory node at another inode, whose attributes are not known yet.
     pub fn set_inode(&mut self, id: NodeId, inode: InodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let view = node.view;
@@ -215,12 +217,14 @@ impl Nodes {
         self.stand_for(id, view, before, inode);
     }
 
-    /// Of a file that was changed through this mount by then, an older answer may say how it was before.
+    /// Returns the last change to a forgotten node. An answer requested before that change may describe the
+    /// file's old state.
     pub fn last_forgotten_change(&self) -> u64 {
         self.last_forgotten_change
     }
 
-    /// A name was linked, removed or replaced. It may be that of any file with hard links.
+    /// Records that a name was linked, removed or replaced, which may affect the link count of any file with
+    /// hard links.
     pub fn recount(&mut self, change: u64) {
         self.last_link_change = change;
     }
@@ -272,8 +276,9 @@ impl Nodes {
         self.nodes.insert(id, node);
     }
 
-    /// The node of what was found, with one more look-up. `place`: where, unless it may be somewhere else by
-    /// now. `asked`: the changes that had been made when the cluster was asked.
+    /// Returns the node for a lookup result, with its lookup count incremented. `place` is where it was
+    /// found, or `None` if it may have moved since. `asked` is the mount's change counter when the cluster
+    /// was asked.
     pub fn found(
         &mut self,
         view: View,
@@ -306,7 +311,7 @@ impl Nodes {
         let attributes = match self.nodes.get_mut(&id) {
             Some(node) => {
                 node.lookups += 1;
-                // An open may come by the name of before, which may lead to another file by now.
+                // An open may still arrive through the old name, which may point to another file by now.
                 node.has_news = former.is_some();
                 node.attributes
             }
@@ -315,25 +320,25 @@ impl Nodes {
         Seen { id, attributes, is_new, former }
     }
 
-    /// Whether an answer about this version may be older than the news that its file was removed.
+    /// Returns whether an answer about this version may predate the removal of its file.
     pub fn is_removed_since(&self, view: View, inode: InodeId, asked: u64) -> bool {
         let node = self.of_inode(view, inode).and_then(|id| self.get(id));
         node.is_some_and(|node| node.removed && asked < node.changed)
     }
 
-    /// A node was found at a place that has changed since the cluster was asked.
+    /// Records that a node was found at a name that has changed since the cluster was asked.
     pub fn was_at(&mut self, id: NodeId, place: NameInDir) {
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.place.is_none()) {
             node.last_place = Some(Box::new(place));
         }
     }
 
-    /// The kernel gets the node once more, without a name that it may believe.
+    /// Counts a lookup that gives the kernel the node without a cacheable name.
     pub fn count_lookup(&mut self, id: NodeId) {
         self.nodes.entry(id).and_modify(|node| node.lookups += 1);
     }
 
-    /// The node of a file that has neither name nor version, with one look-up.
+    /// Creates the node of a file that has neither name nor version, with a lookup count of one.
     pub fn unnamed(&mut self, found: InodeInfo) -> NodeId {
         let id = self.number(View::Now, &found.attributes);
         self.insert(id, View::Now, found, Duration::ZERO);
@@ -341,7 +346,8 @@ impl Nodes {
         id
     }
 
-    /// Lets a node stand for the version that now has its place, if it can: nobody has the one before open.
+    /// Moves a node to the version that now has its name, unless the previous version is open. Returns
+    /// whether it moved.
     fn moves_on(&mut self, id: NodeId, to: &Attributes) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let view = node.view;
@@ -350,27 +356,27 @@ impl Nodes {
         if !node.is_same_file(to) || !is_free || self.by_inode.contains_key(&(view, to.inode)) {
             return false;
         }
-        // What was changed here was the version before.
+        // Earlier local changes applied to the previous version.
         (node.attributes, node.changed) = (*to, 0);
         self.stand_for(id, view, before, to.inode);
         true
     }
 
-    /// The node `id` stands for another version from now on.
+    /// Re-indexes node `id` under another version.
     fn stand_for(&mut self, id: NodeId, view: View, before: InodeId, after: InodeId) {
         self.unmap(id, view, before);
         self.by_inode.insert((view, after), id);
     }
 
     fn unmap(&mut self, id: NodeId, view: View, inode: InodeId) {
-        // Another node may stand for the same version.
+        // Another node may represent the same version.
         if self.of_inode(view, inode) == Some(id) {
             self.by_inode.remove(&(view, inode));
         }
     }
 
-    /// Takes in how a file is now that is open for writing, or has moved on while open. `change`: the number
-    /// of this change.
+    /// Stores the current state of a file that is open for writing, or that has moved to a newer version
+    /// while open. `change` is the number of this change.
     pub fn written(&mut self, id: NodeId, found: InodeInfo, change: u64) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let view = node.view;
@@ -381,14 +387,14 @@ impl Nodes {
         let attributes =
             Attributes { links: node.attributes.links.or(found.attributes.links), ..found.attributes };
         (node.attributes, node.xattrs, node.changed) = (attributes, found.xattrs, change);
-        // The cluster is asked again once nobody writes the file any more.
+        // The cluster is asked again once the file has no writers.
         node.known_until = Duration::ZERO;
         if before != after {
             self.stand_for(id, view, before, after);
         }
     }
 
-    /// A node whose file is open for writing, for those who write it.
+    /// Returns the description of a node that is open for writing, for use by its writers.
     pub fn writable(&self, id: NodeId) -> Option<Writable> {
         let node = self.nodes.get(&id)?;
         let found = node.info();
@@ -397,7 +403,7 @@ impl Nodes {
 
     fn number(&mut self, view: View, attributes: &Attributes) -> NodeId {
         let number = number(attributes.inode, attributes.identity);
-        // The next process takes the number of a directory for its inode.
+        // The next mount process derives a directory's inode from its number, so the two must match.
         let is_true = number.directory().is_none_or(|told| told == attributes.inode);
         if view == self.view && is_true && !self.nodes.contains_key(&number) {
             number
@@ -410,7 +416,7 @@ impl Nodes {
         self.own.begin_incarnation(incarnation);
     }
 
-    /// Takes in a directory that the kernel got from a former process, unless it has a node by now.
+    /// Adds a directory that the kernel got from an earlier mount process, unless it already has a node.
     pub fn adopt(&mut self, id: NodeId, found: InodeInfo, place: Option<NameInDir>) {
         let view = self.view;
         let inode = found.attributes.inode;
@@ -420,11 +426,11 @@ impl Nodes {
         self.by_inode.insert((view, inode), id);
         self.insert(id, view, found, Duration::ZERO);
         self.nodes.entry(id).and_modify(|node| node.lookups = 1);
-        // A look-up since then knows better what has the place.
+        // A more recent lookup of the same name takes precedence.
         self.put(id, place.filter(|place| self.at(view, place).is_none()));
     }
 
-    /// Notes where a node is. What was there before is there no more.
+    /// Sets a node's place. Any other node at that place loses it.
     pub fn put(&mut self, id: NodeId, place: Option<NameInDir>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.place == place {
@@ -444,7 +450,8 @@ impl Nodes {
         }
     }
 
-    /// In an exported mount, a file keeps its node even if it has both another name and another version.
+    /// Returns the file's existing node in an exported mount, where a file keeps its node even if both its
+    /// name and its version have changed.
     pub fn exported_as(&self, view: View, found: &Attributes) -> Option<NodeId> {
         let id = number(found.inode, found.identity);
         (self.sightings.is_some() && view == self.view && self.get(id)?.is_same_file(found)).then_some(id)
@@ -460,12 +467,12 @@ impl Nodes {
         }
     }
 
-    /// What is known to be at a place.
+    /// Returns the node known to be at a place.
     pub fn at(&self, view: View, place: &NameInDir) -> Option<NodeId> {
         self.by_place.get(&(view, place.clone())).copied()
     }
 
-    /// What a name is known to lead to now, also as a hard link.
+    /// Returns the node that a name currently points to, including through a hard link.
     pub fn called(&self, name: &NameInDir) -> Option<NodeId> {
         self.at(View::Now, name).or_else(|| self.by_link.get(&(View::Now, name.clone())).copied())
     }
@@ -482,7 +489,7 @@ impl Nodes {
         self.nodes.entry(id).and_modify(|node| node.links.push(name));
     }
 
-    /// A name is no hard link any more. Returns the node that it led to.
+    /// Removes a name from the known hard links. Returns the node that it pointed to.
     pub fn take_link(&mut self, name: &NameInDir) -> Option<NodeId> {
         self.by_link.remove(&(View::Now, name.clone())).filter(|_| self.at(View::Now, name).is_none())
     }
@@ -497,14 +504,15 @@ impl Nodes {
         }
     }
 
-    /// Its name was changed, and thereby attributes that only the cluster knows.
+    /// Expires a node's cached attributes, for example because a rename has changed attributes that only the
+    /// cluster knows.
     pub fn outdate(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.known_until = Duration::ZERO;
         }
     }
 
-    /// The name was removed, or something else took it.
+    /// Records that a name was removed or replaced.
     pub fn remove(&mut self, view: View, place: &NameInDir) {
         if let Some(id) = self.at(view, place) {
             self.put(id, None);
@@ -521,7 +529,8 @@ impl Nodes {
         }
     }
 
-    /// Returns with which handle it began that the file was open for writing, if that has ended.
+    /// Drops one handle. If that ends a period in which the file was open for writing, returns the handle
+    /// that started the period.
     pub fn close(&mut self, id: NodeId) -> Option<HandleId> {
         let node = self.nodes.get_mut(&id)?;
         node.handles = node.handles.saturating_sub(1);
@@ -531,7 +540,7 @@ impl Nodes {
         ended
     }
 
-    /// The kernel has let go of look-ups.
+    /// Subtracts lookups that the kernel has forgotten.
     pub fn forget(&mut self, id: NodeId, count: u64) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.lookups = node.lookups.saturating_sub(count);
@@ -553,8 +562,8 @@ impl Nodes {
         }
     }
 
-    /// Some files that the kernel should let go of, if it has too many. Directories stay: one that is in use
-    /// would lose its name.
+    /// Returns notices that ask the kernel to forget some files, if there are too many nodes. Directories are
+    /// never evicted, because one that is in use would lose its name.
     pub fn too_many(&mut self) -> Vec<Notice> {
         if self.nodes.len() <= self.count_max {
             return Vec::new();
@@ -572,7 +581,7 @@ impl Nodes {
         some.iter().filter_map(notice).collect()
     }
 
-    /// The names that led from the root to a node, if all of them are known.
+    /// Returns the path components from the root to a node, if all of them are known.
     pub fn way(&self, mut id: NodeId) -> Option<Vec<Bytes>> {
         let mut names = Vec::new();
         while id != NodeId::ROOT {
@@ -585,8 +594,8 @@ impl Nodes {
         Some(names)
     }
 
-    /// The path of a node below the mountpoint, for people. `…` stands for directories whose names are not
-    /// known.
+    /// Returns the human-readable path of a node, relative to the mountpoint. `…` stands for directories
+    /// whose names are not known.
     pub fn path(&self, id: NodeId) -> String {
         let mut names = Vec::new();
         let mut here = self.nodes.get(&id);

@@ -1,12 +1,12 @@
-//! Opening files, and closing them.
+//! Opening and closing files.
 //!
-//! Every open asks the cluster what the name leads to now, since another host may have closed a new version a
-//! moment ago. The kernel has already decided on a node, though, and believes to know its size. So an open
-//! that meets a new version is refused with ESTALE. Then the kernel looks the path up once more, learns of
-//! the new size, and opens what it gets: the same node if that can stand for the new version, or another one,
-//! because a program still reads the version before, or because the name has another file. It does so only
-//! once. So that this second open succeeds even while the file is saved over again and again, the same thread
-//! may take the version which that look-up found.
+//! Every open asks the cluster what the name points to now, since another host may have closed a new version
+//! a moment ago. However, the kernel has already chosen a node and has cached its size. An open that finds a
+//! new version is therefore refused with ESTALE. The kernel then looks the path up again, learns the new
+//! size, and opens the node that it gets. That is the same node if it can move to the new version, or a
+//! different one if a program still reads the previous version or the name now points to another file. The
+//! kernel retries only once. To make the retry succeed even while the file is overwritten repeatedly, the
+//! same thread may use the version that its second lookup found.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, HandleId, NameInDir, Opened, Opening, Output, Question, Reply, Request};
 
-/// How soon after the first open the second one must come. The kernel sends it at once, but a busy machine
-/// takes its time. Later it is one of its own, and must get the newest version.
+/// How soon after the first open the retry must arrive. The kernel sends it immediately, but a busy machine
+/// can be slow. A later open counts as a new one, and must get the newest version.
 const TRIES_AGAIN_FOR: Duration = Duration::from_secs(10);
-/// Of more threads that were refused, the others are not remembered: they may be refused once more.
+/// Maximum number of refused threads that are remembered. Additional threads may be refused a second time.
 const REFUSED_MAX: usize = 1024;
 
-/// The last open of a thread was refused.
+/// Record of a thread whose last open was refused.
 #[derive(Debug)]
 pub(super) struct Refused {
-    /// `None`: not because the name had another version.
+    /// The name that had another version, or `None` if the open was refused for a different reason.
     place: Option<NameInDir>,
     at: Duration,
 }
@@ -46,12 +46,12 @@ impl Names {
         Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))))
     }
 
-    /// The kernel may have come to a file by a name that its writer has lost, and what is written to it would
-    /// not be stored. ESTALE makes the kernel look again. If it comes back to this file, the program has
-    /// opened /proc/PID/fd/N.
+    /// Refuses an open that may have reached the file through a name that its writer has lost, because data
+    /// written to the file would not be stored. ESTALE makes the kernel repeat the lookup. If the kernel
+    /// comes back to this file, the program has opened `/proc/PID/fd/N`.
     pub(super) fn refuse_lost_name(&mut self, id: NodeId, thread: u32) -> Result<(), Errno> {
         let Some(node) = self.nodes.get(id) else { return Ok(()) };
-        // The kernel counts from when it gets a reply.
+        // The kernel's cache timeout starts only when it receives the reply.
         let is_believed = node.named_at.is_some_and(|at| self.now < at + 2 * self.settings.believed);
         if node.has_lost_name && node.name().is_none() && is_believed && self.refused_at(thread).is_none() {
             self.note_refusal(thread, None);
@@ -60,7 +60,7 @@ impl Names {
         Ok(())
     }
 
-    /// Asks what the name of a file leads to, to open it.
+    /// Asks the cluster what a file's name points to, in order to open it.
     pub(super) fn ask_for_newest(&mut self, id: NodeId) -> Decision {
         let handle = self.next_handle();
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
@@ -69,7 +69,7 @@ impl Names {
             InodeType::Directory => return Err(Errno::ISDIR),
             InodeType::Symlink => return Err(Errno::LOOP),
         }
-        // Elsewhere than now, a name leads to one version for ever.
+        // Outside the current view, a name always points to the same version.
         let place = node.place.clone().filter(|_| node.view == View::Now);
         Ok(Next::Ask(Call::Open { view: node.view, place, inode: node.inode(), handle }))
     }
@@ -87,8 +87,8 @@ impl Names {
         self.open_newest(id, how, question, answer)
     }
 
-    /// Opens a node that stands for what its name leads to, and goes on with the open or truncation that has
-    /// asked for it.
+    /// Opens a node that matches what its name points to, and continues the open or truncation that requested
+    /// it.
     fn open_for(&mut self, request: &Request, id: NodeId, handle: HandleId, how: Opening) -> Decision {
         self.begin_open(id, handle, how.changes());
         if !how.changes() {
@@ -101,7 +101,7 @@ impl Names {
         }))
     }
 
-    /// Opens a node if it stands for what its name leads to.
+    /// Opens a node if it represents the version that its name points to.
     pub(super) fn open_newest(
         &mut self,
         id: NodeId,
@@ -111,7 +111,7 @@ impl Names {
     ) -> Decision {
         let (place, handle) = match &question.call {
             Call::Open { place, handle, .. } => (place, *handle),
-            // The file has moved on, if it could.
+            // The file has moved to the newer version, if that was possible.
             Call::Follow { place, handle, .. } => {
                 return self.does_not_fit(id, place.as_ref(), *handle, how);
             }
@@ -120,32 +120,32 @@ impl Names {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // Its inode was a placeholder that has lost the name. The task of the file has all of it.
+            // The inode was a placeholder that has lost its name. The file's task has all of its contents.
             Err(Errno::NOENT)
                 if place.is_none() && self.nodes.get(id).is_some_and(|node| node.written.is_some()) =>
             {
                 return self.open_for(&question.request, id, handle, how);
             }
-            // Nothing has the name, or something that is no file.
+            // The name does not exist, or is not a regular file.
             Err(Errno::NOENT | Errno::ISDIR | Errno::NOTDIR | Errno::LOOP) => {
                 return self.does_not_fit(id, place.as_ref(), handle, how);
             }
             Err(errno) => return Err(errno),
         };
         let Some(node) = self.nodes.get(id) else {
-            // Its program was killed, and the kernel has let go of the file.
+            // The program was killed, and the kernel has forgotten the file.
             self.outputs.push(Output::Close(handle));
             return Err(Errno::STALE);
         };
         let is_same = node.inode() == found.attributes.inode;
-        // The cluster may not have heard yet of what was published here.
+        // The answer may predate a version that was published from this mount.
         let is_older = node.is_written_as(&found.attributes) && question.asked < node.changed;
         if !is_same && !is_older && node.is_written_as(&found.attributes) {
             let (node, from, place) = (id, node.inode(), place.clone());
             return Ok(Next::Ask(Call::Follow { node, from, to: found, place, handle }));
         }
         if !is_same && !is_older && place.is_none() && node.following.is_some() {
-            // The node has followed its file meanwhile.
+            // The node has moved to a newer version in the meantime.
             let view = node.view;
             let inode = node.inode();
             self.outputs.push(Output::Close(handle));
@@ -154,8 +154,8 @@ impl Names {
         let must_look = place.is_some() && (node.place.is_none() || node.has_news);
         if (!is_same && !is_older) || must_look {
             if let Some(node) = self.nodes.get_mut(id) {
-                // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look
-                // up.
+                // The kernel repeats the lookup if it can. A program that opens `/proc/PID/fd/N` has no path
+                // to look up.
                 node.has_news = false;
             }
             return self.does_not_fit(id, place.as_ref(), handle, how);
@@ -164,7 +164,7 @@ impl Names {
         if let Some(links) = found.attributes.links {
             self.move_to_anchor(id, links);
         }
-        // In other views attributes are of another time than the version's own.
+        // In other views, the node's attributes are from a different time than the version's own.
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.view == View::Now) {
             node.learn(found, question.asked, until);
         }
@@ -186,7 +186,7 @@ impl Names {
         }
     }
 
-    /// What the kernel is told of a file that is open now.
+    /// Builds the kernel's reply for a file that has just been opened.
     pub(super) fn opened(&mut self, id: NodeId, handle: HandleId, flushes: bool) -> Opened {
         let keep_pages = self.nodes.get_mut(id).is_some_and(|node| {
             let version = node.inode();
@@ -195,8 +195,8 @@ impl Names {
         Opened { handle, keep_pages, flushes: flushes || self.locked.is_on }
     }
 
-    /// The name leads to something that the node cannot stand for, to nothing, or to a file whose size the
-    /// kernel does not know.
+    /// Handles an open whose name points to nothing, to something that the node cannot represent, or to a
+    /// file whose size the kernel does not know.
     fn does_not_fit(
         &mut self,
         id: NodeId,
@@ -218,10 +218,10 @@ impl Names {
                 self.note_refusal(how.thread, Some(place));
                 return Err(Errno::STALE);
             }
-            // It was renamed here meanwhile.
+            // The file was renamed through this mount in the meantime.
             Some(place) => Some(place),
-            // It was removed while it was opened, as if the open had come first. What is written to it would
-            // be lost.
+            // The file was removed during the open. A read proceeds as if the open had come first, but
+            // written data would be lost.
             None if how.changes() => return Err(Errno::STALE),
             None => None,
         };
@@ -229,7 +229,7 @@ impl Names {
         Ok(Next::Ask(Call::Open { view, place, inode, handle }))
     }
 
-    /// When an open of the thread was refused, if the kernel may be repeating it.
+    /// Returns when the thread's open was refused, if the kernel may be retrying it.
     pub(super) fn refused_at(&self, thread: u32) -> Option<Duration> {
         self.refused.get(&thread).map(|refused| refused.at).filter(|at| self.now < *at + TRIES_AGAIN_FOR)
     }
@@ -243,19 +243,19 @@ impl Names {
         }
     }
 
-    /// Whether the kernel repeats an open of this name that was refused.
+    /// Returns whether the kernel is retrying a refused open of this name.
     fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
         self.refused.get(&thread).is_some_and(|before| {
             before.place.as_ref() == Some(place) && self.now < before.at + TRIES_AGAIN_FOR
         })
     }
 
-    /// The files that programs have open. A file may come more than once.
+    /// Returns the files that programs have open. A file may appear more than once.
     pub fn open_files(&self) -> impl Iterator<Item = NodeId> {
         self.opened.values().map(|open| open.node)
     }
 
-    /// The kernel does not know this handle any more.
+    /// Releases a handle that the kernel no longer has.
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
             Some(OpenFile { node, writes: true, .. }) => self.outputs.push(Output::Release { node, handle }),
@@ -273,7 +273,7 @@ impl Names {
         }
     }
 
-    /// One handle less needs the node.
+    /// Drops one handle's reference to a node.
     pub(super) fn close_node(&mut self, node: NodeId) {
         if let Some(first) = self.nodes.close(node) {
             self.outputs.push(Output::Ended { node, first });

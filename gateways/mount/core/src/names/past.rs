@@ -1,9 +1,9 @@
-//! Which instant a name in `.eggs/at` or `.eggs/snapshots` leads to.
+//! Resolves names in `.eggs/at` and `.eggs/snapshots` to instants.
 //!
-//! `10min` is ten minutes ago for each program that asks, so the kernel must not believe these names. But
-//! `cp -r` looks the name up for every file, and needs one tree: it refuses a file whose number changes
-//! between stat(2) and open(2), and it must not slide into the accident that it is undoing. So a thread keeps
-//! its instant while it goes on reading there.
+//! `10min` means ten minutes ago for each program that asks, so the kernel must not cache these names.
+//! However, `cp -r` looks the name up for every file and needs one consistent tree: it rejects a file whose
+//! number changes between stat(2) and open(2), and it must not drift forward into the accident that it is
+//! undoing. A thread therefore keeps its instant for as long as it keeps reading there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use crate::request::{Call, Entry, HandleId, NameInDir, Past, Reply};
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A thread that never pauses keeps its instant for as long as that was ago, but not longer than this.
 const KEPT_MAX: Duration = Duration::from_secs(3600);
-/// When more instants are kept, those that are not in use are forgotten.
+/// When this many instants are stored, the unused ones are dropped.
 const INSTANTS_MAX: usize = 1024;
 /// [`Names::way_up`] ends after this many steps.
 const WAY_MAX: usize = 256;
 
-/// The instants that threads have got, by thread and name.
+/// The instants assigned to threads, by thread and name.
 #[derive(Debug, Default)]
 pub(super) struct Instants(BTreeMap<(u32, NameInDir), Kept>);
 
@@ -45,7 +45,7 @@ impl Kept {
     }
 }
 
-/// The place of the name that a call asks for.
+/// Returns the location of the name that a call asks for.
 fn place_of(call: &Call) -> Result<NameInDir, Errno> {
     match call {
         Call::Root { time } => Ok(top(&[b"at", time])),
@@ -55,7 +55,7 @@ fn place_of(call: &Call) -> Result<NameInDir, Errno> {
 }
 
 impl Names {
-    /// `call` asks for the name, if the thread has no instant for it.
+    /// Replies with the thread's instant for a name, or makes `call` if the thread has none.
     pub(super) fn lookup_past(&mut self, call: Call, thread: u32) -> Decision {
         let key = (thread, place_of(&call)?);
         let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(self.now)) else {
@@ -66,7 +66,7 @@ impl Names {
         Ok(Next::Reply(Reply::Entry(self.past_root(key.1, past))))
     }
 
-    /// The cluster has said what a name leads to. `time`: now, in the cluster.
+    /// Stores the instant that the cluster has resolved a name to. `time` is the current cluster time.
     pub(super) fn have_past(&mut self, call: &Call, thread: u32, (past, time): (Past, Time)) -> Decision {
         let place = place_of(call)?;
         let instants = &mut self.instants.0;
@@ -78,7 +78,8 @@ impl Names {
         Ok(Next::Reply(Reply::Entry(self.past_root(place, past))))
     }
 
-    /// A file is closed. However long it took to read it, that was no pause.
+    /// Marks a historical file's instant as used when the file is closed. Time spent reading the file does
+    /// not count as a pause.
     pub(super) fn have_read_past(&mut self, handle: HandleId) {
         let node = self.opened.get(&handle).and_then(|open| self.nodes.get(open.node));
         let Some(View::At(at)) = node.map(|node| node.view) else { return };
@@ -87,8 +88,8 @@ impl Names {
         }
     }
 
-    /// The instant that a node shows, and the way to it from the top of that view. The top has no name.
-    /// `None`: it is not of the past.
+    /// Returns the instant that a node shows, and the path to the node from the root of that view. The root
+    /// has an empty name. Returns `None` if the node is not historical.
     pub fn way_in_past(&self, id: NodeId) -> Option<(Time, Vec<(Bytes, InodeId)>)> {
         let node = self.nodes.get(id)?;
         let View::At(at) = node.view else { return None };
@@ -101,21 +102,22 @@ impl Names {
         ))
     }
 
-    /// The owner that programs see, if the mount shows the same one everywhere.
+    /// Returns the uid and gid that programs see, if the mount shows the same owner everywhere.
     pub fn shown_owner(&self) -> (Option<u32>, Option<u32>) {
         (self.settings.uid, self.settings.gid)
     }
 
-    /// An inode and the directories above it, as far as the kernel has them in this view.
+    /// Returns an inode and its ancestors, as far as the kernel has them in this view.
     pub fn way_up(&self, view: View, inode: InodeId) -> Vec<InodeId> {
         let node_of = |inode: InodeId| self.nodes.get(self.nodes.of_inode(view, inode)?);
         let nodes = std::iter::successors(node_of(inode), |node| node_of(node.name()?.directory));
         nodes.take(WAY_MAX).map(Node::inode).collect()
     }
 
-    /// The entry of the mounted directory as it was at an instant.
+    /// Returns the entry of the mounted directory as it was at an instant.
     pub(super) fn past_root(&mut self, place: NameInDir, Past { at, root }: Past) -> Entry {
-        // A directory has one place: that of the instant which the mountpoint itself shows is the mountpoint.
+        // A directory node has only one place, and the root at the mount's own instant is already at the
+        // mountpoint. Use the next instant instead.
         let at = if self.settings.view == View::At(at) { at.next() } else { at };
         Entry { believed: Duration::ZERO, ..self.entry((View::At(at), place), root, self.changes) }
     }

@@ -1,19 +1,19 @@
-//! Whether paths still lead to the directories that the kernel has (MT-20).
+//! Checks that the directories that the kernel has cached are still at their paths (MT-20).
 //!
-//! The kernel keeps a directory after another host has replaced it, and `eggsctl publish` then empties it. A
-//! name that is missing there, or a listing of it, says nothing about the path that a program means.
-//! `publish` waits before it removes anything, so a directory that was seen at its path is trusted for a
-//! shorter time than that, and so are the directories that are found in it. An answer that comes later is
+//! The kernel keeps a directory after another host has replaced it, and `eggsctl publish` then empties that
+//! directory. A name that is missing there, or a listing of it, says nothing about the path that a program
+//! means. `publish` waits before it removes anything, so a directory that was seen at its path is trusted for
+//! a shorter time than that wait, and so are the directories found in it. An answer that arrives later is
 //! held back until the cluster has said where the path leads now:
 //!
-//! - To the same directory, or the directory was only moved: the answer is right.
-//! - The directory is being removed: the request is refused with ESTALE, and the kernel looks the program's
-//!   path up again. A program that has no path, because this is its working directory, gets the error. One
-//!   that has just opened the directory gets the names that it had then.
+//! - If it leads to the same directory, or the directory was only moved, the answer is correct.
+//! - If the directory is being removed, the request is refused with ESTALE, and the kernel looks the
+//!   program's path up again. A program that has no path, because this is its working directory, gets the
+//!   error. A program that has just opened the directory gets the names that it had at that time.
 //!
-//! The name that `publish` gives the old tree while it removes it is no path in this sense.
+//! The temporary name that `publish` gives the old tree while removing it does not count as a path.
 //!
-//! The kernel never looks the root of the mount up, so that node moves on to the directory that has the
+//! The kernel never looks up the root of the mount, so the root node moves to whichever directory has the
 //! mounted path now.
 
 use std::collections::BTreeMap;
@@ -30,11 +30,10 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Held, Question, Reply, Request};
 
-/// How long a directory is trusted after it was seen at its path. `publish` waits for longer than this and
-/// the second for which the kernel believes a name, so that no path leads into the old tree when it returns.
+/// How long a directory is trusted after it was seen at its path. `publish` waits longer than this plus the
+/// second for which the kernel caches a name, so that no path leads into the old tree when it returns.
 pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
-/// The most directories that are remembered. When there are more, most of them are old, and all are
-/// forgotten.
+/// Maximum number of remembered directories. At the limit most entries are old, so all are dropped.
 const DIRECTORIES_MAX: usize = 16_384;
 
 /// When directories were last seen at their paths.
@@ -58,7 +57,7 @@ impl Reachable {
         *seen_at = at.max(*seen_at);
     }
 
-    /// Directories that an answer shows in another one are trusted as long as that is.
+    /// Trusts the subdirectories in an answer for as long as their parent is trusted.
     fn have_found(&mut self, call: &Call, answer: &Answer, asked_at: Duration) {
         let Some(at) = directory_of(call).and_then(|parent| self.seen_at(parent, asked_at)) else { return };
         let mut note = |name: &[u8], inode: InodeId| {
@@ -77,7 +76,7 @@ impl Reachable {
     }
 }
 
-/// The directory of the present whose names a call asks for.
+/// Returns the directory in the current view whose names a call asks for.
 fn directory_of(call: &Call) -> Option<InodeId> {
     match call {
         Call::Lookup { view: View::Now, place, .. } | Call::Make { place, .. } => Some(place.directory),
@@ -87,8 +86,8 @@ fn directory_of(call: &Call) -> Option<InodeId> {
 }
 
 impl Names {
-    /// Asks first where the path leads, if a request is about the root or opens a directory, and that is not
-    /// trusted any more.
+    /// Returns a call that checks the path first, if the request is about the root or opens a directory, and
+    /// that directory is no longer trusted.
     pub(super) fn check_before(&self, request: &Request) -> Option<Call> {
         let id = match request {
             Request::Rename { to: (NodeId::ROOT, _), .. } => NodeId::ROOT,
@@ -106,7 +105,7 @@ impl Names {
             .then(|| self.check_path(id, node.inode()))
     }
 
-    /// Holds an answer back that may lack names because its directory is being removed.
+    /// Holds back an answer that may lack names because its directory is being removed.
     pub(super) fn check_after(&mut self, question: &Question, answer: Outcome) -> Decision {
         let Some(directory) = directory_of(&question.call) else {
             return self.answered(question, answer);
@@ -137,7 +136,7 @@ impl Names {
         self.answered(question, answer)
     }
 
-    /// The node of the directory in which a request looks for names.
+    /// Returns the node of the directory in which a request looks for names.
     fn directory_node(&self, request: &Request) -> Option<NodeId> {
         match request {
             Request::List { handle, .. } => self.listings.get(handle).map(|listing| listing.node),
@@ -153,8 +152,8 @@ impl Names {
         Call::CheckPath { names, directory }
     }
 
-    /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held
-    /// back.
+    /// Handles the result of a path check. The request then starts, or continues with the answer that was
+    /// held back.
     pub(super) fn have_checked(&mut self, question: &Question, answer: Outcome) -> Decision {
         let request = &question.request;
         let directory = match (answer, &question.call) {
@@ -165,7 +164,7 @@ impl Names {
             }
             (Ok(Answer::Done(_)), Call::CheckPath { directory, .. }) => *directory,
             (Ok(Answer::Gone(time)), _) => {
-                // The kernel's second try must not trust the directories above.
+                // The kernel's retry must not trust the parent directories.
                 self.reachable.0.clear();
                 return match (question.held.as_ref().map(|held| &held.question.call), request) {
                     (Some(list), Request::List { handle, .. }) => self.list_as_opened(*handle, list, time),
@@ -181,8 +180,8 @@ impl Names {
                 self.trust(&held.question, held.answer.clone())
             }
             held => {
-                // The root has moved on, if an answer was held back. A page that was asked for in the former
-                // one never arrives.
+                // If an answer was held back, the root has moved to another directory. A page requested in
+                // the old one will never arrive.
                 let former = held.as_ref().and_then(|held| directory_of(&held.question.call));
                 former.into_iter().for_each(|former| self.nearby.forget(former));
                 self.begin(request)
@@ -190,8 +189,8 @@ impl Names {
         }
     }
 
-    /// The mounted path leads to no directory. The mountpoint can still be looked at, to unmount it, and so
-    /// can the past.
+    /// Handles a request while the mounted path is not a directory. The mountpoint can still be stat'ed, so
+    /// that it can be unmounted, and history stays accessible.
     fn without_root(&mut self, request: &Request) -> Decision {
         self.reachable.0.clear();
         match request {

@@ -1,18 +1,18 @@
-//! The names that were made, removed or renamed through this mount a moment ago.
+//! Names that were recently created, removed or renamed through this mount.
 //!
-//! What the cluster said of such a name may be older than the change, if it was asked before.
+//! The cluster's answer about such a name may be stale if it was requested before the change.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::request::NameInDir;
 
-/// Of more changes, the last ones are remembered. Every name counts as changed for what was asked before
-/// them.
+/// Number of recent changes that are remembered. For a request sent before the oldest of them, every name
+/// counts as changed.
 const CHANGES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentNames {
-    /// With the number of the change.
+    /// Each changed name, with the number of its latest change.
     names: BTreeMap<NameInDir, u64>,
     order: VecDeque<(u64, NameInDir)>,
     /// The last change that is not remembered any more.
@@ -33,7 +33,7 @@ impl RecentNames {
         }
     }
 
-    /// Whether a name was not changed since a question was asked, `asked` changes after the beginning.
+    /// Returns whether a name is unchanged since a request was sent, when the change counter was `asked`.
     pub fn is_as_asked(&self, place: &NameInDir, asked: u64) -> bool {
         asked >= self.forgotten && self.names.get(place).is_none_or(|&change| change <= asked)
     }

@@ -1,9 +1,9 @@
-//! Small files that are fetched before a program opens them.
+//! Prefetches small files before a program opens them.
 //!
-//! `grep -r` and `tar c` read files in the order of their listing, and `cp -r` in the order of their numbers.
-//! Each file would wait for a shard and then for a disk. So listings leave the versions of their small files
-//! here. Once a few of them were read in either order, the next ones are fetched together. A listing may be
-//! outdated: then a version is fetched in vain, since an open still asks for the newest.
+//! `grep -r` and `tar c` read files in listing order, and `cp -r` in inode number order. Each file would wait
+//! for a shard and then for a disk. Listings therefore record the versions of their small files here. Once a
+//! few of them were read in either order, the next ones are fetched together. An outdated listing only causes
+//! a wasted fetch, since an open still asks for the newest version.
 
 use eggs_proto::InodeId;
 
@@ -14,27 +14,27 @@ use crate::kept::Kept;
 use crate::numbers::{NodeId, number};
 use crate::request::Page;
 
-/// Longer files gain little, and a program may want only their beginning.
+/// Maximum size of a prefetched file. Larger files gain little, and a program may want only their beginning.
 const FILE_BYTES_MAX: u64 = 256 << 10;
-/// Files that must be read in order before others are fetched.
+/// Number of files that must be read in order before prefetching starts.
 const RUN_MIN: usize = 3;
-/// A run may leave out one file at a time.
+/// A run may skip one file at a time.
 const STEP_MAX: usize = 2;
-/// Files that are fetched ahead for each one of the run, and the most files and bytes.
+/// Number of files to prefetch for each file in the run. The limits on files and bytes follow below.
 const AHEAD_FOR_EACH: usize = 4;
 const AHEAD_FILES_MAX: usize = 128;
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
-/// Of one directory. They are sorted in one step.
+/// Maximum number of files tracked per directory. They are sorted in a single step.
 const FILES_MAX: usize = 1 << 16;
-/// Of all directories together, and what each of them counts beside its files.
+/// Memory budget for all directories together and, below, the overhead counted for each directory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 const DIRECTORY_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct SmallFiles {
     directories: Kept<InodeId, Directory>,
-    /// The runs of the directory that was read last, by name and by number. The next directory continues
-    /// them.
+    /// Lengths of the runs in the most recently read directory, by name and by number. The next directory
+    /// continues them.
     lengths: [usize; 2],
 }
 
@@ -52,7 +52,7 @@ struct Directory {
     by_number: Vec<usize>,
     /// The number of the entry with which the next page begins.
     next_entry: u64,
-    /// By name and by number.
+    /// The runs in name order and in number order.
     runs: [Run; 2],
 }
 
@@ -80,7 +80,7 @@ impl File {
 }
 
 impl Run {
-    /// `before`: the length of the run in the directory that was read before.
+    /// Records a read at `position`. `before` is the length of the run in the previously read directory.
     fn note(&mut self, position: usize, before: usize) {
         match self.last {
             Some(last) if position == last => {}
@@ -91,8 +91,8 @@ impl Run {
         self.last = Some(position);
     }
 
-    /// The files to fetch. `rest` begins with the one that is being read. A batch begins when half of those
-    /// ahead are used up.
+    /// Returns the files to fetch. `rest` starts with the file that is being read. A new batch starts when
+    /// half of the prefetched files have been used.
     fn ahead(&mut self, rest: impl Iterator<Item = File>) -> Vec<File> {
         let Some(position) = self.last.filter(|_| self.length >= RUN_MIN) else { return Vec::new() };
         let mut bytes = 0;
@@ -112,7 +112,8 @@ impl Run {
 }
 
 impl Directory {
-    /// Notes that a file is read, and returns those to fetch. `lengths`: see [`SmallFiles::lengths`].
+    /// Records that a file is being read, and returns the files to fetch. For `lengths`, see
+    /// [`SmallFiles::lengths`].
     fn read(&mut self, number: NodeId, lengths: &mut [usize; 2]) -> Vec<File> {
         let Directory { by_name, by_number, runs: [names, numbers], .. } = self;
         if by_number.len() != by_name.len() {
@@ -135,7 +136,7 @@ impl Directory {
 }
 
 impl SmallFiles {
-    /// Takes in a page of a listing whose first entry has the number `first`.
+    /// Records a page of a listing whose first entry has the number `first`.
     pub fn have_listed(&mut self, inode: InodeId, first: u64, page: &Page) {
         let known = self.directories.remove(&inode).filter(|_| first != FIRST);
         let mut directory = known.unwrap_or_else(|| Directory { next_entry: FIRST, ..Directory::default() });

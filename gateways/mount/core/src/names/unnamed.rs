@@ -1,8 +1,8 @@
-//! Files that are made without a name (`O_TMPFILE`).
+//! Files that are created without a name (`O_TMPFILE`).
 //!
-//! Such a file is a node without a place, like an open file whose name was removed. The cluster knows nothing
-//! of it, so its identity is a number that this mount has taken. linkat(2) is its first publication: other
-//! hosts see all of it or nothing.
+//! Such a file is a node without a place, like an open file whose name was removed. The cluster does not know
+//! about it, so its identity is a number that this mount has reserved. linkat(2) is its first publication, so
+//! other hosts see either all of it or nothing.
 
 use bytes::Bytes;
 
@@ -14,19 +14,19 @@ use crate::numbers::NodeId;
 use crate::request::{Answer, Call, NameInDir, New, Question, Reply, Request, Writable};
 
 impl Names {
-    /// The file has got its number. Then it is opened.
+    /// Opens a new unnamed file once it has received its number.
     pub(super) fn have_created_unnamed(&mut self, question: &Question, answer: Outcome) -> Decision {
         let Request::CreateUnnamed { parent, by, how } = question.request else {
             return Err(Errno::IO);
         };
         if let Call::Write { file, .. } = &question.call {
-            // The reply has one link, which the kernel takes away by itself.
+            // The reply reports one link, which the kernel subtracts by itself.
             let created = self.have_created(parent, how, question, answer)?;
             self.nodes.get_mut(file.node).ok_or(Errno::STALE)?.removed = true;
             return Ok(created);
         }
         let Answer::Number(identity, at) = answer? else { return Err(Errno::IO) };
-        // Its task needs a directory, for policies.
+        // The file's task needs a directory to look up policies.
         let place = Some(self.place_to_change(parent, &Bytes::new())?);
         let mut found = new_inode(UNPUBLISHED, &New::File, self.inherit(parent, &New::File, by)?, at);
         found.attributes.identity = identity;
@@ -41,7 +41,7 @@ impl Names {
         self.nodes.get(id).is_some_and(|node| node.inode() == UNPUBLISHED)
     }
 
-    /// The task of the file has published it under the name.
+    /// Completes a link request after the file's task has published the file under the name.
     pub(super) fn have_given_name(
         &mut self,
         id: NodeId,

@@ -1,9 +1,9 @@
-//! Directories that are listed before a program enters them.
+//! Lists directories before a program enters them.
 //!
 //! `find` and `du` list one small directory after another, and would wait for the cluster each time. So once
-//! a few directories in a row were found in the listings before, a request also brings those that come next.
-//! Each of them answers one listing, for a moment, and only until something is changed through this mount. A
-//! listing that is not part of the walk ends it, and asks the cluster.
+//! a few directories in a row were found in earlier listings, a request also fetches the directories that
+//! come next. Each prefetched page answers one listing, only briefly, and only until something is changed
+//! through this mount. A listing that is not part of the walk ends the walk, and asks the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use super::{Decision, Names, Next, Outcome};
 use crate::attributes::View;
 use crate::request::{Answer, Call, HandleId, Page, Question, Request, Wanted};
 
-/// How long a page answers, and the longest pause of a walk.
+/// How long a prefetched page stays valid, which is also the longest pause within a walk.
 const ANSWERS_FOR: Duration = Duration::from_millis(200);
-/// Directories that a request names as the next ones.
+/// Maximum number of upcoming directories named in one request.
 const NEXT_MAX: usize = 32;
-/// Directories that were found and not entered yet. The oldest are forgotten.
+/// Maximum number of directories that were found and not yet entered. The oldest are dropped.
 const FOUND_MAX: usize = 16_384;
-/// A listing earns one point. A page that is listed ahead costs this many, and earns twice as many if it is
-/// used. So a walk that does not go where it was expected (`find -maxdepth`) lists a quarter more directories
-/// at most, and unused pages are few.
+/// Cost in points of a prefetched page, which earns twice as many if it is used. A listing earns one point. A
+/// walk that does not go where expected (`find -maxdepth`) therefore lists at most a quarter more
+/// directories, and few pages go unused.
 const PAGE_POINTS: isize = 4;
 const POINTS_MAX: isize = 64 * PAGE_POINTS;
 
@@ -31,13 +31,13 @@ const POINTS_MAX: isize = 64 * PAGE_POINTS;
 pub(super) struct Walk {
     /// Subdirectories that were not entered yet, the next one last.
     found: Vec<InodeId>,
-    /// Whole directories, with when they were asked for.
+    /// Complete prefetched listings, with the time at which each was requested.
     pages: BTreeMap<InodeId, (Page, Duration)>,
     points: isize,
-    /// When the last directory was entered, and the changes that had been made through this mount.
+    /// When the last directory was entered. `changes` is the mount's change counter at that time.
     entered_at: Duration,
     changes: u64,
-    /// The directory with which pages were requested that have not arrived yet.
+    /// The directory whose prefetch request is still outstanding.
     asked: Option<InodeId>,
 }
 
@@ -48,12 +48,12 @@ impl Walk {
         self.found.drain(..self.found.len().saturating_sub(FOUND_MAX));
     }
 
-    /// A program knows something newer of a directory than a page may say.
+    /// Drops a directory's page, because a program has seen newer information about it.
     pub fn forget(&mut self, directory: InodeId) {
         self.pages.remove(&directory);
     }
 
-    /// What was listed so far is too old.
+    /// Drops everything prefetched so far, because it is too old.
     pub fn interrupt(&mut self) {
         self.pages.clear();
         (self.points, self.asked) = (self.points.min(0), None);
@@ -61,7 +61,8 @@ impl Walk {
 }
 
 impl Names {
-    /// Begins a listing of the present. `None`: it asks for its directory alone.
+    /// Starts a listing in the current view. Returns `None` if the listing should request only its own
+    /// directory.
     pub(super) fn enter(&mut self, directory: InodeId, handle: HandleId, wanted: Wanted) -> Option<Decision> {
         let walk = &mut self.walk;
         let now = self.now;
@@ -95,7 +96,8 @@ impl Names {
         Some(Ok(Next::Ask(Call::ListAhead { directory, next: next.collect() })))
     }
 
-    /// Keeps the pages of other directories. The listing goes on as if it had asked for its own alone.
+    /// Stores the pages of the other directories. The listing continues as if it had requested only its own
+    /// page.
     pub(super) fn have_listed_ahead(
         &mut self,
         directory: InodeId,

@@ -1,4 +1,5 @@
-//! Files that are open for writing: how they begin, and what the shell tells of them.
+//! Files that are open for writing: how they are opened, and the updates that the I/O shell reports about
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::request::{
 };
 
 impl Names {
-    /// An empty file was made. Then it is opened.
+    /// Opens an empty file after it has been created.
     pub(super) fn have_created(
         &mut self,
         parent: NodeId,
@@ -22,10 +23,10 @@ impl Names {
     ) -> Decision {
         if let Call::Write { file, handle, is_new, .. } = &question.call {
             let opened = self.have_opened_for_writing(*handle, answer);
-            // The kernel does not get the look-up.
+            // On failure, the kernel does not receive the lookup.
             let opened = opened.inspect_err(|_| self.nodes.forget(file.node, 1))?;
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
-            // A name that was found may be another host's, which can have taken it away since.
+            // An existing name may belong to another host, which may have removed it since.
             let is_current = *is_new && node.named_at.is_some() && question.asked >= self.locked.granted;
             let believed = if is_current { self.believed_in(View::Now) } else { Duration::ZERO };
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
@@ -41,7 +42,7 @@ impl Names {
         };
         let node = self.made(parent, question, answer)?.shown.node;
         if let Some(made) = self.nodes.get_mut(node).filter(|_| question.asked < self.locked.granted) {
-            // The last holder of the lock may have removed it while the answer was on its way.
+            // The previous holder of the lock may have removed the file while the answer was in flight.
             made.named_at = None;
         }
         let handle = self.next_handle();
@@ -66,7 +67,8 @@ impl Names {
         self.ask_for_newest(id)
     }
 
-    /// The file is opened, cut and published, and then gets the other attributes.
+    /// Continues a truncation: the file is opened, resized and published, and then gets the other attribute
+    /// changes.
     pub(super) fn have_truncated(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         let Request::Truncate { changes, thread, .. } = &question.request else {
             return Err(Errno::IO);
@@ -85,7 +87,7 @@ impl Names {
         }
     }
 
-    /// A file that is open for writing is like this now.
+    /// Stores the current state of a file that is open for writing.
     pub(super) fn written(
         &mut self,
         (id, first): (NodeId, HandleId),
@@ -112,12 +114,12 @@ impl Names {
         }
     }
 
-    /// Those of `files` whose writers have all closed them, while the last changes are not yet published.
-    /// Readers make no difference.
+    /// Returns the `files` that all writers have closed but whose last changes are not yet published. Readers
+    /// are ignored.
     pub fn being_stored(&self, files: Vec<NodeId>) -> BTreeSet<NodeId> {
         let mut files: BTreeMap<NodeId, u64> =
             files.into_iter().filter_map(|id| Some((id, self.nodes.get(id)?.handles))).collect();
-        // Handles that a node counts and that are not open any more wait for their publication.
+        // Handles that a node still counts but that are no longer open are waiting for their publication.
         for open in self.opened.values() {
             if let Some(closed) = files.get_mut(&open.node) {
                 *closed = if open.writes { 0 } else { closed.saturating_sub(1) };
@@ -126,7 +128,7 @@ impl Names {
         files.into_iter().filter(|(_, closed)| *closed > 0).map(|(id, _)| id).collect()
     }
 
-    /// The file that is open for writing and has this name.
+    /// Returns the file with this name, if it is open for writing.
     pub fn written_at(&self, place: &NameInDir) -> Option<NodeId> {
         let id = self.nodes.called(place)?;
         self.nodes.get(id)?.written.map(|_| id)

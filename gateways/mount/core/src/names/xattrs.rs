@@ -1,5 +1,5 @@
-//! Extended attributes. They come with all others, and `ls -l` asks for them right after these: no call is
-//! made for them then.
+//! Extended attributes. They are fetched together with the other attributes, so the request that `ls -l`
+//! makes right after a stat needs no call to the cluster.
 
 use std::time::Duration;
 
@@ -13,9 +13,11 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Call, Question, Reply, Request, When};
 
-/// The kernel gives these a meaning. Only the POSIX ACLs among them are supported, in `acls`.
+/// Prefix of the attributes that the kernel interprets. Only the POSIX ACLs among them are supported, in
+/// `acls`.
 const NOT_STORED: &[u8] = b"system.";
-/// Names that other file systems know too. The cluster notes things about directories under names of its own.
+/// Namespaces that are shown in listings, because other file systems support them too. The cluster stores
+/// internal directory metadata under its own names.
 const SHOWN: [&[u8]; 5] = [b"user.", b"trusted.", b"security.", acl::ACCESS, acl::DEFAULT];
 
 impl Names {
@@ -52,7 +54,7 @@ impl Names {
     }
 
     pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Outcome) -> Decision {
-        // For files, too large is another error than for their attributes.
+        // Oversized attributes must be reported as ENOSPC. EFBIG is the error for oversized files.
         answer.map_err(|errno| if errno == Errno::FBIG { Errno::NOSPC } else { errno })?;
         self.changes += 1;
         if let Some(node) = self.nodes.get_mut(id) {
@@ -85,7 +87,7 @@ fn of(node: &Node, request: &Request) -> Decision {
     reply_with(value, room)
 }
 
-/// A program that gives no room asks for the length.
+/// Replies with `value`, or only with its length if the program passed a buffer size of 0.
 pub(super) fn reply_with(value: Bytes, room: u32) -> Decision {
     let length = u32::try_from(value.len()).map_err(|_| Errno::RANGE)?;
     match room {
@@ -95,9 +97,9 @@ pub(super) fn reply_with(value: Bytes, room: u32) -> Decision {
     }
 }
 
-/// The names, each with a zero behind it.
+/// Returns the attribute names, each terminated by a zero byte.
 fn names(xattrs: &[(Bytes, Bytes)]) -> Vec<u8> {
-    // An earlier version stores an alias as it is, where it cannot be read.
+    // An earlier release stores an alias under its literal name, where it cannot be read.
     let stored = xattrs.iter().map(|(name, _)| name).filter(|name| xattr_alias::stored_name(name) == **name);
     let shown = stored.map(|name| xattr_alias::alias_of(name).unwrap_or(name));
     let shown = shown.filter(|name| SHOWN.iter().any(|space| name.starts_with(space)));

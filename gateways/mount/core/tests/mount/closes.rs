@@ -1,4 +1,5 @@
-//! What becomes of changes when programs close files, step by step. `file.rs` checks the same at random.
+//! Step-by-step tests of what happens to changes when programs close files. `file.rs` checks the same with
+//! random schedules.
 
 use std::time::Duration;
 
@@ -30,13 +31,13 @@ fn buries(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| matches!(output, Output::Bury(Contents::Plan(_))))
 }
 
-/// Something has happened, and nothing follows from it.
+/// Applies an event and asserts that it produces no output.
 fn quietly(core: &mut FileCore, event: Event) {
     let outputs = core.step(event);
     assert!(outputs.is_empty(), "{outputs:?}");
 }
 
-/// A program has written five bytes to a file of `size` bytes, at its beginning or at its end.
+/// Returns a file of `size` bytes to which a program has written five bytes, at the beginning or at the end.
 fn written(size: u64, appends: bool) -> FileCore {
     let mut core = FileCore::new(Some(version(1, size)), RULES);
     let opener = Opener { thread: 7, writes: true, appends, ..Opener::default() };
@@ -50,14 +51,14 @@ fn close(core: &mut FileCore, request: RequestId, closer: Closer) -> Vec<Output>
     core.step(Event::Flushed { request, handle: FILE, closer: Some(closer) })
 }
 
-/// The program has closed it, and waits until it is published.
+/// Returns a file that the program has closed, and whose publication it is waiting for.
 fn closed(appends: bool) -> FileCore {
     let mut core = written(9, appends);
     assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
     core
 }
 
-/// Another mount has published something under the name.
+/// Returns the event that another mount has published a version under the name.
 fn changed(is_same_file: bool) -> Event {
     Event::Changed(Some(Newest { version: version(2, 20), is_same_file }))
 }
@@ -102,7 +103,7 @@ fn a_close_that_has_failed_does_not_replace_newer_contents_later() {
 fn what_no_program_waits_for_does_not_replace_newer_contents_after_an_outage() {
     for is_delayed in [false, true] {
         let mut core = written(9, false);
-        // What `exec` closes is published by the release.
+        // A descriptor closed by `exec` is published on release.
         assert!(!publishes(&close(&mut core, CLOSE, Closer::InExec { has_another: false })));
         assert!(publishes(&core.step(Event::Released { request: RELEASE, handle: FILE })));
         if is_delayed {
@@ -117,8 +118,8 @@ fn what_no_program_waits_for_does_not_replace_newer_contents_after_an_outage() {
 fn a_program_whose_close_has_failed_can_save_the_file_again() {
     let mut core = closed(false);
     quietly(&mut core, Event::GaveUp { request: CLOSE });
-    // Another descriptor is left. What was written stays, and the next close is newer than what the other
-    // mount has saved.
+    // Another descriptor is still open. The written data is kept, and the next close is newer than the other
+    // mount's version.
     quietly(&mut core, changed(true));
     assert!(publishes(&close(&mut core, RequestId(3), Closer::DONE)));
     assert!(publishes(&core.step(changed(true))));
@@ -126,13 +127,13 @@ fn a_program_whose_close_has_failed_can_save_the_file_again() {
 
 #[test]
 fn what_was_written_to_a_file_that_was_replaced_can_be_undeleted() {
-    // The program waits for its close, and then lets go of the file.
+    // The program waits for its close, and then releases the file.
     let mut core = closed(false);
     let outputs = core.step(changed(false));
     assert!(outputs.contains(&Output::Reply { request: CLOSE, result: Err(Errno::STALE) }));
     assert!(!buries(&outputs), "it may go on with the file");
     assert!(buries(&core.step(Event::Released { request: RELEASE, handle: FILE })));
-    // It has let go of it before.
+    // The program has released the file before the conflict.
     let mut core = closed(false);
     quietly(&mut core, Event::Released { request: RELEASE, handle: FILE });
     assert!(buries(&core.step(changed(false))));
@@ -159,7 +160,7 @@ fn logs_are_published_as_often_as_they_are_worth_a_copy() {
         let due = Event::LogsDue { since: Duration::from_secs(since), shares: false };
         let mut core = written(size, true);
         assert_eq!(publishes(&core.step(due.clone())), is_due, "{size} bytes after {since} s");
-        // Nothing else is published before its close.
+        // A file that is not a log is not published before its close.
         quietly(&mut written(size, false), due);
     }
 }
@@ -174,7 +175,7 @@ fn a_log_that_was_refused_is_tried_again() {
     assert!(publishes(&core.step(due(60))));
 }
 
-/// A program has opened a file of `size` bytes with `O_TRUNC`, or has made it.
+/// Returns a file of `size` bytes that a program has opened with `O_TRUNC`, or a newly created file.
 fn emptied(size: Option<u64>, rules: Rules) -> FileCore {
     let mut core = FileCore::new(Some(version(1, size.unwrap_or(0))), rules);
     let opener = Opener { thread: 7, writes: true, empties: true, creates: size.is_none(), appends: false };
@@ -335,7 +336,7 @@ fn output_replaces_older_contents_for_good_only_if_it_keeps_growing_or_is_saved(
         let mut whole = emptied(size, Rules { whole_files: true, ..RULES });
         assert_eq!(shown(&mut whole, &[&[LINE], &[LINE]]), "--");
     }
-    // Neither a round nor a lock publishes what a killed writer has left.
+    // Neither a round nor a lock handover publishes the partial writes of a killed writer.
     let mut core = emptied(Some(9), RULES);
     assert_eq!(shown(&mut core, &[&[LINE]]), "+");
     write(&mut core);

@@ -1,8 +1,8 @@
-//! Drives [`FileCore`] with random schedules of programs, publications and other mounts, against a model that
-//! knows every change.
+//! Drives [`FileCore`] with random schedules of programs, publications and other mounts, and compares it with
+//! a model that knows every change.
 //!
-//! The model replays changes, one after the other, on the contents of a version. The core has patches
-//! instead. Both must come to the same contents, in what programs read and in what is published.
+//! The model replays changes one after the other on the contents of a version, while the core keeps patches.
+//! Both must produce the same contents, for reads as well as for publications.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use eggs_mount_core::{Errno, HandleId, RequestId};
 use eggs_proto::{InodeId, InodeType, ShardId};
 
 const STREAM_AFTER: u64 = 8;
-/// Offsets are below this, so that changes often meet.
+/// Upper bound for offsets, kept small so that changes often overlap.
 const OFFSETS: u64 = 40;
 const BORROWED_MIN: u64 = 4;
 const STEPS: usize = 80;
@@ -42,10 +42,10 @@ impl Random {
     }
 }
 
-/// Faults of a shell or a cluster. The checks must find each.
+/// Bugs injected into the shell or the cluster. The checks must find each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// The cluster publishes whatever the name leads to.
+    /// The cluster publishes regardless of what the name points to.
     IgnoresExpected,
     /// The shell has one staging file for all stages.
     OneStage,
@@ -53,10 +53,10 @@ enum Bug {
     SaysPublished,
 }
 
-/// What programs do in a run.
+/// The workload of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// One mount, every change.
+    /// One mount that makes every kind of change.
     Alone,
     /// Two mounts that write at fixed offsets.
     Overwriting,
@@ -70,12 +70,12 @@ enum Change {
     Resize(u64),
 }
 
-/// A change, and whom it is of.
+/// A change, and the handle that made it.
 #[derive(Debug, Clone)]
 struct Made {
     change: Change,
     by: HandleId,
-    /// It was part of a publication that was refused.
+    /// Whether the change was part of a publication that was refused.
     is_wanted: bool,
 }
 
@@ -95,12 +95,12 @@ fn replay(mut contents: Vec<u8>, changes: &[Made]) -> Vec<u8> {
 
 #[derive(Debug)]
 struct Stored {
-    /// Its versions are one file.
+    /// Identity shared by all versions of one file.
     file: u64,
     contents: Vec<u8>,
 }
 
-/// One name of the cluster, and all versions there are.
+/// A model cluster with a single name and all versions ever published.
 #[derive(Debug, Default)]
 struct Cluster {
     versions: BTreeMap<InodeId, Stored>,
@@ -137,7 +137,7 @@ struct Handle {
 }
 
 impl Handle {
-    /// The table of the design, once more.
+    /// An independent copy of the design's table of which changes are kept.
     fn is_kept(&self, keeps_whole: bool, replaces: bool) -> bool {
         match if self.was_closed || self.has_written { self.killed_by } else { Some(9) } {
             None => true,
@@ -148,12 +148,12 @@ impl Handle {
     }
 }
 
-/// What a request waits for.
+/// The condition that a request waits for.
 #[derive(Debug, Clone, Copy)]
 enum Request {
-    /// So many changes are published.
+    /// Waits until this many changes are published.
     Sync(usize),
-    /// The same, or a later close publishes them.
+    /// Waits until this many changes are published, or leaves them to a later close.
     Close(usize),
     Pause,
 }
@@ -168,7 +168,7 @@ struct Mount {
     /// The writer of the stream has failed.
     has_lost_stream: bool,
     publication: Option<Publication>,
-    /// Changes that the publication under way has.
+    /// The changes in the publication in progress.
     sealed: Option<Vec<Made>>,
     changes: Vec<Made>,
     /// How many changes were made, and how many of them are published.
@@ -182,13 +182,13 @@ struct Mount {
     keeps_whole: bool,
     /// An open has emptied a file that had bytes, and no publication has begun since.
     replaces: bool,
-    /// Those that are not answered.
+    /// Unanswered requests.
     requests: BTreeMap<RequestId, Request>,
     asked: u64,
     is_paused: bool,
     /// Another mount has given the name to another file.
     is_taken: bool,
-    /// The name is removed, if it leads there.
+    /// A pending removal, which applies if the name still points to this inode.
     removes: Option<InodeId>,
     bug: Option<Bug>,
 }
@@ -244,7 +244,7 @@ impl Mount {
         bytes
     }
 
-    /// Adds to the beginning of a file what a plan says.
+    /// Appends the data that `plan` describes to `contents`.
     fn follow(&mut self, cluster: &Cluster, mut contents: Vec<u8>, plan: &Plan) -> Vec<u8> {
         for step in plan.steps(BORROWED_MIN) {
             match step {
@@ -324,7 +324,7 @@ impl Mount {
         }
     }
 
-    /// Changes are given up that no publication has begun with.
+    /// Discards the changes that are not part of any publication.
     fn forget(&mut self) {
         self.changes.clear();
         self.replaces = false;
@@ -354,7 +354,8 @@ impl Mount {
         self.step(Event::Settled(stage));
     }
 
-    /// Asks until the answer is not that the stream must be settled. `None`: it cannot be done.
+    /// Repeats a query, settling the stream whenever it asks for that. Returns `None` if the operation cannot
+    /// be done.
     fn ask<T>(&mut self, question: impl Fn(&FileCore) -> Result<T, Unready>) -> Option<T> {
         loop {
             match question(&self.core) {
@@ -409,13 +410,13 @@ impl Mount {
         self.step(Event::Wrote { handle: handle.id, to, shape });
     }
 
-    /// What the unsealed changes are made to.
+    /// Returns the contents underneath the unsealed changes.
     fn below(&self, cluster: &Cluster) -> Vec<u8> {
         let base = cluster.contents(self.core.version().map(|version| version.inode));
         replay(base, self.sealed.as_deref().unwrap_or_default())
     }
 
-    /// How much of that was not cut off.
+    /// Returns how much of the underlying contents has not been truncated.
     fn shown_below(&self, cluster: &Cluster) -> usize {
         self.changes.iter().fold(self.below(cluster).len(), |shown, made| match made.change {
             Change::Resize(size) => shown.min(size as usize),
@@ -497,7 +498,8 @@ impl Mount {
         self.step(Event::Released { request, handle: handle.id });
     }
 
-    /// Changes of a file whose name has another one are kept elsewhere once nobody writes it any more.
+    /// Drops the changes of a file whose name now belongs to another file, once it has no writers. The core
+    /// stores them elsewhere.
     fn put_aside(&mut self) {
         if self.is_taken && self.handles.iter().all(|handle| !handle.opener.writes) {
             self.forget();
@@ -662,7 +664,7 @@ impl World {
         match self.random.below(17) {
             0..=6 if handle.opener.writes => {
                 let byte = b'a' + (self.opened % 26) as u8;
-                // Often in order, so that there are streams.
+                // Write sequentially often, so that streams occur.
                 let mount = &mut self.mounts[m];
                 let offset = [offset, mount.core.size(), mount.written, mount.written + 2]
                     [self.random.below(4) as usize];
@@ -726,7 +728,7 @@ impl World {
         mount.step(Event::Resumed { is_named });
     }
 
-    /// Every program closes its files, and the cluster takes what it gets.
+    /// Ends the run: every program closes its files, and the cluster accepts all publications.
     fn end(&mut self) {
         for mount in &mut self.mounts {
             while mount.is_paused || mount.requests.values().any(|request| matches!(request, Request::Pause))

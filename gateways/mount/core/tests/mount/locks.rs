@@ -1,5 +1,5 @@
-//! The locks of one mount, against a plain table of bytes and in scripted cases. The simulation runs several
-//! against real shards.
+//! Tests the locks of one mount, in scripted cases and against a plain per-byte table. The simulation runs
+//! several mounts against real shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,14 +19,14 @@ const GRANTED: Option<Answer> = Some(Ok(None));
 
 type Answer = Result<Option<Blocker>, Errno>;
 
-/// Each owner has the request and the handle of its own number.
+/// A test host. Each lock owner uses its own number as its request id and handle.
 #[derive(Default)]
 struct Host {
     locks: Locks,
     now: Duration,
     node: u64,
     is_in_doubt: bool,
-    /// Another host holds everything.
+    /// Whether another host holds all ranges.
     is_taken: bool,
     running: Option<Job>,
     answers: BTreeMap<u64, Answer>,
@@ -50,7 +50,7 @@ impl Host {
         }
     }
 
-    /// Runs jobs until there is none, and returns them.
+    /// Runs jobs until none are left, and returns them.
     fn work(&mut self) -> Vec<Job> {
         let mut jobs = Vec::new();
         while let Some(job) = self.running.take() {
@@ -72,7 +72,7 @@ impl Host {
         jobs
     }
 
-    /// Returns the answer that comes without any job.
+    /// Makes a call, and returns its answer if it arrives without running any job.
     fn ask(&mut self, owner: u64, action: Action, range: Range) -> Option<Answer> {
         let node = NodeId(self.node);
         let handle = HandleId(owner);

@@ -1,4 +1,4 @@
-//! The cores of a mount, without a kernel and without a cluster.
+//! Tests of the mount's state machines, without a kernel or a cluster.
 
 mod closes;
 mod file;

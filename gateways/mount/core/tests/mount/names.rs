@@ -1,4 +1,4 @@
-//! The names of a mount, without a kernel and without a cluster: both are played by [`World`].
+//! Tests of the mount's namespace logic. [`World`] simulates both the kernel and the cluster.
 
 mod files;
 mod listings;

@@ -1,4 +1,4 @@
-//! Notices that the disk of the stages fails, hangs or has lost bytes, and says when to try it again.
+//! Detects when the staging disk fails, hangs or loses data, and decides when to try it again.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -12,17 +12,17 @@ use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// Reads at a time. Each has a thread, and keeps it while it hangs.
+/// Maximum number of concurrent reads. Each uses a thread, and keeps it while it hangs.
 const READS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Disk {
     pub directory: PathBuf,
-    /// A write may take half of this, and a read all of it. The disk gets no writes for this time after a
-    /// failure.
+    /// The grace time. A write may take half of it, and a read all of it. After a failure, the disk gets no
+    /// writes for this long.
     grace: Duration,
     failed_at: Mutex<Option<Instant>>,
-    /// Calls that were given up. Each has a thread, so no write begins before they have ended.
+    /// Calls that timed out. Each still occupies a thread, so no new write starts until they have finished.
     hanging: Mutex<Vec<AbortHandle>>,
     reads: Arc<Semaphore>,
 }
@@ -39,12 +39,13 @@ impl Disk {
         hanging.is_empty() && self.failed_at.lock().is_none_or(|at| at.elapsed() >= self.grace)
     }
 
-    /// After a time-out, the write may still happen.
+    /// Runs a write with a timeout. The write may still take effect after it has timed out.
     pub async fn write(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         self.within(self.grace / 2, write).await
     }
 
-    /// A read that is given up can cost a file its written data. So it may take as long as the program waits.
+    /// Runs a read with a timeout. Abandoning a read can lose a file's written data, so the read may take as
+    /// long as the program waits.
     pub async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -71,8 +72,8 @@ impl Disk {
         ended.map_err(io::Error::other)?
     }
 
-    /// After a failure, syncs a new file before the disk gets data again. The page cache takes writes for a
-    /// dead disk, too.
+    /// Syncs a new file to verify that the disk has recovered from a failure, before it gets data again. A
+    /// plain write would prove nothing, because the page cache accepts writes even for a dead disk.
     pub fn check_recovery(&self, create: impl FnOnce() -> io::Result<File>) -> io::Result<()> {
         let Some(failed_at) = *self.failed_at.lock() else { return Ok(()) };
         let mut probe = create()?;
@@ -94,18 +95,19 @@ impl Disk {
     }
 }
 
-/// Whether the kernel has failed to write pages of the file since the last call. It may then drop them, and
-/// return zeros or older bytes.
+/// Returns whether the kernel has failed to write pages of the file since the last call. The kernel may then
+/// drop those pages, and return zeros or older bytes.
 pub(super) fn has_lost_pages(file: &File) -> bool {
-    // SAFETY: the call takes no pointers. The range lies behind every page, so it writes nothing and waits
-    // for nothing.
+    // SAFETY: the call takes no pointers. The range lies beyond every page, so the call neither writes nor
+    // waits.
     let result = unsafe {
         libc::sync_file_range(file.as_raw_fd(), i64::MAX - 1, 1, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
     };
     result != 0 && is_of_disk(&io::Error::last_os_error())
 }
 
-/// Whether an error comes from a broken or full disk, and not from a wrong path or missing rights.
+/// Returns whether an error comes from a broken or full disk, rather than a wrong path or missing
+/// permissions.
 pub(crate) fn is_of_disk(error: &io::Error) -> bool {
     use libc::{EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN};
     let numbers = [EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN];

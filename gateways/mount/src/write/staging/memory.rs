@@ -1,4 +1,4 @@
-//! A stage in memory: bytes without a gap. Long writes stay in the buffers in which they came.
+//! An in-memory stage, which holds contiguous bytes. Large writes stay in the buffers in which they arrived.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ const JOINED_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Memory {
-    /// In order, each with its offset in the file.
+    /// The pieces in order, each with its offset in the file.
     pub pieces: Vec<(u64, Bytes)>,
 }
 
@@ -23,18 +23,19 @@ impl Memory {
         self.range().map_or(0, |range| range.end - range.start)
     }
 
-    /// The bytes that a write adds. `None`: it begins before these, or leaves a gap.
+    /// Returns the number of bytes that a write would add, or `None` if it starts before the existing bytes
+    /// or leaves a gap.
     pub fn growth(&self, at: u64, length: usize) -> Option<u64> {
         let Range { start, end } = self.range().unwrap_or(at..at);
         (start..=end).contains(&at).then(|| (at + length as u64).saturating_sub(end))
     }
 
-    /// The number of the piece that has this byte.
+    /// Returns the index of the piece that contains this offset.
     fn find(&self, at: u64) -> usize {
         self.pieces.partition_point(|(start, piece)| start + piece.len() as u64 <= at)
     }
 
-    /// Only for writes that have a [`Memory::growth`].
+    /// Applies a write for which [`Memory::growth`] returned `Some`.
     pub fn write(&mut self, mut at: u64, mut data: Bytes) {
         let first = self.find(at);
         let overwrites = first < self.pieces.len();
@@ -51,13 +52,13 @@ impl Memory {
             Some((_, last)) if last.len() + data.len() <= JOINED_BYTES_MAX => {
                 change(last, |last| last.extend_from_slice(&data));
             }
-            // The rest of a write would keep all of its buffer.
+            // Copy the remainder, because a slice would keep the write's whole buffer alive.
             _ if overwrites => self.pieces.push((at, Bytes::copy_from_slice(&data))),
             _ => self.pieces.push((at, data)),
         }
     }
 
-    /// `None`: it does not have all of them.
+    /// Returns the pieces of a range, or `None` if the range is not fully present.
     pub fn read(&self, wanted: &Range<u64>) -> Option<Vec<Bytes>> {
         self.range().filter(|range| range.start <= wanted.start && wanted.end <= range.end)?;
         let touched =
@@ -70,7 +71,7 @@ impl Memory {
     }
 }
 
-/// Copies the piece only if a reader still has it.
+/// Modifies a piece, copying it only if a reader still holds a reference.
 fn change(piece: &mut Bytes, how: impl FnOnce(&mut BytesMut)) {
     let mut own = BytesMut::from(std::mem::take(piece));
     how(&mut own);

@@ -1,5 +1,5 @@
-//! The bytes of a stage that its disk did not take. Writes are appended to a chunk in memory, and full chunks
-//! are parked in the cluster.
+//! Holds the bytes of a stage that the disk did not accept. Writes are appended to a chunk in memory, and
+//! full chunks are parked in the cluster.
 
 use std::io;
 use std::ops::Range;
@@ -16,12 +16,13 @@ use crate::backend::errors::Failure;
 use crate::write::recent::RecentChunks;
 use crate::write::sources::StoredVersion;
 
-/// While all chunks in memory have at most the first number of bytes, one may have the second (MT-12). So a
-/// few files stay in memory until they are closed or streamed, and idle files leave room for others.
+/// Pairs of (total bytes of all chunks in memory, maximum size of one chunk up to that total) (MT-12). A few
+/// files can thus stay in memory until they are closed or streamed, while idle files leave memory for others.
 const CHUNK_BYTES_MAX: [(u64, u64); 3] = [(32 << 20, 20 << 20), (48 << 20, 2 << 20), (64 << 20, 128 << 10)];
-/// A parked chunk counts at least this much of the staging size, which bounds their number.
+/// A parked chunk is charged at least this much of the staging size, which bounds the number of parked
+/// chunks.
 const PARKED_BYTES_MIN: u64 = 128 << 10;
-/// As many as a draft may have pieces.
+/// Maximum number of extents, equal to the maximum number of pieces in a draft.
 const EXTENTS_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -30,12 +31,12 @@ pub(super) struct Overflow {
     newest: Option<Arc<Chunk>>,
 }
 
-/// It is freed when all of its bytes were overwritten, or with its stage.
+/// A chunk of overflow data. The chunk is freed with its stage, or once all its bytes have been overwritten.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     staging: Arc<Staging>,
     place: Mutex<Place>,
-    /// What it has of the staging size.
+    /// Bytes charged against the staging size.
     charged: AtomicU64,
 }
 
@@ -50,7 +51,8 @@ impl Overflow {
         self.newest.is_some()
     }
 
-    /// Keeps later writes away from the disk, where one that was given up could still overwrite them.
+    /// Starts using the overflow. Later writes then avoid the disk, where a timed-out write could still
+    /// overwrite them.
     pub fn begin(&mut self, staging: &Arc<Staging>) {
         self.newest.get_or_insert_with(|| Chunk::new(staging));
     }
@@ -81,7 +83,7 @@ impl Chunk {
         Arc::new(Chunk { staging: Arc::clone(staging), place, charged: AtomicU64::new(0) })
     }
 
-    /// Returns where the bytes begin. `None`: it is parked.
+    /// Appends bytes and returns their offset in the chunk, or `None` if the chunk is parked.
     fn append(&self, data: &[u8]) -> Option<u64> {
         let Place::Memory(bytes) = &mut *self.place.lock() else { return None };
         bytes.extend_from_slice(data);
@@ -103,7 +105,7 @@ impl Chunk {
         self.bytes_in_memory() > step.map_or(0, |(_, bytes_max)| bytes_max)
     }
 
-    /// Frees the memory. `version` has all of its bytes.
+    /// Frees the chunk's memory, now that `version` holds all its bytes.
     pub fn set_parked(&self, version: StoredVersion) {
         let padding = PARKED_BYTES_MIN.saturating_sub(self.bytes_in_memory());
         self.charged.fetch_add(padding, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Changes of the attributes. They go to the cluster at once, but those of a new file come with its first
-//! version.
+//! Attribute changes. They are sent to the cluster immediately, except that a new file's attributes are sent
+//! with its first version.
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, ClientError};
@@ -19,14 +19,14 @@ fn size_of_xattrs(xattrs: &[(Bytes, Bytes)]) -> usize {
 
 impl Task {
     pub(super) async fn set_attributes(&mut self, set: Box<SetAttributes>, answer: ReplyTo<()>) {
-        // The version that is on its way would not have them.
+        // Defer the change, because the version being published would not include it.
         if self.publication.is_some() {
             return self.later.push(Command::SetAttributes { changes: set, answer });
         }
         let SetAttributes { changes, with, without } = *set;
         let xattrs = self.changed_xattrs(&changes);
-        // Attributes of a new file come with its first contents: tar sets three for each file. What the
-        // cluster would refuse then is refused now.
+        // A new file's attributes are sent with its first contents, because tar sets three for each file.
+        // Reject now whatever the cluster would reject then.
         let later = if size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
             Err(Errno::FBIG)
         } else {
@@ -47,7 +47,7 @@ impl Task {
             later
         } else {
             match client.set_attributes_if(version, changes.clone(), with, without).await {
-                // It was a placeholder, which is gone with its name.
+                // The version was a placeholder, which was removed together with its name.
                 Err(error) if error.is_not_found() && (self.core.is_changed() || !self.core.is_named()) => {
                     later
                 }
@@ -71,8 +71,8 @@ impl Task {
         reply(answer, Ok(()));
     }
 
-    /// Changes the version that another host has saved since the file was opened, unless one from here will
-    /// replace it.
+    /// Applies the changes to a version that another host has saved since the file was opened, unless a
+    /// version from this host will replace it.
     async fn set_on_newer(&mut self, changes: &AttributeChanges) -> Result<(), ClientError> {
         if self.core.is_changed() || !self.core.is_named() {
             return Ok(());
@@ -101,7 +101,7 @@ impl Task {
         xattrs
     }
 
-    /// Whether the file has all the extended attributes `with`, and none of those `without`.
+    /// Checks that the file has all the extended attributes in `with`, and none in `without`.
     fn check_xattrs<'a>(
         &self,
         mut with: impl Iterator<Item = &'a Bytes>,

@@ -1,9 +1,9 @@
-//! Publications that no close or fsync asks for: those of output that grows, and of mappings that have
-//! outlived their descriptors.
+//! Publications that no close or fsync triggers: for growing output, and for memory mappings that outlive
+//! their descriptors.
 //!
-//! When such a mapping ends, the kernel sends its changed pages and waits for the answers. The release
-//! follows only after the program has gone on. So the answer to the latest page is held back, and if no other
-//! page follows, it is given after the publication.
+//! When such a mapping ends, the kernel sends its dirty pages and waits for the replies. The release arrives
+//! only after the program has continued. The reply to the latest page is therefore withheld, and if no other
+//! page follows, it is sent after the publication.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use tokio::time::sleep;
 use super::{Task, reply};
 use crate::write::file::Write;
 
-/// The kernel has sent all changed pages if none comes for this long.
+/// The kernel is assumed to have sent all dirty pages if none arrives for this long.
 const PAGES_PAUSE: Duration = Duration::from_millis(5);
 /// The kernel also sends pages while a mapping lasts. Without sharing, only a file up to this size is worth a
 /// copy each time.
 const MAPPED_COPY_MAX: u64 = 4 << 20;
 
-/// Ends with whether versions of the file share their contents.
+/// A timer that resolves to whether versions of the file share their contents.
 pub(super) type Timer = BoxFuture<'static, bool>;
 
 impl Task {
@@ -36,9 +36,9 @@ impl Task {
         timer.boxed()
     }
 
-    /// Answers a write that was made, unless it may be the last page of a mapping.
+    /// Replies to a completed write, unless it may be the last page of a mapping.
     pub(super) fn answer_write(&mut self, write: Write) {
-        // To drop pages, the kernel sends one after the other.
+        // When the kernel drops pages, it sends them one at a time.
         let is_dropped = || self.mount.upgrade().is_none_or(|mount| mount.notices.is_dropping(self.node));
         if write.kind != WriteKind::Page || !self.core.is_only_mapped(write.handle) || is_dropped() {
             return reply(write.answer, Ok(()));

@@ -1,4 +1,4 @@
-//! Takes each request of a [`crate::write::file::WritableFile`] to the part of the task that answers it.
+//! Dispatches each request of a [`crate::write::file::WritableFile`] to its handler in the task.
 
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Event;
@@ -21,7 +21,7 @@ impl Task {
             {
                 reply(answer, Err(Errno::IO));
             }
-            // The rest of a copy whose program was killed.
+            // These are the remaining steps of a copy whose program was killed.
             Command::Write(Write { handle, answer, .. })
             | Command::Zero { handle, answer, .. }
             | Command::Borrow { borrow: Borrow { handle, .. }, answer }
@@ -32,7 +32,7 @@ impl Task {
             Command::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
                 reply(answer, Err(Errno::STALE));
             }
-            // What it writes would be given up, too.
+            // Defer the open, because its writes would be abandoned too.
             Command::Opened { .. } if self.core.is_giving_up() => self.later.push(request),
             Command::Opened { handle, opener, answer, .. } => {
                 if !self.core.is_changed() && !self.core.has_preview() {
@@ -62,7 +62,7 @@ impl Task {
                 let request = self.expect(answer);
                 self.step(Event::Synced { request }).await;
             }
-            // An earlier try has timed out, and goes on.
+            // An earlier attempt timed out and is still running.
             Command::GiveName { answer, .. } if self.core.is_named() => reply(answer, Err(Errno::BUSY)),
             Command::GiveName { place, answer } => {
                 if let Err(errno) = self.admit_name(place.directory).await {
@@ -105,8 +105,8 @@ impl Task {
             Command::LockLost { answer } => {
                 self.step(Event::LockLost).await;
                 match self.publication {
-                    // It may not have taken its fence yet, so the lease must stay known until it has ended
-                    // (LE-2).
+                    // The publication may not have taken its fence yet, so the lease must stay known until
+                    // the publication has finished (LE-2).
                     Some(_) => self.later.push(Command::LockLost { answer }),
                     None => reply(answer, Ok(())),
                 }

@@ -1,9 +1,9 @@
-//! Changes of the contents: where the bytes go, and what a write waits for.
+//! Content changes: where the bytes go, and what a write waits for.
 //!
-//! New contents of a long file go to the cluster at once, through a stream. A few files may do that at a
-//! time, since each takes much memory. Others are kept on the disk of this host, until half of the room for
-//! that is used: the rest is for files that cannot be streamed. Then they wait for a stream, and so does
-//! whatever else is written in order, on top of a version that may have to be copied for it.
+//! New contents of a large file are streamed directly to the cluster. Only a few files may stream at a time,
+//! because each needs a lot of memory. Other files are staged on the local disk until half of the staging
+//! space is used. The other half is reserved for files that cannot be streamed. From then on they wait for a
+//! stream, as does any other sequential write, even on top of a version that may have to be copied for it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,22 +25,22 @@ use crate::backend::errors::errno;
 use crate::write::file::{Borrow, Command, Write};
 use crate::write::staging::Stage;
 
-/// The memory for a stream, or `None` if the files that have it stand still.
+/// Resolves to the memory permit for a stream, or to `None` if the files that hold the permits are stalled.
 type NextStream = BoxFuture<'static, Option<OwnedSemaphorePermit>>;
 
-/// Writes that wait for a stream, in their order.
+/// Writes that are waiting for a stream, in order.
 #[derive(Default)]
 pub(super) struct Blocked {
     writes: Vec<Write>,
-    /// There is one while writes wait.
+    /// The pending wait for a stream, which is set while writes are waiting.
     stream: Option<NextStream>,
-    /// Waiting was in vain. Perhaps one program writes several files in turn, and goes on with the others
-    /// only after this one.
+    /// Whether a wait has failed. One program may be writing several files in turn, and only continue with
+    /// the others after this one.
     was_in_vain: bool,
 }
 
 impl Blocked {
-    /// Waits for ever if no write does.
+    /// Waits for a stream. Never completes if no write is waiting.
     pub async fn stream(&mut self) -> Option<OwnedSemaphorePermit> {
         match &mut self.stream {
             Some(stream) => stream.await,
@@ -48,7 +48,7 @@ impl Blocked {
         }
     }
 
-    /// The program that has written through this handle does not wait any more: it was killed.
+    /// Drops the waiting writes of a handle whose program was killed.
     pub fn forget(&mut self, handle: HandleId) {
         self.writes.retain(|write| write.handle != handle);
     }
@@ -57,18 +57,18 @@ impl Blocked {
 /// Where the bytes of a write go.
 struct Placed {
     to: Destination,
-    /// For a new stream.
+    /// The memory permit for a new stream.
     room: Option<OwnedSemaphorePermit>,
-    /// They would go into a stream if other files had not taken all.
+    /// Whether the bytes would have been streamed if other files had not taken all streams.
     lacks_stream: bool,
 }
 
 /// Why a write was not made.
 enum Unwritten {
     Failed(Errno),
-    /// It waits for a stream.
+    /// The write is waiting for a stream.
     Blocked,
-    /// Its stage has no room.
+    /// The staging space is exhausted.
     Full,
 }
 
@@ -79,7 +79,7 @@ impl From<Errno> for Unwritten {
 }
 
 impl Task {
-    /// `room`: for a stream, if the write has waited for it.
+    /// Performs a write. `room` is the memory permit for a stream, if the write has waited for one.
     pub(super) async fn write(&mut self, write: Write, room: Option<OwnedSemaphorePermit>) {
         let streams = if room.is_some() || self.shared.staging.is_half_full() {
             Streams::OfAnyRun
@@ -88,7 +88,7 @@ impl Task {
         };
         let mut written = self.try_write(&write, streams, room).await;
         if matches!(written, Err(Unwritten::Full)) && streams != Streams::OfAnyRun {
-            // This write, or another file, has used up the second half at once.
+            // This write, or another file, has used up the second half of the staging space in one go.
             written = self.try_write(&write, Streams::OfAnyRun, None).await;
         }
         match written {
@@ -108,7 +108,7 @@ impl Task {
         }
     }
 
-    /// Writes go on that have waited for a stream.
+    /// Resumes the writes that were waiting for a stream.
     pub(super) async fn unblock(&mut self, mut room: Option<OwnedSemaphorePermit>) {
         self.blocked.stream = None;
         self.blocked.was_in_vain |= room.is_none();
@@ -143,21 +143,23 @@ impl Task {
                     Err(Errno::NOSPC) => return Err(Unwritten::Full),
                     written => written?,
                 }
-                // The stage has the bytes, so this write has happened. The next one reports a failure.
+                // The stage has the bytes, so this write has succeeded. If parking fails, the next write
+                // reports it.
                 let _ = self.park_full_chunk(&stage).await;
             }
             Target::NewStream => {
                 self.begin_stream(to.range.start, room).await?;
-                // If this fails, all that was written before is still in its stage.
+                // If this fails, all earlier writes are still in their stage.
                 self.write_stream(to.range.start, data).await?;
             }
             Target::Stream => self.extend_stream(to.range.start, data).await?,
         }
-        // Another mount has made the file longer than the kernel knows, and the kernel has put the bytes
-        // where it believed its end.
+        // The offsets differ if another mount has extended the file without the kernel knowing, so that the
+        // kernel used a stale end of file.
         self.must_reread |= to.range.start != offset;
         if kind != WriteKind::Page {
-            // The kernel does so itself, but for those that another host has given the file a moment ago.
+            // The kernel removes file capabilities itself, but misses ones that another host has only just
+            // set.
             self.xattrs.retain(|(name, _)| name != CAPABILITIES);
         }
         outdate(&mut self.xattrs, self.attributes.mtime);
@@ -172,8 +174,8 @@ impl Task {
         Box::pin(self.upload().park_chunk(&chunk)).await
     }
 
-    /// Where the bytes of a write go. A new stream gets its part of the memory; if there is none, the file
-    /// stays in its stage.
+    /// Decides where the bytes of a write go. A new stream gets a memory permit. If none is available, the
+    /// file stays in its stage.
     async fn place(
         &mut self,
         write: &Write,
@@ -204,7 +206,7 @@ impl Task {
         Ok(())
     }
 
-    /// After an error, there is no stream.
+    /// Writes to the stream. On error, the stream is dropped.
     async fn write_stream(&mut self, start: u64, data: &[u8]) -> Result<(), Errno> {
         let mut stream = self.stream.take().ok_or(Errno::IO)?;
         if stream.writer.written() < start {

@@ -1,5 +1,5 @@
-//! Refuses a write that would exceed a quota before it is accepted. So the cluster refuses a publication only
-//! if other writers have taken the room since (ADR 0076).
+//! Rejects a write that would exceed a quota, before it is accepted. The cluster therefore refuses a
+//! publication only if other writers have used up the quota in the meantime (ADR 0076).
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use tokio::time::Instant;
 use super::Task;
 use crate::backend::errors::errno;
 
-/// A file that grows looks for new quotas this often. That is mostly answered from memory.
+/// How often a growing file checks for new quotas. The check is usually answered from memory.
 const LOOK_AFTER: Duration = Duration::from_secs(1);
-/// The same while the cluster does not answer, since each look makes a write wait.
+/// How often to check while the cluster is not replying. This is longer because each check delays a write.
 const LOOK_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// The room for what is written and not published.
+/// The quota claimed for data that is written but not yet published.
 pub(super) struct Growth {
     claim: Claim,
-    /// The directory whose quotas were looked for, and until when they are believed.
+    /// The directory whose quotas were last looked up, and when that result expires.
     looked: Option<(InodeId, Instant)>,
 }
 
@@ -30,12 +30,12 @@ impl Growth {
 }
 
 impl Task {
-    /// What a file of this size has more than its published version.
+    /// Returns how much larger a file of this size is than its published version.
     fn unpublished(&self, size: u64) -> u64 {
         size.saturating_sub(self.core.version().map_or(0, |version| version.size))
     }
 
-    /// Claims the room for a file that reaches at least to `end`.
+    /// Claims quota for extending the file to at least `end`.
     pub(super) async fn admit(&mut self, end: u64) -> Result<(), Errno> {
         if end <= self.core.size() {
             return Ok(());
@@ -43,12 +43,12 @@ impl Task {
         self.claim(self.place.directory, Amount { bytes: self.unpublished(end), entries: 0 }).await
     }
 
-    /// Claims the room for a file that was made without a name, and gets one in this directory.
+    /// Claims quota for an unnamed file that is getting a name in this directory.
     pub(super) async fn admit_name(&mut self, directory: InodeId) -> Result<(), Errno> {
         self.claim(directory, Amount::entry(self.core.size())).await
     }
 
-    /// Gives back the room of what is published or cut off.
+    /// Releases the quota claimed for data that has been published or truncated.
     pub(super) fn shrink_claim(&mut self) {
         let rest = Amount { bytes: self.unpublished(self.core.size()), entries: 0 };
         self.growth.claim.shrink(rest);

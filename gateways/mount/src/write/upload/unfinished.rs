@@ -1,8 +1,8 @@
-//! Keeps written bytes that get no living name (MT-21).
+//! Preserves written bytes that do not get a living name (MT-21).
 //!
-//! They are *parked* while the mount needs them: in a version that no directory has. They are *buried* when
-//! they will never be published: among the deleted files of their directory, or of the nearest one on its
-//! path that exists.
+//! Bytes are *parked* while the mount needs them, in a version that is in no directory. They are *buried* if
+//! they will never be published, which places them among the deleted files of their directory, or of its
+//! nearest existing ancestor.
 
 use bytes::Bytes;
 use eggs_client::{ClientError, Death};
@@ -16,14 +16,15 @@ use crate::backend::errors::{Failure, is_passing};
 use crate::write::sources::{Sources, StoredVersion};
 use crate::write::staging::overflow::Chunk;
 
-/// Names that are tried for buried contents. A living file may have each of them.
+/// Maximum number of names to try for buried contents. Each may be taken by a living file.
 const NAMES_MAX: u32 = 100;
-/// It shows only among deleted files, while a host runs 0.3.0 or earlier.
+/// The name of a parked chunk. The name is visible only among deleted files, and only while a host runs 0.3.0
+/// or earlier.
 const CHUNK_NAME: &[u8] = b".eggs-staged";
 
 impl Upload {
-    /// Ends a stream as a version that can be read and borrowed from. It waits for the cluster, because there
-    /// is no other copy.
+    /// Finishes a stream as a version that can be read and shared. This waits for the cluster, because there
+    /// is no other copy of the data.
     pub async fn park(&self, stream: &mut Stream) -> Result<StoredVersion, ClientError> {
         let client = &self.shared.client;
         loop {
@@ -31,7 +32,7 @@ impl Upload {
                 Ok(Some(parked)) => return Ok(StoredVersion::parked(client, parked)),
                 Err(error) if stream.writer.has_failed() => return Err(error),
                 Err(error) if is_passing(&error) => self.wait(&error).await,
-                // The shard may reach its level a moment after the cluster.
+                // The shard may reach the required level slightly later than the cluster.
                 Err(error) => {
                     tracing::warn!(file = %self.name(), %error, "cannot park written data; keeping it as a deleted file");
                     break;
@@ -70,11 +71,11 @@ impl Upload {
         Ok(())
     }
 
-    /// Puts contents where they can be undeleted, and reports where. `path`: that of the file's directory,
-    /// with a slash at its end.
+    /// Stores contents where they can be undeleted, and reports the location. `path` is the path of the
+    /// file's directory, with a trailing slash.
     pub async fn bury_all(mut self, contents: Contents, stream: Option<Stream>, path: String) {
         let place = self.place.clone();
-        // People look for it beside the name that they know.
+        // Users will look for the file next to the name that they know.
         self.anchored = None;
         let buried = match contents {
             Contents::Stream(_) => self.bury_stream(&contents, stream, &path).await,
@@ -92,8 +93,8 @@ impl Upload {
         }
     }
 
-    /// A stream is bound to the directory in which it began. If that does not take it, a new file is made of
-    /// its parked bytes.
+    /// Buries a stream, which is bound to the directory in which it started. If that directory does not
+    /// accept it, a new file is made from its parked bytes.
     async fn bury_stream(
         &mut self,
         rest: &Contents,
@@ -115,13 +116,13 @@ impl Upload {
         self.bury_nearby(&Contents::Plan(Plan::new(vec![whole])), path).await
     }
 
-    /// Tries the file's directory, then the one that has its `path` now, and then those above. Returns the
-    /// path for `undelete`.
+    /// Buries contents in the file's directory, or failing that in the directory now at `path`, or in an
+    /// ancestor. Returns the path for `undelete`.
     async fn bury_nearby(&mut self, contents: &Contents, path: &str) -> Result<String, Failure> {
         let mut buried = self.write_and_bury(contents).await.map(|death| path_of(&death, path));
-        // Others may enter those directories.
+        // Make the file private, because other users may have access to the fallback directories.
         self.given.new.mode &= 0o700;
-        // In a directory above, the plain name would hide an unrelated file that was deleted there.
+        // In an ancestor directory, the plain name would hide an unrelated file that was deleted there.
         let name_above = dead_name(&self.place.name, 1);
         for above in path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]) {
             if !buried.as_ref().is_err_and(has_lost_directory) {
@@ -145,7 +146,7 @@ impl Upload {
         buried
     }
 
-    /// Returns whether the path leads to a directory.
+    /// Switches to the directory at `path`, and returns whether it exists.
     async fn move_to(&mut self, path: &str) -> bool {
         self.place.directory = loop {
             match self.shared.client.directory(path).await {
@@ -190,7 +191,7 @@ fn path_of(death: &Death, directory: &str) -> String {
     format!("{directory}{}", String::from_utf8_lossy(&death.name))
 }
 
-/// `taken`: how many names were tried before.
+/// Returns a name for buried contents. `taken` is the number of names already tried.
 fn dead_name(name: &[u8], taken: u32) -> Bytes {
     let suffix = match taken {
         0 => String::new(),

@@ -1,4 +1,5 @@
-//! Splits a body of `multipart/form-data` (RFC 7578) as it arrives. Only the fields before the file are held.
+//! Streaming parser for `multipart/form-data` bodies (RFC 7578). Only the fields before the file are
+//! buffered.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use memchr::memmem;
@@ -6,9 +7,9 @@ use memchr::memmem;
 use super::Form;
 use crate::refusal::{Result, refuse};
 
-/// Of all that comes before the file, and again of all that follows it. S3 allows 20 KiB.
+/// Maximum size of everything before the file, and separately of everything after it. S3 allows 20 KiB.
 pub const FIELDS_BYTES_MAX: usize = 64 << 10;
-/// By RFC 2046.
+/// The limit set by RFC 2046.
 const BOUNDARY_BYTES_MAX: usize = 70;
 const END_OF_HEADERS: &[u8] = b"\r\n\r\n";
 const FILE: &str = "file";
@@ -16,11 +17,11 @@ const FILE: &str = "file";
 /// Reads the fields that come before the file.
 #[derive(Debug)]
 pub struct FieldReader {
-    /// What stands between two parts: a line break, two dashes and the boundary.
+    /// The separator between two parts: a line break, two dashes and the boundary.
     delimiter: Vec<u8>,
-    /// It begins with the value of `field`.
+    /// Unparsed input, starting with the value of `field`.
     unread: BytesMut,
-    /// `None` before the first part.
+    /// The name of the current field, or `None` before the first part.
     field: Option<String>,
     form: Form,
     read_bytes: usize,
@@ -36,7 +37,7 @@ pub struct FileReader {
 
 /// The parameters of a part's `Content-Disposition`.
 struct Disposition {
-    /// In lower case.
+    /// The field name, in lower case.
     name: String,
     filename: Option<String>,
 }
@@ -76,7 +77,8 @@ impl FieldReader {
         check_room(self.read_bytes + self.unread.len()).map(|()| None)
     }
 
-    /// Ends the present field, and reads the headers of the next part. `None`: they have not arrived yet.
+    /// Finishes the current field, and reads the headers of the next part. Returns `None` if they have not
+    /// arrived yet.
     fn next_part(&mut self) -> Result<Option<Disposition>> {
         let Some(value_bytes) = memmem::find(&self.unread, &self.delimiter) else { return Ok(None) };
         let rest = &self.unread[value_bytes + self.delimiter.len()..];
@@ -97,7 +99,7 @@ impl FieldReader {
 }
 
 impl FileReader {
-    /// How many bytes it has taken and not returned.
+    /// Returns the number of bytes that were consumed but not yet returned.
     pub fn held_bytes(&self) -> usize {
         self.unread.len()
     }
@@ -168,8 +170,8 @@ fn text(bytes: &[u8]) -> Result<&str> {
     Ok(text)
 }
 
-/// A parameter of a header such as `form-data; name="a"`. Browsers send a quote as `%22`, and a backslash as
-/// it is.
+/// Returns a parameter of a header such as `form-data; name="a"`. Browsers send a quote as `%22`, and a
+/// backslash unescaped.
 fn parameter<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
     let mut rest = header;
     loop {
@@ -196,7 +198,7 @@ mod tests {
                               Content-Type: text/plain\r\n\r\n";
     const SUBMIT: &str = "--b\r\nContent-Disposition: form-data; name=\"submit\"\r\n\r\nGo\r\n";
 
-    /// The form and the file of a body that arrives in steps of this size.
+    /// Parses the form and the file from a body that arrives in steps of this size.
     fn read(body: &[u8], step: usize) -> Result<(Form, Vec<u8>)> {
         let mut reader = FieldReader::new("multipart/form-data; charset=utf-8; boundary=b")?;
         let mut steps = body.chunks(step);

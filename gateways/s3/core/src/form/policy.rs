@@ -17,9 +17,9 @@ const FREE_PREFIXES: [&str; 2] = [IGNORED, "x-amz-checksum-"];
 #[derive(Debug)]
 pub struct Policy {
     expires_at: SystemTime,
-    /// Each with the name of its field, in lower case.
+    /// The conditions, each with its field name in lower case.
     conditions: Vec<(String, Condition)>,
-    /// Of the file.
+    /// The allowed sizes of the file.
     pub sizes: RangeInclusive<u64>,
 }
 
@@ -35,7 +35,7 @@ struct Document {
     conditions: Vec<Value>,
 }
 
-/// Rewrites what S3 takes beyond JSON: a comma before a closing bracket, and the escapes `\$` and `\v`.
+/// Converts S3's extensions to strict JSON: a comma before a closing bracket, and the escapes `\$` and `\v`.
 fn strict(mut policy: &[u8]) -> Vec<u8> {
     let mut json = Vec::with_capacity(policy.len());
     let mut is_in_text = false;
@@ -74,7 +74,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// `None`: the condition is not valid.
+    /// Adds a condition, or returns `None` if it is not valid.
     fn add(&mut self, condition: &Value) -> Option<()> {
         if let Some(values) = condition.as_object().filter(|values| !values.is_empty()) {
             for (field, value) in values {
@@ -125,7 +125,7 @@ impl Condition {
     fn holds(&self, field: &str, value: &str) -> bool {
         match self {
             Condition::Equals(expected) => value == expected,
-            // Browsers take `image/png, text/html` for HTML.
+            // Check every listed type, because browsers treat `image/png, text/html` as HTML.
             Condition::StartsWith(prefix) if field == "content-type" => {
                 value.split(',').all(|kind| kind.trim_start().starts_with(prefix))
             }
@@ -134,7 +134,7 @@ impl Condition {
     }
 }
 
-/// Signers write numbers with quotes or without.
+/// Returns a string or a number as text. Signers write numbers with or without quotes.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),

@@ -1,4 +1,4 @@
-//! Rules become policies, and come back as they were put.
+//! Tests that rules convert to policies and are read back as they were submitted.
 
 use proptest::prelude::*;
 

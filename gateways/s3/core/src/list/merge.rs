@@ -1,23 +1,23 @@
-//! Joins pages of several maps by key. The entries of a key are under two names, in the living and the dead
-//! map, and in the removed directories of its path.
+//! Merges pages of several maps by key. A key's entries can be under two names, in the living and the dead
+//! map, and in removed directories along its path.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_proto::names::BESIDE;
 
-/// A page of one map, in the order of the names. It may end among the deaths of a name.
+/// A page of one map, in name order. The page may end partway through the deleted entries of a name.
 #[derive(Debug)]
 pub struct MapPage<E> {
-    /// Not empty if there are more.
+    /// The entries. This is never empty if there are more.
     pub entries: Vec<(Bytes, E)>,
     pub has_more: bool,
 }
 
-/// The first key of which a map may have more entries.
+/// The first key for which a map may have more entries.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// Its first name. The caller reads this key on its own.
+    /// The key's first name. The caller reads this key separately.
     pub name: Bytes,
     /// The next pages begin after this name.
     pub after: Bytes,
@@ -27,11 +27,11 @@ pub struct Cut {
 pub struct Merged<E> {
     /// All entries of the keys before the cut, by their first names.
     pub whole: BTreeMap<Bytes, Vec<E>>,
-    /// `None`: all maps have ended.
+    /// Where the merge stopped, or `None` if all maps have ended.
     pub cut: Option<Cut>,
 }
 
-/// Takes pages that have begun after the same name.
+/// Merges pages that all start after the same name.
 pub fn by_key<E>(pages: Vec<MapPage<E>>) -> Merged<E> {
     let ends = pages.iter().filter(|page| page.has_more).filter_map(|page| page.entries.last());
     let cut = ends.map(|(name, _)| name).min().map(cut_at);
@@ -46,7 +46,7 @@ pub fn by_key<E>(pages: Vec<MapPage<E>>) -> Merged<E> {
 }
 
 fn cut_at(last: &Bytes) -> Cut {
-    // The names between the two of a key have the byte 1, so no key leads to them.
+    // Any name between a key's two names contains the byte 1, so no key maps to it.
     let name = last.slice(..last.iter().position(|&byte| byte == BESIDE[0]).unwrap_or(last.len()));
     let second = Bytes::from([&name[..], BESIDE].concat());
     Cut { name, after: second.max(last.clone()) }

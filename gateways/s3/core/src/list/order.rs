@@ -1,5 +1,5 @@
-//! Puts the delete markers of a list between its versions. `s3s` writes all markers first, but clients such
-//! as `mc` take the order of the elements for that of the versions.
+//! Interleaves the delete markers of a listing with its versions. `s3s` writes all markers first, but clients
+//! such as `mc` assume that elements are in version order.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Element {
@@ -7,7 +7,7 @@ pub enum Element {
     Marker,
 }
 
-/// The kinds of a list's elements, as they should follow each other.
+/// The kinds of a listing's elements, in the required order.
 #[derive(Debug, Clone, Default)]
 pub struct Order(Vec<Element>);
 
@@ -16,7 +16,8 @@ impl Order {
         self.0.push(element);
     }
 
-    /// Takes the answer as `s3s` has written it. A key cannot pass for a tag, since its `<` is escaped.
+    /// Reorders a response that `s3s` has written. A key cannot be mistaken for a tag, because its `<` is
+    /// escaped.
     pub fn apply(&self, xml: &str) -> String {
         const MARKER_END: &str = "</DeleteMarker>";
         const VERSION_END: &str = "</Version>";
@@ -33,7 +34,7 @@ impl Order {
     }
 }
 
-/// What is before a run of elements, the run, and what follows.
+/// Returns the text before a run of elements, the run itself, and the text after it.
 fn split<'a>(xml: &'a str, start: &str, end: &str) -> Option<[&'a str; 3]> {
     let (before, rest) = xml.split_at(xml.find(start)?);
     let (run, after) = rest.split_at(rest.rfind(end)? + end.len());

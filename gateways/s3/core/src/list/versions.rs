@@ -1,8 +1,8 @@
 //! Turns the keys that a [`Lister`] finds into one page of their versions.
 //!
-//! A key may have a million versions, and a million names may have none left. So the versions of a key come
-//! in pieces, and a page ends early after [`ROUNDS_MAX`] rounds of reads. Its marker says how far it has
-//! come, so it holds also when that version is deleted.
+//! A key may have a million versions, and a million names may have none left. The versions of a key are
+//! therefore read in batches, and a page ends early after [`ROUNDS_MAX`] rounds of reads. The page's marker
+//! records a position, so it stays valid even if that version is deleted.
 
 use std::collections::VecDeque;
 
@@ -14,9 +14,9 @@ const ROUNDS_MAX: usize = 512;
 /// Some versions of a key, newest first. `V` describes a version.
 #[derive(Debug, Clone)]
 pub struct Versions<V> {
-    /// With each is the version marker that goes on after it.
+    /// The versions, each with the version marker that resumes after it.
     pub read: VecDeque<(V, String)>,
-    /// The version marker that goes on after all that was read, if the key may have more.
+    /// The version marker that resumes after everything read so far, if the key may have more versions.
     pub rest: Option<String>,
 }
 
@@ -36,16 +36,17 @@ impl<V> Versions<V> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Marker {
     pub key: String,
-    /// Empty: after all versions of the key.
+    /// The version marker. If it is empty, the page starts after all versions of the key.
     pub version: String,
 }
 
 #[derive(Debug)]
 pub enum Step {
-    /// Answer each with [`VersionLister::take`]. They can be read at the same time. A page must not end
-    /// between the two names of a key.
+    /// Directory reads, each to be answered with [`VersionLister::take`]. They may run concurrently. A page
+    /// must not end between the two names of a key.
     Directories(Vec<Read>),
-    /// Answer with [`VersionLister::take_versions`]: about `limit` versions of the marker's key.
+    /// A read of about `limit` versions of the marker's key, to be answered with
+    /// [`VersionLister::take_versions`].
     Key {
         after: Marker,
         limit: usize,
@@ -66,7 +67,7 @@ pub struct VersionLister<V> {
 }
 
 impl<V> VersionLister<V> {
-    /// `query.after` is the key marker. `top` is as for [`Lister::new`].
+    /// Creates a lister. `query.after` is the key marker, and `top` is as for [`Lister::new`].
     pub fn new(query: Query, version_marker: String, top: Node<Versions<V>>) -> VersionLister<V> {
         let next = Marker { key: query.after.clone(), version: version_marker };
         let is_listed = next.key.starts_with(&query.prefix) && query.rolled_up(&next.key).is_none();
@@ -106,7 +107,7 @@ impl<V> VersionLister<V> {
         }
     }
 
-    /// The page, and where the next one begins if there may be more.
+    /// Returns the page, and the start of the next page if there may be more.
     pub fn finish(self) -> (Vec<Item<V>>, Option<Marker>) {
         (self.items, self.has_more.then_some(self.next))
     }
@@ -115,7 +116,7 @@ impl<V> VersionLister<V> {
         self.items_max - self.items.len()
     }
 
-    /// Goes on as far as the answers so far allow.
+    /// Advances as far as the replies so far allow, and returns the next step.
     fn wanted(&mut self) -> Step {
         while !self.has_more {
             match self.found.pop_front() {
@@ -150,8 +151,8 @@ impl<V> VersionLister<V> {
         }
     }
 
-    /// Moves the marker to where the reads have come. Returns false if the next page would begin where this
-    /// one has begun.
+    /// Moves the marker to the position that the reads have reached. Returns false if the next page would
+    /// start at the same position as this one.
     fn stop_early(&mut self, step: &Step) -> bool {
         if let Step::Key { after, .. } = step {
             let has_advanced = *after != self.next;
@@ -163,8 +164,8 @@ impl<V> VersionLister<V> {
             return !self.items.is_empty();
         }
         let passed = passed.clone();
-        // The next page skips a common prefix that its marker has, so this page shows it although it is in
-        // doubt.
+        // The next page skips a common prefix that contains its marker, so this page shows the prefix even
+        // though it may have no versions.
         let doubtful = query.rolled_up(&passed).filter(|prefix| *prefix > query.after.as_str());
         if let Some(prefix) = doubtful.map(str::to_owned) {
             self.add(Item::Prefix(prefix), String::new());
@@ -187,7 +188,8 @@ mod tests {
     use crate::list::Shown;
     use crate::list::tests::Tree;
 
-    /// For each entry of a key, whether it is a version. Its index describes it.
+    /// A model store that records, for each entry of a key, whether it is a version. An entry is identified
+    /// by its index.
     struct Store {
         entries: BTreeMap<String, Vec<bool>>,
         tree: Tree,
@@ -217,7 +219,7 @@ mod tests {
             }
         }
 
-        /// Also returns the number of rounds of reads.
+        /// Lists one page, and also returns the number of read rounds.
         fn list(
             &self,
             query: &Query,

@@ -1,4 +1,4 @@
-//! AR-1, AR-5 and AR-6: lenders, hard links and former names that reach out of an area.
+//! AR-1, AR-5 and AR-6: lenders, hard links and former names that reach outside an area.
 
 use eggs_proto::Time;
 
@@ -44,7 +44,8 @@ impl Shard {
         found.unwrap().unwrap()
     }
 
-    /// Why Ann gets no pieces of a file, by either request.
+    /// Returns the error that Ann gets when she asks for a file's pieces, and checks that both kinds of
+    /// request agree.
     fn closure(&self, file: u64) -> Option<ShardError> {
         let refusal =
             |op| if let Reply::Error(error) = self.read_as_ann(&op) { Some(code(&error)) } else { None };
@@ -79,7 +80,7 @@ fn a_borrower_is_closed_until_its_lenders_are_checked() {
     shard.make_plain(part, b"ab");
     assert_eq!(shard.closure(part), None);
 
-    // Writers that did not know of the area yet.
+    // These writers did not know about the area yet.
     let harmless = link(shard.ok(borrow(top, "harmless", inside))).inode;
     let late = link(shard.ok(borrow(top, "late", outside))).inode;
     assert_eq!([harmless, late].map(|file| shard.closure(file)), [None, Some(ShardError::Locked)]);

@@ -1,11 +1,11 @@
-//! The rows of pieces and loans: their golden bytes, and the damage that fsck finds in them.
+//! Tests for the rows of pieces and loans: their golden bytes, and the damage that fsck finds in them.
 
 use eggs_proto::Message;
 
 use super::*;
 
-/// Each of the three files borrows from the one before it. The first is nameless, and borrows from another
-/// shard.
+/// Builds three files, each of which borrows from the previous one. The first is nameless and borrows from
+/// another shard.
 fn sample() -> (Shard, [InodeId; 3]) {
     let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_NEEDS);
     let first = shard.borrow_far("a", far(1));

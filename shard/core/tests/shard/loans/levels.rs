@@ -1,4 +1,4 @@
-//! What earlier releases see of pieces, and the policy `share`.
+//! Tests for how earlier releases see pieces, and for the `share` policy.
 
 use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST};
 use eggs_proto::{policy, retention};
@@ -35,7 +35,7 @@ fn older_programs_never_get_the_own_spans() {
     assert_eq!(shard.spans(file)[0].inline, "ba");
 }
 
-/// SH-21. A leader of 0.2.0 refuses none of this, and its replicas ignore what they do not know.
+/// SH-21. A 0.2.0 leader refuses none of these operations, and its replicas ignore what they do not know.
 #[test]
 fn nothing_is_shared_below_the_level() {
     let mut shard = Shard::at_level(LEVEL_PAST);

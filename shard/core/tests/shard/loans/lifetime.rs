@@ -1,10 +1,11 @@
-//! How long lenders stay, and when loans end.
+//! Tests for how long lenders are kept, and when loans end.
 
 use eggs_proto::pb::LoanState::{Needed, Over, Pending};
 
 use super::*;
 
-/// Unlinks and collects a name. Returns the files and bytes that went, and those that stay.
+/// Unlinks and collects a name. Returns the number of files and bytes removed, and the number kept as
+/// lenders.
 fn collect(shard: &mut Shard, name: &str) -> [u64; 4] {
     shard.ok(unlink(ROOT, name));
     shard.now += 7200 * SECOND;
@@ -47,7 +48,7 @@ fn a_nameless_file_is_repaired_lends_and_goes_with_its_last_loan() {
     }));
     let last = shard.compose("b", b"", &[piece(file, 0, b"x")]);
     assert_eq!(collect(&mut shard, "a"), [1, 3, 0, 0]);
-    // The shard knows that this one is needed.
+    // The shard knows that this loan is still needed, and ignores the return.
     shard.ok(give_back(file, last));
     shard.verify();
     assert_eq!(collect(&mut shard, "b"), [2, 1000, 0, 0]);
@@ -96,7 +97,7 @@ fn a_loan_is_garbage_once_it_is_over() {
     assert_eq!(files.map(|file| shard.loan_state(far(1), file)), [Over; 5]);
     shard.verify();
 
-    // A janitor of 0.2.0 neither sees them nor has them forgotten.
+    // A 0.2.0 janitor neither sees the loans nor causes them to be forgotten.
     assert_eq!(shard.garbage_page(0, 1), pb::ListGarbageReply::default());
     let blocks = vec![pb::ErasedBlock { file: purged, ..Default::default() }];
     shard.ok(Op::ForgetGarbage(pb::ForgetGarbage { blocks, loans: Vec::new() }));

@@ -1,4 +1,4 @@
-//! Writing and reading pieces, and lines of versions that only grow.
+//! Tests for writing and reading pieces, and for chains of append-only versions.
 
 use eggs_proto::limits::{LENDERS_MAX, PIECES_MAX, WRITE_PIECES_MAX};
 

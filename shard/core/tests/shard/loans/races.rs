@@ -1,22 +1,22 @@
-//! Writers, janitors and fsck on two shards, in any order. Every request about a loan may be lost, come late,
-//! or come again at any time. Files that have a name must keep their contents, and in the end nothing must be
-//! left.
+//! Runs writers, janitors and fsck on two shards in any order. Every request about a loan may be lost,
+//! delayed or repeated at any time. Files that have a name must keep their contents, and nothing must be left
+//! at the end.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// A request that was sent once.
+/// A request that has been sent, and may be delivered any number of times.
 #[derive(Clone, Copy)]
 enum Sent {
     Lend(pb::Loan),
-    /// By a janitor, which has the loan forgotten next.
+    /// A return by a janitor, which then has the loan forgotten.
     Return(pb::GarbageLoan),
     Forget(pb::GarbageLoan),
     ReturnByFsck(pb::Loan),
 }
 
-/// It appends a byte to the contents of its lender.
+/// A writer that appends one byte to the contents of its lender.
 struct Writer {
     eden: pb::EdenReply,
     lender: u64,
@@ -28,7 +28,7 @@ struct Writer {
 struct World {
     shards: Vec<Shard>,
     directories: Vec<u64>,
-    /// All that were ever published, with their contents.
+    /// All files that were ever published, with their contents.
     files: Vec<(u64, Vec<u8>)>,
     named: Vec<u64>,
     writers: Vec<Writer>,
@@ -40,7 +40,7 @@ fn side_of(file: u64) -> usize {
     usize::from(InodeId(file).shard().0) - 1
 }
 
-/// The index of an item, mostly of one of the latest.
+/// Picks the index of an item, usually one of the latest.
 fn pick<T>(items: &[T], n: usize) -> Option<usize> {
     Some(items.len().checked_sub(1)? - if n < 192 { n % 3 } else { n } % items.len())
 }
@@ -70,7 +70,7 @@ impl World {
         self.writers.push(Writer { eden, lender, contents, has_pieces: false });
     }
 
-    /// A writer tries its next request, also if it has no receipt yet.
+    /// Tries a writer's next request, even if it has no receipt yet.
     fn go_on(&mut self, mut writer: Writer) {
         if writer.has_pieces {
             return self.link(&writer.eden, writer.contents);
@@ -131,7 +131,7 @@ impl World {
         Some(())
     }
 
-    /// `None`: there is nothing to do it with.
+    /// Performs one action. Returns `None` if there is nothing to apply it to.
     fn step(&mut self, action: u8, n: usize) -> Option<()> {
         match action {
             0..3 => self.begin(n),

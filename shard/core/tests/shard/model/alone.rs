@@ -1,4 +1,4 @@
-//! Operations that the shard does without the coordinator, on the shard and on the model.
+//! Applies the operations that need no coordinator to both the shard and the model.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
@@ -9,7 +9,7 @@ use super::{World, choice};
 use crate::support::*;
 
 impl World {
-    /// A file appears under a name.
+    /// Runs an operation that publishes a file under a name.
     pub(super) fn appears(
         &mut self,
         op: Op,
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// A file gets a name. If that was saved over, the directory keeps its time.
+    /// Gives a file a name in the model. If this overwrites another file, the directory keeps its time.
     fn save(&mut self, directory: u64, name: &'static str, file: u64, time: u64) {
         let before = self.model.directories[&directory].clone();
         self.model.link(directory, name, file, time);
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// The long way, span by span.
+    /// Writes a file span by span through an eden file.
     pub(super) fn write(&mut self, directory: u64, name: &'static str, replace: bool, spans: &[u8]) {
         let (_, started) = self.shard.one(start(directory, None));
         let Ok(file) = started.map(eden) else {
@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    /// Two directories, one in the other.
+    /// Creates two nested directories.
     pub(super) fn mkdir_alone(&mut self, parent: u64, name: &'static str) {
         let expected =
             self.model.alive(parent).and_then(|()| self.model.replaceable(parent, name, true, false));

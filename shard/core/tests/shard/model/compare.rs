@@ -1,4 +1,4 @@
-//! Compares the shard with the model: as both are now, and at every instant that ever was.
+//! Compares the shard with the model, in the present and at every past instant.
 
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
@@ -9,7 +9,7 @@ use super::{NAMES, World};
 use crate::support::*;
 
 impl World {
-    /// Living and dead maps, times and contents, as they are now.
+    /// Compares the current living and dead maps, times and contents.
     pub(super) fn compare_now(&self) {
         for (&id, directory) in &self.model.directories {
             let dead = self.shard.list(pb::List { directory: id, dead: true, ..Default::default() });
@@ -35,7 +35,7 @@ impl World {
             let rows = |tags: &[u8]| {
                 self.shard.table.iter().filter(|(key, _)| tags.contains(&key[0])).count() as u64
             };
-            // The shard has not made the root.
+            // The root does not count, because the shard did not create it.
             let expected = rows(b"D") - 1 + rows(b"FE") / 16;
             assert_eq!(eggs_shard_core::weight(&self.shard.table).unwrap(), expected, "its weight");
         }
@@ -51,12 +51,12 @@ impl World {
             .collect()
     }
 
-    /// SH-12: every instant shows what was there then, by listing and by walking.
+    /// SH-12: listings and walks at every instant show what existed then.
     pub(super) fn compare_history(&self) {
         for (index, (time, maps)) in self.history.iter().enumerate() {
             let until = self.history.get(index + 1).map_or(time + 1, |next| next.0 - 1);
             for at in [*time, until] {
-                // What is purged has no past.
+                // Purged directories have no history.
                 let there = |id: &u64| self.model.directories.contains_key(id);
                 for (&directory, living) in maps.iter().filter(|(id, _)| there(id)) {
                     let is_whole = at >= self.model.directories[&directory].whole_since;
@@ -74,7 +74,7 @@ impl World {
                         let reply = self.shard.walk(&walk).unwrap();
                         let found = (reply.consumed == 1).then_some(reply.inode);
                         let was = living.get(name).copied();
-                        // It was moved away, and purged since.
+                        // The inode was moved away, and has been purged since.
                         let is_gone = was.is_some_and(|inode| !self.model.exists(inode));
                         assert_eq!(found, was.filter(|_| !is_gone), "{directory:#x} {name:?} at {at}");
                         let is_missing = is_whole && !is_gone;

@@ -1,4 +1,4 @@
-//! Undeletes and purges, on the shard and on the model.
+//! Applies undeletes and purges to both the shard and the model.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardError, pb};
@@ -39,7 +39,7 @@ impl World {
             if expected.is_err() {
                 return;
             }
-            // Nobody puts anything into what has no name.
+            // A directory that has no name yet accepts no new entries.
             assert_eq!(self.shard.refused(put_small(target, "b", b"", choice(true))), ShardError::Locked);
         }
         let expected = if from == to {
@@ -68,7 +68,8 @@ impl World {
         }
     }
 
-    /// Lock the dead edge, link, free it. Answers when the new name came.
+    /// Locks the dead edge, links the target and frees the edge. Returns the instant at which the new name
+    /// was created.
     fn undelete_elsewhere(
         &mut self,
         directory: u64,

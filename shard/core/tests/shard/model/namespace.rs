@@ -1,11 +1,11 @@
-//! What the namespace of the shard should be: only maps, without the rows that the shard has.
+//! The expected namespace of the shard, modelled with plain maps instead of rows.
 
 use std::collections::BTreeMap;
 
 use eggs_proto::{InodeId, ShardError};
 
 pub(super) type Living = BTreeMap<&'static str, u64>;
-/// died_at, name → target, owned
+/// Maps name and `died_at` to target and `owned`.
 type Dead = BTreeMap<(&'static str, u64), (u64, bool)>;
 
 #[derive(Debug, Clone, Default)]
@@ -25,7 +25,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// Whether `target` may take the name, as rename(2) has it.
+    /// Checks whether a target may take the name, following the rules of rename(2).
     pub fn replaceable(
         &self,
         directory: u64,

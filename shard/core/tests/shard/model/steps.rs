@@ -1,4 +1,4 @@
-//! `mkdir`, `rmdir` and moves in the steps of the coordinator, on the shard and on the model.
+//! Applies `mkdir`, `rmdir` and moves as coordinator steps to both the shard and the model.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
@@ -9,7 +9,7 @@ use super::{World, choice};
 use crate::support::*;
 
 impl World {
-    /// The coordinator's mkdir: make, link, or discard.
+    /// Runs the coordinator's mkdir: create the directory, then link or discard it.
     pub(super) fn mkdir(&mut self, parent: u64, name: &'static str) {
         self.transaction += 1;
         let transaction = self.transaction;
@@ -50,7 +50,7 @@ impl World {
             ..Default::default()
         });
         let first = self.shard.one(op.clone());
-        // A duplicate changes nothing and hears the same.
+        // A duplicate changes nothing and gets the same reply.
         assert_eq!(self.shard.one(op), first);
         (first.0.0, first.1)
     }
@@ -91,8 +91,8 @@ impl World {
         self.shard.ok(Op::RemoveDirectory(pb::RemoveDirectory { transaction, directory: target }));
     }
 
-    /// Lock, link, set the owner, unlink; unlock when the new name is refused. Nobody checks for loops
-    /// here: a directory is only moved to the root.
+    /// Runs the coordinator's move: lock, link, set the owner and unlink, or unlock if the new name is
+    /// refused. There is no cycle check here, so directories are only moved to the root.
     pub(super) fn move_edge(&mut self, old: (u64, &'static str), new: (u64, &'static str), replace: bool) {
         let Ok(target) = self.model.living(old.0, old.1) else { return };
         let is_directory = InodeId(target).is_directory();

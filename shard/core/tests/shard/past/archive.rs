@@ -13,7 +13,8 @@ const HOUR: u64 = 3600 * SECOND;
 /// An instant, and the attributes that were read then.
 type State = (u64, pb::Attributes);
 
-/// Changes each attribute at its own rhythm. Access times change in between, which leaves no row.
+/// Changes each attribute at a different interval. Access times change in between, which writes no history
+/// row.
 fn churn(shard: &mut Shard, inode: u64, changes: u32) -> Vec<State> {
     let change = |turn: u32| {
         let every = |period| turn.is_multiple_of(period).then_some(turn);
@@ -35,7 +36,7 @@ fn churn(shard: &mut Shard, inode: u64, changes: u32) -> Vec<State> {
     (0..changes).map(change).collect()
 }
 
-/// The indexes of the states that can be read. Each of them must be exact.
+/// Returns the indexes of the states that can still be read, and checks that each of them is exact.
 fn known(shard: &Shard, states: &[State]) -> Vec<usize> {
     let kept = |of: pb::Attributes| (of.mode, of.uid, of.gid, of.crc.map(|_| of.mtime), of.xattrs);
     let is_known = |&index: &usize| {
@@ -52,7 +53,8 @@ fn step(pinned: &[u64], pins_read_at: u64) -> Op {
     Op::CollectAttributes(pb::CollectAttributes { removal })
 }
 
-/// Collects after some hours, for as long as the shard is listed as due. Returns the number of steps.
+/// Advances the clock by `hours`, then collects for as long as the shard is listed as due. Returns the number
+/// of steps.
 fn collect(shard: &mut Shard, hours: u64, pinned: &[u64]) -> usize {
     shard.now += hours * HOUR;
     let now = shard.now;
@@ -84,7 +86,7 @@ fn every_change_stays_for_the_grace_and_then_only_for_snapshots() {
         let recent = (299 - PAST_ATTRIBUTES_MAX..300).collect::<Vec<_>>();
         assert_eq!(archived(&shard), [284, 10, 284], "only changes of extended attributes store them");
 
-        // GC-5: an order that arrives late does not know the newest snapshots.
+        // GC-5: a delayed request does not know the newest snapshots.
         let late = step(&[], shard.now);
         shard.now += 2 * HOUR;
         shard.ok(late);

@@ -14,7 +14,7 @@ fn below_level_4_only_the_last_changes_are_kept() {
     for mode in 0..PAST_ATTRIBUTES_MAX as u32 + 3 {
         modes.push((shard.one(set(file, mode)).0.0, mode));
     }
-    // What was before the oldest is not known, and the oldest is shown.
+    // Attributes before the oldest retained change are unknown, so the oldest ones are shown instead.
     let oldest = modes[3];
     for (index, &(at, mode)) in modes.iter().enumerate() {
         let until = modes.get(index + 1).map_or(at, |next| next.0 - 1);
@@ -37,7 +37,7 @@ fn below_level_4_only_the_last_changes_are_kept() {
     };
     assert_eq!(shard.walk(&walk).unwrap().attributes.unwrap().mode, modes[5].1);
     shard.verify();
-    // They go with the inode.
+    // The history rows are deleted with the inode.
     shard.ok(unlink(ROOT, "f"));
     let death = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() }).remove(0);
     let name = death.name;
@@ -59,7 +59,7 @@ fn modification_times_of_directories_use_up_no_rows() {
     let set_mtime = |mtime| {
         Op::SetAttributes(pb::SetAttributes { inode: directory, mtime: Some(mtime), ..Default::default() })
     };
-    // Long ago, so that it does not say itself when it was set.
+    // Use times far in the past, so that the value does not reveal when it was set.
     let times: Vec<u64> = (1..20).map(|mtime| shard.one(set_mtime(mtime)).0.0).collect();
     assert_eq!(shard.rows().len(), rows);
     assert_eq!((stat_at(&shard, directory, chmod.0 - 1).mode, made.mode), (0o755, 0o755));
@@ -67,7 +67,7 @@ fn modification_times_of_directories_use_up_no_rows() {
     let mtime = |shard: &Shard, at| stat_at(shard, directory, at).mtime;
     assert_eq!((mtime(&shard, chmod.0), mtime(&shard, times[18] - 1)), (0, 0), "it has changed since");
     assert_eq!(mtime(&shard, times[18]), 19);
-    // Other changes do not hide it, entries do.
+    // Other attribute changes do not hide the modification time, but entry changes do.
     shard.ok(set(directory, 0o711));
     assert_eq!(mtime(&shard, times[18]), 19);
     shard.put(directory, "f", b"1");

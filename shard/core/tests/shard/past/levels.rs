@@ -1,4 +1,4 @@
-//! A group gets its level once, when the cluster has switched to it, and does nothing new before.
+//! A group is raised to a level once, after the cluster has switched to it, and does nothing new before then.
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::{Tx, group};
@@ -9,8 +9,8 @@ use prost::Message;
 
 use super::*;
 
-/// SH-21: a replica of 0.1.0 drops the fields that it does not know, and so does one that knows them, until
-/// the group has the level.
+/// SH-21: a 0.1.0 replica drops the fields that it does not know. A newer replica must do the same until the
+/// group has the level.
 #[test]
 fn below_its_level_a_group_does_not_know_new_fields() {
     let mut new = Shard::default();
@@ -91,15 +91,15 @@ fn below_its_level_a_group_does_not_know_new_fields() {
     both(unlink_edge(Some(other("x"))), unlink_edge(None));
     let taken = both(Some(Op::TakeNumbers(pb::TakeNumbers {})), None);
     assert_eq!(answer(&taken), Err(ShardError::Malformed));
-    // Neither do old commands have new effects.
+    // Old commands have no new effects either.
     let rename = || Some(rename(ROOT, "f", "i", pb::Replace::File));
     both(rename(), rename());
     assert!(old.rows().iter().all(|(key, _)| key[0] != schema::PAST_ATTRIBUTES));
     old.verify();
 }
 
-/// SH-21: a replica of 0.1.0 does not look for the type of a special file in an id. It keeps what it answers,
-/// and so does this one.
+/// SH-21: a 0.1.0 replica does not look for the special file type in an id. Replies are stored, so a newer
+/// replica must give the same ones.
 #[test]
 fn ids_with_the_type_of_a_special_file_are_answered_as_before() {
     let mut shard = Shard::default();
@@ -140,7 +140,7 @@ fn what_cannot_be_ignored_is_refused_until_then() {
     for op in ops() {
         assert_eq!(shard.refused(op), ShardError::UnsupportedVersion);
     }
-    // Times of a file that is saved are not worth an error.
+    // The times of a saved file are not worth an error, so they are ignored.
     let times = pb::MoreAttributes { atime: Some(1), ..Default::default() };
     let file = link(shard.ok(put("f", |put| put.more = Some(times)))).inode;
     assert_ne!(shard.stat(file).unwrap().atime, 1);
@@ -157,7 +157,7 @@ fn a_group_is_raised_once_when_the_cluster_has_switched() {
     assert!(!due(&shard, &Cluster::default()), "no map yet");
     assert!(!due(&shard, &switched_to(LEVEL_PAST - 1)));
     assert!(due(&shard, &switched_to(LEVEL_PAST + 1)));
-    // That all stores are of the new version is not enough: one may still go back.
+    // Having all stores on the new version is not enough, because one may still be downgraded.
     let kind = pb::StoreKind::StoreShard.into();
     let store = pb::StoreInfo { kind, level: LEVEL_PAST, alive: true, ..Default::default() };
     let map = pb::ClusterMapReply { stores: vec![store], ..Default::default() };
@@ -165,7 +165,7 @@ fn a_group_is_raised_once_when_the_cluster_has_switched() {
     shard.raise();
     assert!(!due(&shard, &switched_to(LEVEL_PAST)));
     let set = |level| Op::SetLevel(pb::SetLevel { level, root_keep_ns: 0 });
-    // Once more, by a leader that did not know; and never lower.
+    // A leader that was unaware of the raise may log it again. The level is never lowered.
     shard.apply(&logged(Some(set(LEVEL_PAST))));
     shard.apply(&logged(Some(set(0))));
     assert!(!due(&shard, &switched_to(LEVEL_PAST)));

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::*;
 
-/// Lists page by page, as a client that goes on between entries. Returns the number of pages, too.
+/// Lists page by page, like a client that can resume between entries. Also returns the number of pages.
 fn pages(shard: &Shard, mut list: pb::List) -> (usize, Vec<pb::Entry>) {
     let mut pages = 0;
     let mut entries = Vec::new();
@@ -45,12 +45,12 @@ fn a_listing_of_the_past_stops_and_goes_on() {
     assert!(count > 2, "{count} pages looked at {DEAD} names");
     let (count, entries) = pages(&shard, pb::List { dead: true, since: 30, at: 0, ..list.clone() });
     assert!(entries.is_empty() && count > 2, "{count} pages");
-    // Who does not go on gets an entry first.
+    // A client that cannot resume between entries gets at least one entry.
     let Reply::List(reply) = shard.read(Read::List(pb::List { goes_on: false, ..list })) else { panic!() };
     assert_eq!((reply.entries.len(), reply.looked_at.len()), (1, 0));
 }
 
-/// Most names have many versions, so that a page ends long before it has as many entries as it may have.
+/// Most names have many versions, so a page ends long before it reaches its entry limit.
 #[test]
 fn no_name_is_missed_where_a_page_ends_among_many_versions() {
     const NAMES: u64 = 2000;
@@ -78,8 +78,8 @@ fn no_name_is_missed_where_a_page_ends_among_many_versions() {
     }
 }
 
-/// Where names have few versions a listing reads all of them, and where they have many it skips them. Neither
-/// changes what it says.
+/// A listing reads all versions of names that have few, and skips over the versions of names that have many.
+/// The result must be the same either way.
 #[test]
 fn a_listing_of_the_past_is_right_whatever_names_have_behind_them() {
     const NAMES: u64 = 200;

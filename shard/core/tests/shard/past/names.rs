@@ -1,4 +1,5 @@
-//! Names know where they came from and went to, and directories know since when their past is whole.
+//! Names record where they came from and went to, and directories record since when their history is
+//! complete.
 
 use eggs_proto::limits::FORMER_PARENTS_MAX;
 use eggs_proto::{InodeId, ShardError};
@@ -43,7 +44,7 @@ fn directories_know_where_they_were() {
     assert_eq!(was_in.len(), FORMER_PARENTS_MAX);
     assert_eq!(was_in[0], 0, "there were others before");
     assert_eq!(was_in[1..], parents[parents.len() - FORMER_PARENTS_MAX..parents.len() - 1]);
-    // There again: it is noted once, with the last instant.
+    // A repeated parent is recorded once, with the latest instant.
     for (transaction, owner) in [(200, parents[18]), (201, parents[19])] {
         shard.ok(Op::SetOwner(pb::SetOwner { transaction, directory, owner }));
     }
@@ -55,7 +56,7 @@ fn directories_know_where_they_were() {
     shard.ok(Op::LockDirectory(pb::LockDirectory { transaction, directory, owner, removed: false }));
     shard.ok(Op::RemoveDirectory(pb::RemoveDirectory { transaction, directory }));
     assert_eq!(row(&shard).was_in.last().unwrap().directory, parents[19]);
-    // Revived in vain, it was not there.
+    // An undone revival records no former parent.
     let before = row(&shard).was_in;
     shard.ok(Op::ReviveDirectory(pb::ReviveDirectory { transaction: 301, directory, owner: ROOT }));
     shard.ok(Op::RemoveDirectory(pb::RemoveDirectory { transaction: 301, directory }));
@@ -77,7 +78,7 @@ fn former_parents_are_forgotten_when_the_collector_says_so() {
     }
     let before = row(&shard);
     let [first, second] = before.was_in[..] else { panic!("{before:?}") };
-    // The collector has not heard yet that the directory was there again.
+    // The collector does not know yet that the directory was in that parent again.
     let old = pb::FormerParent { until: second.until - 1, ..second };
     shard.ok(Op::Visited(pb::Visited { directory, next: 0, over: vec![first, old], pinned_bytes: None }));
     assert_eq!(row(&shard), pb::DirectoryRow { was_in: vec![second], ..before });
@@ -106,13 +107,13 @@ fn a_directory_says_since_when_its_past_is_whole() {
         let reply = shard.walk(&pb::Walk { start: ROOT, components, at, ..Default::default() }).unwrap();
         (reply.consumed, reply.inode, reply.stopped.map(|error| code(&error)))
     };
-    // What is there was there; of others nobody knows.
+    // A name that is found did exist then. Whether other names existed is unknown.
     assert_eq!(walk("stays"), (1, stays, None));
     assert_eq!(walk("f"), (0, ROOT, Some(ShardError::Collected)));
     shard.verify();
 }
 
-/// GC-3: it was there, and no answer says that it was not.
+/// GC-3: the file existed at that instant, so no reply may claim that it did not.
 #[test]
 fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
     let mut shard = Shard::raised();
@@ -120,7 +121,7 @@ fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
     let new = shard.mkdir(2, ROOT, "new");
     let target = shard.put(old, "f", b"1");
     let at = shard.now;
-    // As the coordinator moves it.
+    // Move the file as the coordinator would.
     let link = pb::LinkEdge {
         transaction: 3,
         directory: new,
@@ -153,7 +154,7 @@ fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
     let reply = walk(&shard, ROOT, &["old", "f"], at);
     let stopped = reply.stopped.unwrap();
     assert_eq!((reply.consumed, reply.inode, code(&stopped)), (1, old, ShardError::Collected));
-    // From when on the name can be read again: then it was not there any more.
+    // The name is readable again from the instant of the move, when it no longer existed.
     assert_eq!(stopped.oldest, moved_at.0);
     let stopped = walk(&shard, ROOT, &["old", "f"], moved_at.0).stopped.unwrap();
     assert_eq!(code(&stopped), ShardError::NotFound);

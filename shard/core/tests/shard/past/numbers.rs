@@ -1,4 +1,4 @@
-//! Shard 0 gives out numbers, each once.
+//! Shard 0 issues unique numbers.
 
 use eggs_proto::limits::{
     DIRECTORIES_SKIPPED_BY_RESTORE, NUMBER_END, NUMBERS_TAKEN, RESTORES_MAX, SKIPPED_BY_RESTORE,
@@ -44,7 +44,7 @@ fn each_restore_of_a_backup_has_its_own_ids() {
     assert_eq!(restored(u32::MAX).refused(Op::TakeNumbers(pb::TakeNumbers {})), ShardError::Internal);
 }
 
-/// The lost copies may have given out numbers, too.
+/// The lost replicas may have issued numbers too.
 #[test]
 fn a_shard_that_continues_with_its_last_copy_gives_other_numbers() {
     let skip = || logged(Some(Op::SkipNumbers(pb::SkipNumbers::default())));
@@ -61,7 +61,7 @@ fn a_shard_that_continues_with_its_last_copy_gives_other_numbers() {
     assert_eq!(take(&mut shard), Ok(NUMBERS_TAKEN));
     shard.apply(&skip());
     assert_eq!(take(&mut shard), Ok(2 * NUMBERS_TAKEN + SKIPPED_NUMBERS));
-    // However often: other ids begin at the end of the numbers.
+    // Repeated skips never pass the end of the range, where other ids begin.
     for _ in 0..NUMBER_END / SKIPPED_NUMBERS {
         shard.apply(&skip());
     }

@@ -1,4 +1,4 @@
-//! SH-23: a placeholder is an empty file in the present, and nothing in the past.
+//! SH-23: a placeholder appears as an empty file in the present, and does not appear in history.
 
 use eggs_machine::Batch;
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
@@ -23,7 +23,7 @@ fn walk_to_f(at: u64) -> pb::Walk {
     pb::Walk { start: ROOT, components: vec!["f".into()], at, ..Default::default() }
 }
 
-/// What "f" leads to at an instant, by a look-up and by a listing.
+/// Returns the target of "f" at an instant, and checks that a lookup and a listing agree.
 fn f_at(shard: &Shard, at: u64) -> Option<u64> {
     let walked = shard.walk(&walk_to_f(at)).unwrap();
     assert!(walked.stopped.iter().all(|error| code(error) == ShardError::NotFound), "{walked:?}");

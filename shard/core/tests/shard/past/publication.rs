@@ -1,4 +1,4 @@
-//! What a new version of a file takes over from the one before, and which version it may replace.
+//! Tests for what a new version of a file inherits from the previous one, and which version it may replace.
 
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, ShardError, SpecialFile};
@@ -48,7 +48,7 @@ fn a_file_that_is_saved_over_stays_the_same_file() {
     assert_eq!((made.identity, made.changed_at, made.atime), (0, made.created_at, more().atime.unwrap()));
     assert_eq!(made.xattrs, [xattr("user.a"), xattr("user.b")]);
     assert_eq!(made.born_at, more().born_at.unwrap());
-    // Saved as a whole, and span by span; then under another name.
+    // Save the file in one piece, then span by span, then under another name.
     let second = shard.put(ROOT, "f", b"2");
     let written = eden(shard.ok(start(ROOT, Some(inline_span(0, b"3")))));
     shard.ok(publish(&written, None, "f", 1, crc(b"3")));
@@ -59,7 +59,7 @@ fn a_file_that_is_saved_over_stays_the_same_file() {
         assert_eq!((attributes.identity, attributes.born_at), (first, made.born_at));
         assert!(attributes.xattrs.is_empty());
     }
-    // Undeleted it is still that file, and a new one of its old name is another.
+    // An undeleted file keeps its identity, and a new file under its old name gets a different one.
     shard.ok(unlink(ROOT, "g"));
     let dead = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() });
     let death = dead.iter().find(|entry| entry.target == last).unwrap();
@@ -70,7 +70,7 @@ fn a_file_that_is_saved_over_stays_the_same_file() {
     assert_eq!(shard.stat(last).unwrap().identity, first);
     let other = shard.put(ROOT, "g", b"5");
     assert_eq!(shard.stat(other).unwrap().identity, 0);
-    // A program knows better whose version it writes.
+    // An identity given by the writer takes precedence.
     let mine = pb::MoreAttributes { identity: 77, ..Default::default() };
     let other = link(shard.ok(put("g", |put| put.more = Some(mine)))).inode;
     let attributes = shard.stat(other).unwrap();
@@ -94,14 +94,14 @@ fn a_special_file_has_a_type_and_no_contents() {
         let found = shard.stat(made).unwrap();
         assert_eq!((found.size, found.mode, found.device, found.xattrs.len()), (0, 0o644, number, 2));
     }
-    // A file that has the name next is another one, and so is what replaces that.
+    // A file that replaces a special file gets a new identity, and so does a special file that replaces it.
     let saved = shard.put(ROOT, "pipe", b"1");
     let again = link(shard.ok(special("pipe", SpecialFile::Fifo as u32, 0)));
     assert_eq!((shard.stat(saved).unwrap().identity, again.replaced), (0, saved));
     assert_eq!(shard.stat(again.inode).unwrap().identity, 0);
     let expecting = |expected| put("pipe", |put| put.expected = expected);
     assert_eq!(shard.refused(expecting(saved)), ShardError::Changed);
-    // It goes and comes back as files do.
+    // Special files are deleted and undeleted like regular files.
     shard.ok(rename(ROOT, "pipe", "moved", pb::Replace::Refuse));
     shard.ok(unlink(ROOT, "moved"));
     let dead = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() });

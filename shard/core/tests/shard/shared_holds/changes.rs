@@ -1,5 +1,5 @@
-//! HO-10 by construction: a reader takes all holds that it can get before each command is applied, and none
-//! of them shows a change.
+//! Tests HO-10 by construction: before each command is applied, a reader takes every hold that it can get,
+//! and nothing covered by those holds may change.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::versions::wire;
 const LONG: Duration = Duration::from_secs(3600);
 const KINDS: usize = 24;
 
-/// An operation that is likely to succeed, or any at all.
+/// Either an operation that is likely to succeed, or an arbitrary one.
 #[derive(Debug, Clone)]
 enum Wish {
     Likely(usize, [usize; 4]),
@@ -50,13 +50,14 @@ fn listing(shard: &Shard, directory: u64, dead: bool) -> Vec<pb::Entry> {
     }
 }
 
-/// The living entries, without the attributes that a listing always adds to links.
+/// Returns the living entries, without the attributes that a listing always adds to links.
 fn names(shard: &Shard, directory: u64) -> Vec<pb::Entry> {
     let entries = listing(shard, directory, false);
     entries.into_iter().map(|entry| pb::Entry { attributes: None, ..entry }).collect()
 }
 
-/// Steps that no coordinator would send can give one link two names, which its anchor counts as one.
+/// Returns whether the file has several names. Steps that no real coordinator would send can give one link
+/// two names, which its anchor counts as one.
 fn has_several_names(shard: &Shard, found: &pb::Attributes) -> bool {
     let Some(linked) = found.linked else { return false };
     let entries = directories(shard).into_iter().flat_map(|directory| listing(shard, directory, false));
@@ -64,7 +65,8 @@ fn has_several_names(shard: &Shard, found: &pb::Attributes) -> bool {
     links.filter(|other| other.anchor == linked.anchor).count() > 1
 }
 
-/// A directory and one of its entries. If it has none, a name that another command may be about to make.
+/// Picks a directory and one of its entries. If there is no such entry, picks a name that another command may
+/// be about to create.
 fn pick(shard: &Shard, directory: usize, entry: usize, dead: bool) -> (u64, pb::Entry) {
     let all = directories(shard);
     let directory = all[directory % all.len()];
@@ -147,14 +149,14 @@ fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
     }
 }
 
-/// The home of an inode, and the attributes that it covers. `None`: it was purged.
+/// Returns the home of an inode and the attributes that the home covers, or `None` if the inode was purged.
 fn covered(shard: &Shard, inode: InodeId) -> Option<pb::Attributes> {
     let found = shard.stat(inode.0).filter(|found| !found.nameless)?;
     let home = home(&shard.table, inode).unwrap().map_or(0, |home| home.0);
     Some(pb::Attributes { home, held_until: 0, in_use_until: 0, own_size: None, areas: Vec::new(), ..found })
 }
 
-/// Applies a command while the reader holds all that it can get.
+/// Applies a command while the reader has every hold that it can get.
 fn land_unseen(leader: &mut Leader, reader: pb::Reader, proposed: Proposed) {
     leader.now += LONG;
     leader.obey(reader);

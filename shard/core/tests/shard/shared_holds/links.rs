@@ -1,4 +1,4 @@
-//! A hard link that is the one name of its file has a home.
+//! A hard link that is the only name of its file has a home.
 
 use eggs_proto::names::ANCHORED;
 
@@ -24,7 +24,7 @@ fn save(directory: u64, name: &[u8], expected: u64) -> Op {
     })
 }
 
-/// As git makes an object. Returns the version and the link.
+/// Creates a file the way git creates an object. Returns the version and the link.
 pub(super) fn link_and_unlink(
     leader: &mut Leader,
     directory: u64,

@@ -1,8 +1,8 @@
-//! DropVersion, also after other writers were ahead.
+//! Tests for DropVersion, including races with other writers.
 
 use super::*;
 
-/// As a writer asks that has seen all deaths in the root.
+/// Builds the request of a writer that has seen all deaths in the root.
 fn request(
     shard: &Shard,
     dropped: Option<&pb::Entry>,
@@ -21,7 +21,7 @@ fn request(
     }
 }
 
-/// The key `a` with two deleted files and a marker, oldest first.
+/// Builds the key `a` with two deleted files and a marker, and returns them oldest first.
 fn deleted() -> (Shard, [pb::Entry; 3]) {
     let mut shard = Shard::raised();
     shard.put(ROOT, "a", b"1");

@@ -21,7 +21,8 @@ fn all_pages(shard: &Shard, mut list: pb::List) -> Vec<pb::Entry> {
 #[test]
 fn newest_first_has_the_same_entries_in_the_other_order() {
     let mut shard = Shard::raised();
-    // Around the numbers at which a name is halved, and in bursts.
+    // Use version counts around the thresholds at which a name's time range is bisected, and create the
+    // versions in bursts.
     for (name, versions) in [("a", 1), ("a\u{1}", 33), ("b", 256), ("ba", 257), ("c", 700), ("d", 2)] {
         let delete = [put_small(ROOT, name, b"", pb::Replace::File), unlink(ROOT, name)];
         for version in 0..versions {
@@ -49,7 +50,7 @@ fn newest_first_has_the_same_entries_in_the_other_order() {
             assert!(all_pages(&shard, list.clone()) == expected, "{list:?}");
         }
     }
-    // Each page is full after it has passed over one name.
+    // Each page reaches its scan limit after skipping one name.
     let until = deaths[0].died_at + 1;
     assert_eq!(
         all_pages(&shard, pb::List { newest_first: true, limit: 1, until, ..all.clone() }),

@@ -1,8 +1,7 @@
-//! Whether a cut has the causes of all its entries (BK-1).
+//! Checks that a cut contains the causes of all its entries (BK-1).
 //!
-//! The driver that ships runs the transactions that are under way to their end, on the tables of the cut.
-//! After that the rows must form a tree, with nothing locked or remembered, and every piece must have its
-//! loan.
+//! The production driver runs the unfinished transactions to completion on the tables of the cut. Afterwards
+//! the rows must form a tree, with no locks or transaction records left, and every piece must have its loan.
 
 use std::collections::VecDeque;
 
@@ -33,7 +32,7 @@ pub(super) fn check(tables: Tables, cut: Time) -> Result<(), String> {
         tree::fsck_of(shard, table, &mut wrong);
     }
     tree::shape(&facts, &mut wrong);
-    // The pieces of garbage go after its loans.
+    // Ignore pieces of garbage files, which are removed only after their loans.
     let mut needed = std::mem::take(&mut facts.loans.needed);
     needed.retain(|(_, borrower)| facts.is_stored(*borrower));
     facts.loans.needed = needed;

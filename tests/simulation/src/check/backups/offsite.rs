@@ -1,5 +1,5 @@
-//! The bucket has every byte of the files as of the instant to which a manifest is complete (BK-6), for as
-//! long as it keeps that manifest.
+//! Checks that the bucket has every byte of the files as of the instant up to which a manifest is complete
+//! (BK-6), for as long as the bucket keeps that manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ use crate::nodes::bucket::Bucket;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// The files of a manifest that were published by `complete_at`, also deleted ones, and all that lend to
-/// them.
+/// Returns the files of a manifest that were published by `complete_at`, including deleted ones, and all
+/// files that they borrow from.
 pub(super) fn promised(
     ledger: &mut Ledger,
     tables: &Tables,
@@ -27,8 +27,8 @@ pub(super) fn promised(
     complete_at: Time,
 ) -> BTreeSet<InodeId> {
     let rows = file_rows(tables);
-    // Neither alone shows it: names are purged, and a rename sets the time of the last change, which is 0
-    // below level 2.
+    // Use both the names and the change times, because neither is enough alone: names get purged, and the
+    // change time is updated by a rename and is 0 below level 2.
     let named = facts.versions.values().flatten().filter(|version| version.created_at <= complete_at);
     let unchanged =
         rows.iter().filter(|(_, row)| !row.nameless && (1..=complete_at.0).contains(&row.changed_at));
@@ -41,7 +41,7 @@ pub(super) fn promised(
             waiting.extend(loans.map(|(lender, _)| *lender));
         }
     }
-    // Only the time of its restripe makes the shard list such a file.
+    // The shard lists such a file only because of its restripe time.
     let is_late =
         |row: &pb::FileRow| Time(row.spans_changed_at).since(Time(row.changed_at)) > 4 * CLOCK_AHEAD_MAX;
     ledger.count("complete cuts", !complete_at.is_unset());
@@ -59,7 +59,7 @@ fn file_rows(tables: &Tables) -> BTreeMap<InodeId, pb::FileRow> {
     files.collect()
 }
 
-/// Checks all manifests that the bucket keeps, if it has got one or has erased an object.
+/// Checks all manifests that the bucket keeps, if the bucket has received a manifest or erased an object.
 pub(super) fn watch(world: &World, ledger: &mut Ledger, has_changed: bool) -> Result<(), Violation> {
     let Some(bucket) = world.common.bucket.as_ref().map(|bucket| bucket.borrow()) else { return Ok(()) };
     let erased_before = std::mem::replace(&mut ledger.objects_erased, bucket.erased.len());
@@ -72,7 +72,7 @@ pub(super) fn watch(world: &World, ledger: &mut Ledger, has_changed: bool) -> Re
 
 fn has_objects(bucket: &Bucket, cut: &Cut) -> Result<(), Violation> {
     let service = bucket.identity.service;
-    // Holes and small files are in the rows.
+    // Holes and small files are stored in the rows and need no object.
     for (file, span) in
         cut.spans.iter().filter(|(file, span)| span.blocks.is_some() && cut.whole.contains(file))
     {

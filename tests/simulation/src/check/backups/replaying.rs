@@ -1,4 +1,4 @@
-//! Reads the tables of a backup from its place, with the code of `eggsctl restore`.
+//! Reads the tables of a backup from its destination, using the code of `eggsctl restore`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -18,14 +18,14 @@ use crate::bug::{Bug, BuggyShard};
 use crate::check::facts::Facts;
 use crate::nodes::folders::Folder;
 
-/// The groups that are cut.
+/// The tables of the groups that a cut covers.
 #[derive(Default)]
 pub(crate) struct Tables {
     pub shards: BTreeMap<ShardId, MemoryTable>,
     pub coordinator: MemoryTable,
 }
 
-/// What makes the groups those of a new cluster.
+/// Parameters for skipping ids, which turns the restored groups into groups of a new cluster.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Skip {
     pub restores: u32,
@@ -38,7 +38,7 @@ impl Tables {
         shards.chain([(GroupId::CROSSDIR, &self.coordinator)])
     }
 
-    /// The spans that are not garbage.
+    /// Returns the spans that are not garbage.
     pub fn needed_spans(&self, facts: &Facts) -> Vec<(InodeId, pb::Span)> {
         let expired =
             facts.eden.iter().filter(|(_, expired)| *expired).map(|(file, _)| file).collect::<BTreeSet<_>>();
@@ -53,7 +53,7 @@ impl Tables {
     }
 }
 
-/// The result of reading a [`Folder`], which never waits.
+/// Returns the result of a future that reads a [`Folder`]. Such a future is always ready.
 pub(crate) fn at_once<T>(reading: impl Future<Output = T>) -> T {
     match pin!(reading).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -83,7 +83,7 @@ pub(crate) fn replay(
     Ok(tables)
 }
 
-/// The rows of the registry.
+/// Returns the registry's rows from the backup.
 pub(crate) fn registry(folder: &Folder, manifest: &pb::BackupManifest) -> Result<MemoryTable, String> {
     let rows = records(folder, manifest.registry.as_slice())?.into_iter().flat_map(|record| record.rows);
     let mut table = MemoryTable::default();

@@ -1,4 +1,4 @@
-//! A bucket as a block service, and the policies that move spans there.
+//! Tests of a bucket as a block service, and of the policies that move spans to it.
 
 use std::fs;
 use std::sync::mpsc;
@@ -11,7 +11,7 @@ use eggs_tests::{
 
 use super::{Cloud, MIB, assert_no_secret, make_files, write};
 
-/// Where the spans of a file are: `disks`, `both` or `bucket` for each.
+/// Returns the location of each span of a file: `disks`, `both` or `bucket`.
 fn places(ctl: &Ctl, path: &str) -> Vec<&'static str> {
     let place = |span: &serde_json::Value| match (span["class"] == "CLOUD", span["copy"].is_null()) {
         (true, _) => "bucket",
@@ -68,7 +68,8 @@ fn files_live_in_the_bucket(software: Software) {
             + &up.process().said()
             + &fs::read_to_string(format!("/proc/{}/cmdline", up.process().id())).unwrap()),
     );
-    // With the short grace of tests, a busy machine is enough to put collection behind for a moment.
+    // Tests use a short grace period, so on a busy machine garbage collection can briefly be reported as
+    // behind.
     until("the cluster has no problem", TOO_LONG, || {
         eggs_tests::problems(&eggs_tests::json(up.address(), "/api/v1/status")).is_empty().then_some(())
     });
@@ -168,7 +169,7 @@ fn draining_the_last_bucket_brings_every_span_back() {
     ] {
         ctl.ok(words);
     }
-    // The janitor finds the directories of files by the totals.
+    // The janitor uses the directory totals to find the directory of a file.
     ctl.ok("du /");
     ctl.back_up();
     drop(ctl.run(["disk", "drain", "--wait", &cloud.server.url("flat")]).code(0));
@@ -212,7 +213,7 @@ fn a_kill_between_the_object_and_its_proof_loses_nothing() {
     assert_eq!(places(&ctl, "/a/f"), ["disks"]);
     up.kill();
 
-    // The cloud loses what it has never acknowledged.
+    // Simulate the cloud losing an object that it never acknowledged.
     drop(cloud.rclone(&format!("deletefile :flat/blocks/{unproven}")).code(0));
     cloud.behave();
     let (up, ctl) = cloud.up();
@@ -325,7 +326,8 @@ fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
     ctl.ok("purge /c --yes");
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| ctl.run(["cat", "/c/f"]));
-        // The outage lasts until another reader gives up, who waits longer than the janitor does for a disk.
+        // The outage lasts until a second reader times out, which takes longer than the janitor waits for a
+        // disk.
         assert_ne!(ctl.run(["cat", "/c/f", "--timeout=4s"]).code, Some(0));
         assert!(!reader.is_finished());
         cloud.behave();

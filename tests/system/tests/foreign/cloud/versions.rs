@@ -9,7 +9,7 @@ use eggs_tests::{TOO_LONG, bytes, run, until};
 use super::export::until_complete;
 use super::{Cloud, MIB, write};
 
-/// Runs MinIO's client, which knows the server as `server`.
+/// Runs MinIO's client, with the alias `server` set to the test server.
 fn mc(cloud: &Cloud, words: &str) {
     let [(_, id), (_, secret), ..] = &cloud.variables()[..] else { panic!("no keys") };
     let mut command = Command::new("mc");
@@ -42,7 +42,7 @@ fn a_bucket_that_keeps_erased_blocks_is_a_finding_until_it_is_mended() {
     mc(&cloud, "ilm rule add --prefix flat/ --noncurrent-expire-days 1 server/eggs");
     until_doctor_says(&[]);
 
-    // A key that may only read, write, list and delete objects.
+    // Simulate an access key that may only read, write, list and delete objects.
     cloud.proxy.set_rule(|asked| {
         let is_denied = asked.target.contains("?version") || asked.target.contains("?lifecycle");
         if is_denied { Fault::Status(403) } else { Fault::None }
@@ -58,7 +58,8 @@ fn a_bucket_that_keeps_erased_blocks_is_a_finding_until_it_is_mended() {
     up.stop();
 }
 
-/// MinIO checks a digest but requires none, so the proxy refuses as AWS does.
+/// MinIO verifies a digest but does not require one, so the proxy rejects uploads without a digest, as AWS
+/// does.
 #[test]
 fn a_bucket_with_a_default_retention_takes_objects_and_parts() {
     let cloud = Cloud::start(Software::Minio);

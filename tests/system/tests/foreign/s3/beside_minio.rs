@@ -1,4 +1,5 @@
-//! The gateway and MinIO answer the same random requests alike. The two scripts list the differences.
+//! Checks that the gateway and MinIO respond alike to the same random requests. The two scripts list the
+//! known differences.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use eggs_tests::{scratch, seed, sized};
 
 use super::{Cluster, beside, passes};
 
-/// New seeds find quirks of MinIO as well as faults of ours, so only longer runs take one.
+/// Default seed. New seeds find MinIO's quirks as well as our bugs, so only longer runs use one.
 const SEED: u64 = 1;
 
 /// Sets the variables that `minio_variables` of `conftest.py` reads.

@@ -1,5 +1,5 @@
-//! What web applications need: CORS, forms, buckets as hosts and public objects. The tests themselves are in
-//! `browsers.py`.
+//! Features that web applications need: CORS, form uploads, virtual-hosted buckets and public objects. The
+//! tests themselves are in `browsers.py`.
 
 use super::{Cluster, beside, passes};
 

@@ -30,7 +30,7 @@ fn s3fs_moves_and_changes_large_files() {
     let options = format!("url=http://{},use_path_request_style", cluster.address);
     let mut s3fs = cluster.client("s3fs");
     s3fs.arg("bucket").arg(&mountpoint).args(["-f", "-o", &options]);
-    // Version 1.90 knows only these names.
+    // s3fs 1.90 only recognises these variable names.
     s3fs.env("AWSACCESSKEYID", &cluster.key.id).env("AWSSECRETACCESSKEY", &cluster.key.secret);
     let _mount = MountedDirectory::start_program(&mut s3fs, &mountpoint, Readiness::Answers, SUITE_TOO_LONG);
     passes(&mut cluster.client(beside("s3fs.sh")));

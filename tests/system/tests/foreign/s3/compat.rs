@@ -1,5 +1,5 @@
-//! Objects that the gateways of 0.3.0 and later releases stored, read by `curl` with an access key of that
-//! time.
+//! Uses `curl` to read objects stored by the gateways of 0.3.0 and later releases, with an access key created
+//! by the same release.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -7,7 +7,8 @@ use std::process::Command;
 
 use eggs_tests::{Outcome, TOO_LONG, Up, checkout, reserve_port, run, scratch, unpack};
 
-/// Headers with which 0.3.0 answered. `both` is an object and a prefix, and `parts` was a multipart upload.
+/// Response headers that 0.3.0 returned. `both` is an object and a prefix, and `parts` was a multipart
+/// upload.
 const HEADERS: [(&str, &str); 7] = [
     ("both", "content-type: text/csv"),
     ("both", "etag: \"8c7dd922ad47494fc02c388e12c00eac\""),
@@ -27,7 +28,7 @@ const VERSIONS: [(&str, [&str; 3]); 3] = [
 ];
 /// The newest version of `dir/gone`.
 const DELETE_MARKER: &str = "30c000000000000a";
-/// Requests to that bucket, each with a part of the answer of 0.4.0.
+/// Requests to the versioned bucket, each with a fragment of the response that 0.4.0 returned.
 const SETTINGS: [(&str, &str); 7] = [
     ("?versioning=", "<Status>Enabled<"),
     ("?cors=", "<AllowedOrigin>https://example.org<"),
@@ -46,7 +47,7 @@ const MOVED_VERSIONS: [(&str, &str, &str); 3] = [
 ];
 /// The delete marker that the move left at `from`.
 const MOVE_MARKER: &str = "d38a0000000000002";
-/// Headers with which 0.5.0 answered for `to`.
+/// Response headers that 0.5.0 returned for `to`.
 const MOVED_HEADERS: [&str; 5] = [
     "content-type: text/csv",
     "etag: \"a9f0e61a137d86aa9db53465e0801612\"",

@@ -11,7 +11,8 @@ use rustix::process::Signal;
 
 use super::{Cluster, QUICK, SUITE_TOO_LONG, beside, passes};
 
-/// What `faketime` would set. That program stays as a parent, which does not pass signals on.
+/// The variables that `faketime` would set. Running `faketime` itself would leave a parent process that does
+/// not forward signals.
 const TWO_HOURS_LATER: [(&str, &str); 3] = [
     ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
     ("FAKETIME", "+2h"),
@@ -57,8 +58,8 @@ fn answers_hold_while_gateways_are_killed() {
     println!("{}", clients.said().lines().last().unwrap());
     cluster.ctl.assert_clean();
 
-    // What a killed gateway was writing expires after an hour, and shards look for that once a minute. After
-    // a restart with a later time, nothing expires for `clock::SETTLING`, so the wait below takes five
+    // Files that a killed gateway was writing expire after an hour, and shards check for them once a minute.
+    // After a restart with a later time, nothing expires for `clock::SETTLING`, so the wait below takes five
     // minutes.
     drop(gateways);
     let Cluster { up, folder, .. } = cluster;

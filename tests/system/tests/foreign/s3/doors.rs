@@ -1,8 +1,8 @@
-//! A file is the same through every door: a mount, `eggsctl`, S3, the REST API of a cache, and the dashboard
-//! (ADR 0059).
+//! Checks that a file looks the same through every interface: a mount, `eggsctl`, S3, the REST API of a
+//! cache, and the dashboard (ADR 0059).
 //!
-//! `doors.py` has the doors, and `properties.py` what they should show. `versions.py` and `copies.py` are the
-//! tables.
+//! `doors.py` defines the interfaces, and `properties.py` the properties that they should show. `versions.py`
+//! and `copies.py` are the test tables.
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ macro_rules! rows {
     };
 }
 
-/// The rows that `properties.py` must have.
+/// Returns the rows that `properties.py` must have.
 fn property_rows() -> String {
     let rows = rows! {
         Owner => "owner,group",
@@ -43,7 +43,8 @@ fn property_rows() -> String {
     rows.join(",")
 }
 
-/// The mount caches no attributes, so it shows at once what another door has done.
+/// Mounts the cluster without attribute caching, so that changes made through another interface show
+/// immediately.
 fn mount(cluster: &Cluster) -> MountedDirectory {
     std::fs::create_dir(cluster.path("mount")).unwrap();
     let mountpoint = cluster.path("mount").canonicalize().unwrap();
@@ -52,7 +53,8 @@ fn mount(cluster: &Cluster) -> MountedDirectory {
     MountedDirectory::start_program(&mut command, &mountpoint, Readiness::Printed, SUITE_TOO_LONG)
 }
 
-/// `variables` are for the script. Returns the cluster, which has the files of all cells.
+/// Runs the test table in `file`, passing `variables` to the script. Returns the cluster, which contains the
+/// files of all table cells.
 fn run_table(file: &str, variables: &[(&str, &Path)]) -> Cluster {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
@@ -75,7 +77,7 @@ fn run_table(file: &str, variables: &[(&str, &Path)]) -> Cluster {
     cluster
 }
 
-/// A restore from a backup carries every property, too.
+/// Asserts that a restore from a backup also preserves every property.
 fn assert_restore_has_all(up: Up) {
     let tree =
         |up: &Up| runtime().block_on(async { read_trees(&up.client().await.at(Time::ZERO), &["/"]).await });

@@ -1,5 +1,5 @@
-//! What the gateway adds to `s3s` and to the cluster. The tests themselves are in the Python files that are
-//! named here.
+//! Tests of the behaviour that the gateway adds to `s3s` and to the cluster. The tests themselves are in the
+//! Python files named here.
 
 use eggs_tests::{TOO_LONG, program, reserve_port, run};
 

@@ -1,4 +1,4 @@
-//! A gateway in a small cgroup lets requests wait, and is not killed (S3-5).
+//! Checks that a gateway in a small cgroup queues requests instead of being killed (S3-5).
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use super::{Cluster, passes};
 
 const LIMIT_BYTES: u64 = 256 << 20;
 const UPLOADS: usize = 10;
-/// With the budget of a large host, each upload would be in memory whole, with its parity.
+/// Size of each object. With the memory budget of a large host, each upload would be held entirely in memory,
+/// with its parity.
 const OBJECT_BYTES: usize = 24 << 20;
 
 #[test]

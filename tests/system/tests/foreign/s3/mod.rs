@@ -1,9 +1,9 @@
-//! The S3 gateway, as other people's programs see it. All of them get an endpoint on loopback, a key, and no
-//! other settings.
+//! Tests of the S3 gateway with third-party programs. Each program gets an endpoint on loopback, a key, and
+//! no other settings.
 //!
 //! `xtask/src/test/needs.rs` lists the programs. `EGGS_TEST_PYTHON` names a Python that has the modules of
-//! `requirements.txt`, `EGGS_TEST_S3FS_PYTHON` one with those of `requirements-s3fs.txt`, and
-//! `EGGS_TEST_NODE_MODULES` a directory with those of `javascript/package.json`.
+//! `requirements.txt`, `EGGS_TEST_S3FS_PYTHON` a Python with the modules of `requirements-s3fs.txt`, and
+//! `EGGS_TEST_NODE_MODULES` a directory with the modules of `javascript/package.json`.
 
 mod beside_minio;
 mod browsers;
@@ -31,10 +31,10 @@ use eggs_tests::{
     until_upgraded, write_private,
 };
 
-/// A whole suite of tests does not take this long on any machine.
+/// Timeout for a whole test suite, long enough for any machine.
 const SUITE_TOO_LONG: Duration = Duration::from_secs(900);
 
-/// The collector and the eraser look often.
+/// Options that make the collector and the eraser run frequently.
 const QUICK: [&str; 2] = ["--collect-interval=200ms", "--garbage-interval=1s"];
 
 /// An access key.
@@ -44,7 +44,7 @@ struct Key {
 }
 
 impl Key {
-    /// `words` follow `eggsctl s3 key add`.
+    /// Creates a key. `words` are the arguments to `eggsctl s3 key add`.
     fn add(ctl: &Ctl, words: &str) -> Key {
         let key = ctl.run(format!("s3 key add --json {words}").split(' ')).code(0).json();
         let field = |name: &str| key[name].as_str().unwrap().to_owned();
@@ -52,14 +52,15 @@ impl Key {
     }
 }
 
-/// A closed cluster of `eggsctl up --s3` that has no buckets. It collects after seconds what no policy keeps.
+/// A closed `eggsctl up --s3` cluster with no buckets. Data that no policy retains is collected within
+/// seconds.
 struct Cluster {
     up: Up,
-    /// With the cluster's secret.
+    /// An `eggsctl` that uses the cluster's secret.
     ctl: Ctl,
-    /// Of the gateway in `up`.
+    /// Address of the gateway in `up`.
     address: SocketAddr,
-    /// At first that of the user `tester`, a writer.
+    /// Access key for the clients. Initially belongs to the user `tester`, a writer.
     key: Key,
     folder: tempfile::TempDir,
 }
@@ -69,7 +70,7 @@ impl Cluster {
         Cluster::start_with(&QUICK, &[])
     }
 
-    /// The options and variables are for `up`.
+    /// Starts a cluster, passing the options and variables to `up`.
     fn start_with(options: &[&str], variables: &[(&str, String)]) -> Cluster {
         let folder = scratch();
         let address = reserve_port();
@@ -115,7 +116,7 @@ impl Cluster {
         gateway
     }
 
-    /// A program that finds the gateway in `up` and the key in its environment.
+    /// Returns a command whose environment has the access key and the address of the gateway in `up`.
     fn client(&self, name: impl AsRef<OsStr>) -> Command {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut command = Command::new(name);
@@ -130,7 +131,7 @@ impl Cluster {
         command
     }
 
-    /// The same for Python. Its scripts can also run `$EGGSCTL`, with the cluster's secret.
+    /// Returns a `client` command for Python. Scripts can also run `$EGGSCTL`, with the cluster's secret.
     fn python(&self) -> Command {
         let python = std::env::var_os("EGGS_TEST_PYTHON").expect("EGGS_TEST_PYTHON names a Python");
         let mut python = self.client(python);
@@ -139,7 +140,7 @@ impl Cluster {
         python
     }
 
-    /// The same for pytest.
+    /// Returns a `python` command that runs pytest.
     fn pytest(&self) -> Command {
         let mut python = self.python();
         python.args(["-m", "pytest", "--quiet", "--tb=short", "-p", "no:cacheprovider"]);
@@ -148,7 +149,7 @@ impl Cluster {
     }
 }
 
-/// A file of this folder.
+/// Returns the path of a file in this module's source directory.
 fn beside(name: &str) -> PathBuf {
     checkout().join("tests/system/tests/foreign/s3").join(name)
 }

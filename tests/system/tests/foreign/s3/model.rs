@@ -1,11 +1,12 @@
-//! Random steps through every door, by several users, in buckets with every setting. After each step:
+//! Model test that runs random steps through every interface, as several users, in buckets with every
+//! setting. These rules are checked after each step:
 //!
-//! 1. A version has its key, id, time and bytes, and a restore by times gives each earlier tree.
-//! 2. A locked version is there, with its metadata.
-//! 3. A command has said so if it brought files under `expire` or a link, and lifecycle rules have their
+//! 1. A version keeps its key, id, time and bytes, and a point-in-time restore reproduces each earlier tree.
+//! 2. A locked version still exists, with its metadata.
+//! 3. A command that brings files under `expire` or a share link reports it, and lifecycle rules keep their
 //!    prefixes.
-//! 4. The past shows no file to a user who cannot read it now.
-//! 5. The quota counts what the tree holds, and has refused no rollback or move that fits.
+//! 4. History shows no file to a user who cannot read it now.
+//! 5. The quota counts what the tree contains, and has not refused a rollback or move that fits.
 
 mod cases;
 mod ledger;
@@ -34,18 +35,19 @@ const STEPS: usize = 50;
 const USERS: [&str; 4] = ["admin", "admin", "writer", "member"];
 const DIRECTORIES: [&str; 5] = ["a", "b", "d", "a/c", "b/c"];
 const FILES: [&str; 6] = ["f", "g", "a/f", "a/g", "b/f", "a/c/f"];
-/// Each step's contents are a byte longer than the last.
+/// File size of the first step. Each later step's contents are one byte longer.
 const FILE_BYTES: u64 = 40_000;
 const QUOTA_BYTES: u64 = 3 * FILE_BYTES + 1000;
 
-/// A step chooses among what exists when it runs, so it still means something when others are left out.
+/// One random step. A step chooses among the files that exist when it runs, so it stays meaningful when other
+/// steps are removed.
 #[derive(Debug, Clone, Copy)]
 struct Step {
     size: u64,
     seed: u64,
 }
 
-/// What a step has chosen.
+/// The concrete operation that a step has chosen.
 struct Action {
     verb: Verb,
     user: &'static str,
@@ -84,7 +86,7 @@ struct Round<'a> {
 }
 
 impl World {
-    /// The options are for `up`.
+    /// Starts the cluster, passing the options to `up`.
     fn start(options: &[&str]) -> World {
         let folder = scratch();
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -111,7 +113,7 @@ impl World {
         World { up, s3, keys: keys.into(), client, runtime, exports, folder }
     }
 
-    /// The error has the lines that were run.
+    /// Runs the steps in a new round. On failure, the error includes the command lines that were run.
     fn play(&self, number: u32, steps: &[Step]) -> Result<(), String> {
         let mut round = Round::begin(self, number);
         let mut lines = Vec::new();
@@ -160,7 +162,7 @@ impl<'a> Round<'a> {
         round
     }
 
-    /// A user can have only some grants, and the cluster only some exports.
+    /// Cleans up, because the numbers of grants per user and of exports per cluster are limited.
     fn end(self) {
         self.shell(
             "admin",
@@ -237,7 +239,7 @@ impl<'a> Round<'a> {
         Action { verb, user, line, a, b, id, at }
     }
 
-    /// Waits until the collector has passed all that has died so far.
+    /// Waits until the collector has processed everything deleted so far.
     fn collect(&mut self) -> &mut Self {
         drop(
             self.shell("admin", "E policy set --now /$TEAM keep=0s; E ln -s f /$SITE/last; E rm /$SITE/last")

@@ -9,8 +9,8 @@ use super::{Cluster, passes};
 
 const MIB: usize = 1 << 20;
 
-/// Files that are empty, inline, mirrored, coded and of several parts, under names that S3 sorts or encodes
-/// in its own way.
+/// Creates empty, inline, mirrored, erasure-coded and multipart files, with names that S3 sorts or encodes
+/// specially.
 fn make_files(folder: &Path) {
     let names = ["a/empty", "a-b", "a/b/c/deep", "ü +%20&<?#.txt", "a.b/coded", "parts"];
     let large = names.map(str::to_owned).into_iter().zip([0, 1, 4097, 300_000, 2 * MIB, 11 * MIB + 5]);
@@ -44,7 +44,7 @@ fn rclone_syncs_checks_moves_and_purges() {
     make_files(&source);
     rclone("sync source :s3:bucket/first");
     rclone("check source :s3:bucket/first");
-    // Nothing is copied again, so sizes and times were kept.
+    // A second sync copies nothing, which shows that sizes and times were preserved.
     let again = rclone("sync source :s3:bucket/first --combined=-");
     assert_eq!(again.lines().filter(|line| line.starts_with("= ")).count(), files_below(&source).len());
 
@@ -57,7 +57,7 @@ fn rclone_syncs_checks_moves_and_purges() {
     rclone("copy :s3:bucket/second back --multi-thread-cutoff=1M");
     assert_same_contents(&source, &cluster.path("back"));
 
-    // These have the same size, and no MD5 as their ETag.
+    // Both versions have the same size, and their ETag is not an MD5.
     for contents in ["limit=100", "limit=999"] {
         std::fs::write(cluster.path("conf"), contents).unwrap();
         cluster.ctl.ok(&format!("put {} /bucket/conf", cluster.path("conf").display()));

@@ -38,7 +38,7 @@ fn the_gateway_and_the_cache_server_read_renewed_logins() {
     ]);
     let mut cache = Process::spawn("cache", serve.arg("--cache-dir").arg(cluster.path("cache")));
     cache.wait_for("its address", TOO_LONG, |line| line.starts_with("serving the cache").then_some(()));
-    // The server ends if it finds no valid login, so it is paused until the file has the new one.
+    // The server exits if it finds no valid login, so pause it until the file contains the new login.
     cache.hold();
     renew("cache");
     cache.signal(rustix::process::Signal::CONT);

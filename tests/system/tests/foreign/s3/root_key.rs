@@ -1,4 +1,4 @@
-//! An access key and buckets that come from variables and files.
+//! Tests of an access key and buckets that are configured through environment variables and files.
 
 use std::fs;
 use std::process::Command;

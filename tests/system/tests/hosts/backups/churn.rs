@@ -1,7 +1,7 @@
-//! A load that knows what each of its clients had made at any instant.
+//! A workload that records what each of its clients had written at any instant.
 //!
-//! A client takes one step at a time, on names of its own. So at a cut its files are as after all steps that
-//! had ended by then, or as after the one that was under way.
+//! Each client takes one step at a time, on its own names. At a backup's cut, a client's files therefore
+//! reflect all steps that had finished by then, and possibly the step that was in progress.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,29 +15,32 @@ use rand::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-/// Pairs of directories on different shards. The first keeps its history, clients purge that of the second,
-/// and the janitor collects that of the third. Files move within a pair, and are copied to the next one.
+/// Pairs of directories on different shards. The first pair keeps its history, clients purge the second
+/// pair's history, and the janitor collects the third pair's. Files move within a pair, and are copied to the
+/// next pair.
 pub const KEPT: [&str; 2] = ["/kept-a", "/kept-b"];
 const PURGED: [&str; 2] = ["/purged-a", "/purged-b"];
 const COLLECTED: [&str; 2] = ["/collected-a", "/collected-b"];
 const PAIRS: [[&str; 2]; 3] = [KEPT, PURGED, COLLECTED];
 
 const CLIENTS: usize = 4;
-/// Inline, mirrored and coded. A copy of a coded file borrows.
+/// File sizes: inline, mirrored and erasure-coded. A copy of an erasure-coded file shares the original's
+/// bytes.
 const SIZES: [usize; 3] = [100, 5000, CODED];
 const CODED: usize = 70_000;
-/// The rounds for which files stay. Copies stay longer, so they outlive their lenders.
+/// Number of rounds for which files are kept. Copies are kept longer, so they outlive the files whose bytes
+/// they share.
 const FILE_ROUNDS: usize = 3;
 const COPY_ROUNDS: usize = 6;
 /// After these rounds, a client has taken every kind of step in every pair.
 const ROUNDS_MIN: usize = COPY_ROUNDS + PAIRS.len();
-/// Between two steps. It leaves the processors to other tests.
+/// Pause between two steps, which leaves CPU time for other tests.
 const PAUSE: Duration = Duration::from_millis(10);
 const MODE: u32 = 0o640;
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// It replaces a file of that name. The number chooses the bytes.
+    /// Writes a file, replacing any file of that name. `number` determines the contents.
     Put {
         path: String,
         size: usize,
@@ -55,7 +58,7 @@ enum Step {
         path: String,
         mode: u32,
     },
-    /// Of a file or a directory.
+    /// Moves a file or a directory.
     Move {
         from: String,
         to: String,
@@ -69,7 +72,7 @@ struct Taken {
     round: usize,
     step: Step,
     began: Time,
-    /// [`Time::MAX`] while it has no answer.
+    /// When the step finished, or [`Time::MAX`] until its reply arrives.
     ended: Time,
 }
 
@@ -78,19 +81,19 @@ struct Taken {
 struct File {
     contents: (usize, u32),
     mode: u32,
-    /// All its hard links, in order.
+    /// All hard links of the file, sorted.
     names: Vec<String>,
 }
 
 #[derive(Debug)]
 struct Worker {
-    /// The name of its directory in each of those of [`PAIRS`].
+    /// Name of the worker's subdirectory in each directory of [`PAIRS`].
     home: String,
     history: Arc<Mutex<Vec<Taken>>>,
     task: JoinHandle<Result<Infallible, ClientError>>,
 }
 
-/// The load.
+/// The running workload.
 #[derive(Debug)]
 pub struct Churn(Vec<Worker>);
 
@@ -119,7 +122,7 @@ impl Churn {
         Churn((0..CLIENTS).map(start).collect())
     }
 
-    /// Whether every client has taken every kind of step. Panics if one has failed.
+    /// Returns whether every client has taken every kind of step. Panics if a client has failed.
     pub fn is_under_way(&mut self, runtime: &Runtime) -> bool {
         if let Some(Worker { history, task, .. }) = self.0.iter_mut().find(|worker| worker.task.is_finished())
         {
@@ -134,7 +137,8 @@ impl Churn {
         self.0.iter().for_each(|worker| worker.task.abort());
     }
 
-    /// The tree has every step that was acknowledged by `cut`, and none that began after it (BK-1).
+    /// Asserts that the tree reflects every step that was acknowledged by `cut`, and no step that began after
+    /// it (BK-1).
     pub fn assert_is_as_of(&self, cut: Time, tree: &BTreeMap<String, Shown>) {
         for Worker { home, history, .. } in &self.0 {
             let history = history.lock().unwrap();
@@ -176,7 +180,7 @@ async fn work(
     }
 }
 
-/// Each round uses the next pair.
+/// Returns the steps of one round. Each round uses the next directory pair.
 fn steps(home: &str, round: usize, rng: &mut impl Rng) -> Vec<Step> {
     let pair = |round: usize| PAIRS[round % PAIRS.len()].map(|top| format!("{top}/{home}"));
     let [first, second] = pair(round);
@@ -230,14 +234,15 @@ async fn take(client: &Client, step: Step) -> Result<(), ClientError> {
                 .iter()
                 .filter_map(|entry| Death::of(directory, entry))
                 .collect::<Vec<_>>();
-            // What is still needed is spared, and some entries go with others.
+            // Ignore the results: entries that are still needed are skipped, and some entries are removed
+            // together with others.
             client.purge_many(directory, &deaths).await;
             Ok(())
         }
     }
 }
 
-/// The files after these steps, by path.
+/// Returns the expected files after these steps, by path.
 fn files_after(history: &[Taken]) -> BTreeMap<String, File> {
     let mut files: Vec<File> = Vec::new();
     for Taken { step, .. } in history {
@@ -271,7 +276,7 @@ fn files_after(history: &[Taken]) -> BTreeMap<String, File> {
     files.iter().flat_map(|file| file.names.iter().map(|name| (name.clone(), file.clone()))).collect()
 }
 
-/// The files of one client in a tree, by path.
+/// Returns one client's files in a tree, by path.
 fn files_of(home: &str, tree: &BTreeMap<String, Shown>) -> BTreeMap<String, File> {
     let own = tree
         .iter()

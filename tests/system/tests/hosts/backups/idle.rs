@@ -15,7 +15,7 @@ use super::{cut, disk};
 const REST: Duration = Duration::from_secs(23);
 const REPLICAS: u16 = 3;
 
-/// What a round of backups would change.
+/// The observable state that a backup round would change.
 #[derive(Debug, Default, PartialEq)]
 struct Traces {
     files: BTreeMap<PathBuf, SystemTime>,
@@ -38,8 +38,8 @@ fn an_idle_cluster_writes_no_backups_and_its_groups_sleep() {
     ctl.run_with(["put", "-", "/f"], &bytes(100_000, 1)).ok();
     ctl.back_up();
 
-    // The janitor's work on that file may cause further rounds. A cluster that never stops making them does
-    // not get past this.
+    // The janitor's work on that file may cause further backup rounds. If the rounds never stop, this wait
+    // times out.
     let mut last = Traces::default();
     let mut changed_at = Instant::now();
     until("the backups rest", TOO_LONG, || {
@@ -49,7 +49,7 @@ fn an_idle_cluster_writes_no_backups_and_its_groups_sleep() {
             last = found;
             changed_at = Instant::now();
         }
-        // A janitor that has stopped writes nothing either, but its places get old.
+        // A stalled janitor also writes nothing, but then the age of its backup locations grows.
         let is_current =
             |place: &Value| place["age_seconds"].as_u64().is_some_and(|age| age < REST.as_secs() / 2);
         (changed_at.elapsed() > REST && places.iter().all(is_current)).then_some(())

@@ -11,9 +11,9 @@ use eggs_proto::{ShardId, pb};
 use eggs_tests::{Daemons, Layout, TOO_LONG, bytes, metric, runtime, scratch, stored_blocks, until};
 use tokio::runtime::Runtime;
 
-/// The first one is chosen.
+/// Janitor names. The first janitor is the one that gets chosen.
 const JANITORS: [&str; 3] = ["janitor-a-patient", "janitor-b-patient", "janitor-c-patient"];
-/// They are spread over the shards, so every janitor has some.
+/// Number of directories. They are spread over the shards, so every janitor is responsible for some.
 const DIRECTORIES: usize = 48;
 const FILE_BYTES: usize = 5000;
 /// Each directory has one file, which is stored as three copies.
@@ -22,7 +22,7 @@ const HOLD: Duration = Duration::from_secs(1200);
 
 struct Cluster {
     daemons: Daemons,
-    /// It has the cluster secret.
+    /// A client that has the cluster secret.
     client: Client,
     runtime: Runtime,
 }
@@ -48,7 +48,7 @@ impl Cluster {
         until(what, TOO_LONG, || janitor().filter(&holds).map(drop));
     }
 
-    /// Holds the newest backup as a drill does. Returns the end of the hold.
+    /// Puts a hold on the newest backup, as a restore drill does. Returns the time at which the hold ends.
     fn hold(&self, time: Duration) -> u64 {
         let change = Change::HoldNs(time.as_nanos() as u64);
         self.runtime.block_on(self.client.change_backups(change)).unwrap().held_until
@@ -59,7 +59,7 @@ impl Cluster {
         (0..Layout::Single.disks()).map(|number| on("blockd-a", number) + on("blockd-b", number)).sum()
     }
 
-    /// The blocks that a janitor of 0.3.0 would get leave to erase.
+    /// Returns the number of blocks that a 0.3.0 janitor would be allowed to erase.
     fn listed_without_horizon(&self) -> usize {
         let upkeep = Upkeep::new(&self.client);
         let op = pb::ListGarbage { with_loans: true, ..Default::default() };
@@ -94,7 +94,8 @@ fn each_janitor_erases_a_part_and_none_what_a_held_backup_names() {
     });
     assert_eq!(cluster.listed_without_horizon(), 0);
 
-    // The new process knows no promise, and the others still have the horizons of the old one.
+    // The new process knows of no backup promise, and the other janitors still have the old process's
+    // horizons.
     cluster.daemons.kill(JANITORS[0]);
     let restarted = wall();
     cluster.daemons.launch(JANITORS[0]);

@@ -1,5 +1,5 @@
-//! A cluster is killed under load, loses all metadata and two disks, and comes back as of one instant (BK-1,
-//! BK-2, BK-4).
+//! A cluster is killed under load, loses all metadata and two disks, and is restored to a single instant
+//! (BK-1, BK-2, BK-4).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,15 +17,16 @@ use super::{copy_disks, cut, disk, take_metadata};
 const GRACE_SECONDS: u64 = 2;
 const LOST_DISKS: usize = 2;
 
-/// If the janitor did not wait for the backups, it would erase blocks that the newest one names.
+/// Waits until more blocks are erased. If the janitor did not wait for the backups, it would erase blocks
+/// that the newest backup references.
 fn until_blocks_are_erased(up: &Up) {
     let erased = || metric(up.address(), "eggs_janitor_erased_blocks_total", "");
     let before = erased();
     until("blocks are erased", TOO_LONG, || (erased() > before).then_some(()));
 }
 
-/// What the cluster in `data` shows of the trees that keep their history. It first finishes the transactions
-/// that a kill has left.
+/// Returns the history-keeping trees of the cluster in `data`, as of `instant`. The cluster first finishes
+/// the transactions that a kill has interrupted.
 fn kept_at(runtime: &Runtime, data: &Path, instant: Time) -> BTreeMap<String, Shown> {
     let up = Up::start(data);
     let kept = read_settled(runtime, &up, &KEPT, instant);
@@ -89,7 +90,8 @@ fn all_metadata_and_two_disks_are_lost_under_load() {
     up.kill();
     churn.stop();
 
-    // The old cluster is whole elsewhere, to be asked about its past. Here only one place is left.
+    // Keep a complete copy of the old cluster, to query its history later. In `data`, only one backup
+    // location remains.
     let disks = default_disks(&data);
     take_metadata(&data, &old);
     copy_disks(&data, &old);
@@ -105,12 +107,13 @@ fn all_metadata_and_two_disks_are_lost_under_load() {
     let up = Up::start_with(&data, &["--lost-after=1s", "--garbage-interval=1s"]);
     let ctl = up.ctl();
     assert_same_shown(&expected, &read_settled(&runtime, &up, &KEPT, instant));
-    // The old cluster has purged the past of the other trees since.
+    // The old cluster has since purged the history of the other trees, so compare those with the workload's
+    // records.
     let tree = read_settled(&runtime, &up, &["/"], Time::ZERO);
     churn.assert_is_as_of(instant, &tree);
     ctl.assert_clean();
 
-    // The disks have blocks from after the cut, whose ids must not be given again.
+    // The disks contain blocks from after the cut, whose ids must not be reused.
     let contents = bytes(300_000, 1);
     for top in KEPT {
         drop(ctl.run_with(["put", "-", &format!("{top}/new")], &contents).code(0));

@@ -1,4 +1,4 @@
-//! A restore that is refused changes nothing, and one that is killed is run again.
+//! A refused restore changes nothing, and a killed restore can be run again.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,11 +15,11 @@ use rustix::process::Signal;
 
 use super::{copy_disks, cut};
 
-/// A restore changes these in this order: at its beginning, when it takes over the disks, and when it moves
-/// the stores to their places.
+/// Paths that a restore changes, in order: when it starts, when it takes over the disks, and when it moves
+/// the stores into place.
 const MILESTONES: [&str; 6] =
     ["restoring", "disks/00/identity", "shuckle", "crossdir", "secret", "cluster.toml"];
-/// The last steps of a restore take a few milliseconds each.
+/// Polling interval. The last steps of a restore take only a few milliseconds each.
 const LOOK_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Copies of a cluster's disks, in a data directory that has nothing else.
@@ -30,7 +30,8 @@ struct Remains {
 }
 
 impl Remains {
-    /// `stranger`: the data directory of another cluster, one of whose disks is given, too.
+    /// Asserts that a restore is refused and changes nothing. `stranger` is the data directory of another
+    /// cluster, one of whose disks is also passed to the restore.
     fn assert_refused(&self, stranger: Option<&Path>, words: &[&str]) {
         let mut disks = self.disks.clone();
         disks.extend(stranger.map(|data| default_disks(data).remove(0)));
@@ -40,7 +41,7 @@ impl Remains {
         assert_eq!(files(), before, "{words:?}");
     }
 
-    /// A place has two manifests, which share some runs.
+    /// Flips a bit in every run, because a backup location has two manifests that share some runs.
     fn flip_all_runs(&self) {
         let places = self.disks.iter().filter(|disk| has_backup(disk));
         places.flat_map(|disk| backup_files(disk, "run")).for_each(|file| flip_file(&file));
@@ -59,8 +60,8 @@ impl Remains {
         assert!(cut(&second) >= not_before, "{second}");
     }
 
-    /// Kills a restore once `is_due`, unless it has ended by then. Returns whether it has left its work
-    /// unfinished.
+    /// Kills a restore once `is_due` returns true, unless it has finished by then. Returns whether the
+    /// restore was left unfinished.
     fn kill_restore(&self, is_due: impl Fn() -> bool) -> bool {
         let mut restore =
             Process::spawn("restore", &mut self.ctl.restore_command(&self.disks, &self.data, "--yes"));
@@ -99,7 +100,7 @@ impl Remains {
     }
 }
 
-/// `EGGS_TEST_ROUNDS` kills come at random moments.
+/// `EGGS_TEST_ROUNDS` sets the number of kills at random moments.
 #[test]
 fn a_restore_that_is_refused_or_killed_loses_nothing() {
     let folder = scratch();
@@ -121,7 +122,7 @@ fn a_restore_that_is_refused_or_killed_loses_nothing() {
     let expected = tree(&up);
     let remains = Remains { ctl, disks: default_disks(&data), data };
 
-    // No lock of the copies shows that their cluster lives.
+    // The copied disks have no lock that would show that their cluster is still running.
     remains.assert_refused(None, &["still answers at", &up.address().to_string()]);
     up.stop();
     Up::start(&stranger).stop();

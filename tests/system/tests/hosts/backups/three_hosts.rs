@@ -16,7 +16,7 @@ use eggs_tests::{
 use super::{cut, take_metadata};
 
 const HOSTS: usize = 3;
-/// One for each host.
+/// One janitor for each host.
 const JANITORS: [&str; HOSTS] = ["janitor-a-patient", "janitor-b-patient", "janitor-c-patient"];
 
 fn disks(hosts: &Hosts, host: usize) -> Vec<PathBuf> {
@@ -31,7 +31,7 @@ fn tree(hosts: &Hosts) -> BTreeMap<String, Shown> {
     runtime().block_on(async { read_trees(&hosts.client().await.at(Time::ZERO), &["/"]).await })
 }
 
-/// Commands on the first host, with its secret and without a login.
+/// Returns an `eggsctl` for the first host, which uses that host's secret and no login.
 fn operator(hosts: &Hosts) -> Ctl {
     Ctl::new(hosts.address(0, "shuckle")).with_secret(hosts.secret())
 }
@@ -51,7 +51,8 @@ fn let_others_in(hosts: &mut Hosts) {
     }
 }
 
-/// Writes a file. Without being asked, the janitor then makes backups on three disks, on exactly these hosts.
+/// Writes a file, then waits until the janitor has automatically backed it up to three disks, on exactly the
+/// `wanted` hosts.
 fn until_backed_up_on(hosts: &Hosts, wanted: &[usize], path: &str) {
     let ctl = hosts.ctl();
     let began = wall();
@@ -99,7 +100,7 @@ fn back_up_on_first_host_only(hosts: &mut Hosts) {
     });
 }
 
-/// The first host is started with its old settings.
+/// Restores the first host and starts it with its old settings.
 fn restore_first_host(hosts: &mut Hosts, aside: &Path) {
     hosts.kill_all();
     for host in 0..HOSTS {

@@ -1,4 +1,4 @@
-//! Sets of facts by what they are about, in a file that people can read: a line for each fact, indented below
+//! Sets of facts grouped by subject, stored in a human-readable file with one line per fact, indented below
 //! its subject.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +35,8 @@ impl Facts {
         std::fs::write(path, text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 
-    /// Those that do not hold there. More may be offered, but not asked for: of what callers need to give
-    /// (`needs …`) there may only be less.
+    /// Returns the facts that no longer hold in `now`. New features may be added, but new requirements
+    /// (`needs …`) may not. Requirements may only be dropped.
     pub fn broken_by(&self, now: &Facts) -> Vec<String> {
         let mut broken = Vec::new();
         for (subject, facts) in &self.0 {

@@ -1,17 +1,19 @@
-//! What a `--help` text promises, as facts that can be compared: wording may change, these may not.
+//! Extracts comparable facts from a `--help` text. The wording may change between releases, but the facts may
+//! not.
 
 use std::collections::BTreeSet;
 
-/// An option or an argument in the making.
+/// An option or argument that is being parsed.
 #[derive(Default)]
 struct Item {
-    /// `--listen <ADDR:PORT>`, `<PATH>...`
+    /// The item's first line, such as `--listen <ADDR:PORT>` or `<PATH>...`.
     head: String,
-    /// The lines below it.
+    /// The description lines below the head.
     about: Vec<String>,
 }
 
-/// Commands, options, their other names, defaults and values; `needs …` is what a caller must give.
+/// Returns the commands, options, aliases, defaults and values in a help text. A `needs …` fact marks a
+/// required option or argument.
 pub fn facts(help: &str) -> BTreeSet<String> {
     let mut facts = BTreeSet::new();
     let mut items: Vec<Item> = Vec::new();
@@ -69,7 +71,7 @@ impl Item {
         facts
     }
 
-    /// With the aliases.
+    /// Returns the item's names, including aliases.
     fn names(&self, about: &str) -> Vec<String> {
         let head = self.head.split(['<', '[']).next().unwrap_or_default();
         let kind = if head.starts_with("command ") { "command " } else { "" };
@@ -79,7 +81,7 @@ impl Item {
         own.chain(others).collect()
     }
 
-    /// The values that can be chosen from.
+    /// Returns the item's possible values.
     fn values(&self, about: &str) -> Vec<String> {
         let inline = noted(about, "possible values: ").into_iter().flat_map(|values| values.split(", "));
         let listed = self.about.iter().skip_while(|line| *line != "Possible values:");
@@ -88,13 +90,14 @@ impl Item {
     }
 }
 
-/// Each `[NOTE…]` of a text.
+/// Returns the rest of each bracketed annotation in `about` that starts with `note`.
 fn noted<'a>(about: &'a str, note: &str) -> Vec<&'a str> {
     let after = about.split('[').filter_map(|part| part.strip_prefix(note));
     after.filter_map(|part| part.split(']').next()).collect()
 }
 
-/// A default that is told in words may be told in others, but not with other figures, paths and options.
+/// Strips the plain words from a default that is described in prose. The wording may change, but numbers,
+/// paths and options may not.
 fn figures(default: &str) -> String {
     if !default.contains(' ') {
         return default.to_owned();

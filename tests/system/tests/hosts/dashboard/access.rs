@@ -1,4 +1,4 @@
-//! Who gets into the dashboard, and who does not.
+//! Tests of access control in the dashboard.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -10,20 +10,21 @@ use serde_json::json;
 
 use super::browser::{Browser, link};
 
-/// `eggsctl` as a new user.
+/// Creates a user and returns an `eggsctl` that is logged in as that user.
 pub fn user(ctl: &Ctl, folder: &Path, name: &str, role: &str) -> Ctl {
     write_private(&folder.join(name), &ctl.add_user(name, role));
     ctl.with_login(folder.join(name))
 }
 
-/// DB-1. The cluster is another user's, so the browser is a stranger to it, as on another machine.
+/// DB-1. The cluster runs as another user, so the browser is unauthenticated, as it would be on another
+/// machine.
 #[test]
 fn a_link_logs_in_once() {
     let owner = OtherUser::new();
     let up = Up::start_by(&owner);
     let folder = scratch();
     write_private(&folder.path().join("ann"), &up.ctl().run_by(&owner).add_user("ann", "writer"));
-    // What is public in S3 needs a login here.
+    // Data that is public in S3 still requires a login here.
     up.ctl().run_by(&owner).ok("grant anonymous / reader");
     up.ctl().refused("ls --deleted /", &["closed"]);
     up.ctl().refused("dashboard", &["closed"]);
@@ -45,7 +46,7 @@ fn a_link_logs_in_once() {
 
     let ann = stranger.with(&answer.cookie());
     ann.get("/cluster").ok();
-    // More than a stranger may send.
+    // The body is larger than an unauthenticated client may send.
     ann.send("PUT", "/files/content?path=/f", Some(&[7; 100_000])).ok();
     ann.post("/links", json!({})).json(403);
     let call =
@@ -142,7 +143,7 @@ fn other_sites_trigger_nothing() {
             browser.with("sec-fetch-site: cross-site"),
             browser.with("sec-fetch-site: same-site"),
         ];
-        // A site that has given its name this address gets no cookie.
+        // A site that points its own domain name at this address gets no cookie.
         foreign.extend(
             (!has_cookie).then(|| browser.with("host: other.example").with("origin: http://other.example")),
         );
@@ -192,7 +193,7 @@ fn an_open_cluster_needs_a_link_only_for_what_needs_its_secret() {
     Browser::logged_in(&ann, "").get("/users").ok();
 }
 
-/// DB-3. The name may be that of a proxy, or one that another site has given this address.
+/// DB-3. The host name may belong to a proxy, or to another site that points its name at this address.
 #[test]
 fn under_another_name_an_open_cluster_shows_its_health_but_no_files() {
     let folder = scratch();
@@ -266,7 +267,7 @@ fn browsers_get_a_certificate_that_stays_or_the_operators() {
     let up = Up::start_with(&data, &options);
     let (fingerprint, is_self_signed) = shown(&up);
     assert!(fingerprint != first.0 && is_self_signed == false);
-    // wget and Node name no protocol.
+    // wget and Node do not offer an ALPN protocol.
     let script = "openssl s_client -servername eggs -connect $0 | openssl x509 -noout -fingerprint -sha256";
     let seen = run(Command::new("sh").args(["-c", script, &up.address().to_string()]), b"", TOO_LONG).text();
     assert_eq!(fingerprint, seen.trim().split_once('=').unwrap().1);

@@ -1,4 +1,4 @@
-//! The answer at the top of the dashboard, and the buttons of its problems.
+//! Tests of the health summary at the top of the dashboard, and of the action buttons on its problem cards.
 
 use eggs_tests::{Hosts, HostsConfig, Process, TOO_LONG, Up, bytes, get, remove_folder, scratch, until};
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
     let data = folder.path().join("data");
     let start = || {
         let mut command = Up::command(&data, &["--disks", "8", "--lost-after", "1s", "--lost-max", "0"]);
-        // Without credentials the export fails before it sends a request.
+        // Remove the credentials, so that the export fails before it sends a request.
         command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
         command.envs(["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null")));
         Up::ready(Process::spawn("up", &mut command), &data)
@@ -112,7 +112,7 @@ fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
         ctl.run(["status"]).text().contains("there are no credentials").then_some(())
     });
 
-    // The export fails a check, and holds up neither a start nor a wait.
+    // The failing export makes `--check` fail, but blocks neither startup nor `--wait`.
     up.stop();
     let up = start();
     let ctl = up.ctl().with_secret(data.join("secret"));
@@ -120,7 +120,7 @@ fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
     drop(ctl.run(["status", "--check"]).code(1));
     drop(ctl.run(["status", "--wait", "--check"]).code(1));
 
-    // With --lost-max 0, the repair waits for an operator.
+    // `--lost-max 0` makes the repair wait for an operator.
     remove_folder(data.join("disks/02"));
     let browser = Browser::logged_in(&up.ctl(), "");
     until_shown_everywhere(&up, &browser, &["disks_lost", "repair_stuck", "export_behind"]);

@@ -1,4 +1,4 @@
-//! A browser without a page: curl with a cookie.
+//! A simulated browser: curl with a cookie.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 #[derive(Debug, Clone)]
 pub struct Browser {
-    /// As in `https://127.0.0.1:5000`.
+    /// The server's origin, such as `https://127.0.0.1:5000`.
     pub origin: String,
     headers: Vec<String>,
 }
@@ -19,20 +19,20 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-/// The origin and the token of a link that `eggsctl dashboard` prints.
+/// Returns the origin and the token of a link that `eggsctl dashboard` prints.
 pub fn link(ctl: &Ctl, options: &str) -> (String, String) {
     let printed = ctl.run(format!("dashboard {options}").split_whitespace()).code(0).text();
     let (origin, token) = printed.trim().split_once("/#login=").unwrap_or_else(|| panic!("{printed}"));
     (origin.to_owned(), token.to_owned())
 }
 
-/// A text as the value of a query.
+/// Percent-encodes text for use as a query value.
 pub fn query(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
 impl Browser {
-    /// It sends what the page sends, and has no cookie.
+    /// Creates a browser that sends the same headers as the dashboard page, but has no cookie.
     pub fn at(origin: impl Into<String>) -> Browser {
         Browser::bare(origin).with("x-eggs-request: 1")
     }
@@ -63,7 +63,7 @@ impl Browser {
         self.with("content-type: application/json").send(method, route, Some(body.to_string().as_bytes()))
     }
 
-    /// `route` is below `/api/v1`.
+    /// Sends an API request. `route` is relative to `/api/v1`.
     pub fn send(&self, method: &str, route: &str, body: Option<&[u8]>) -> Answer {
         self.open(method, &format!("/api/v1{route}"), body)
     }
@@ -71,8 +71,8 @@ impl Browser {
     pub fn open(&self, method: &str, path: &str, body: Option<&[u8]>) -> Answer {
         let mut curl = Command::new("curl");
         curl.args(["-qsSik", "--noproxy", "*", "--globoff", "-H", "expect:", "-X", method]);
-        // In HTTP/2, curl drops a refusal that comes before it has sent the body. No test sends a large body
-        // in vain.
+        // Over HTTP/2, curl drops an error response that arrives before it has sent the body. No test sends a
+        // large body that is rejected.
         curl.args(body.filter(|body| body.len() < 1 << 20).map(|_| "--http1.1"));
         curl.args(self.headers.iter().flat_map(|header| ["-H", header]));
         curl.args(body.iter().flat_map(|_| ["--data-binary", "@-"])).arg(format!("{}{path}", self.origin));
@@ -95,7 +95,7 @@ impl Answer {
         headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
     }
 
-    /// The header with which a browser sends the cookie back.
+    /// Returns the header with which a browser sends the cookie back.
     pub fn cookie(&self) -> String {
         self.ok();
         format!("cookie: {}", self.header("set-cookie").split(';').next().unwrap())

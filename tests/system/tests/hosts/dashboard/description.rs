@@ -1,4 +1,4 @@
-//! Holds `gateways/dashboard/openapi.yaml` against the server: its routes, their roles, and their answers.
+//! Checks `gateways/dashboard/openapi.yaml` against the server's routes, required roles and responses.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ impl Description {
         Description(serde_norway::from_slice(&browser.get("/openapi.yaml").body).unwrap())
     }
 
-    /// Method, path and description of each operation.
+    /// Returns the method, path and description of each operation.
     fn operations(&self) -> impl Iterator<Item = (String, &str, &Value)> {
         self.0["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
             let methods = methods.as_object().unwrap().iter();
@@ -82,8 +82,8 @@ impl Description {
     }
 }
 
-/// A cluster with something for every route to show, and a request for each operation that needs parameters,
-/// in an order that works.
+/// Populates the cluster so that every route has something to show. Returns a request for each operation that
+/// needs parameters, in a valid order.
 fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
     let began = browser.get("/files?path=/").ok()["at"].clone();
     up.ctl().ok("mkdir -p /d/below");
@@ -141,7 +141,7 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
     ]
 }
 
-/// DB-2: each operation is refused to the roles below its own, and answers its own as described.
+/// DB-2: each operation rejects roles below the required one, and responds to the required role as described.
 #[test]
 fn each_route_needs_its_role() {
     let folder = scratch();

@@ -1,4 +1,4 @@
-//! Files through the dashboard, now and in the past.
+//! Tests of accessing current files and their history through the dashboard.
 
 use eggs_tests::{Up, bytes, runtime, scratch};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ pub fn content(browser: &Browser, path: &str, more: &str) -> Vec<u8> {
     answer.body
 }
 
-/// All pages of a listing.
+/// Returns the entries from all pages of a listing.
 fn entries(browser: &Browser, parameters: &str) -> Vec<Value> {
     let mut all = Vec::new();
     let mut after = String::new();
@@ -29,7 +29,7 @@ fn entries(browser: &Browser, parameters: &str) -> Vec<Value> {
     }
 }
 
-/// Their names, with `-` before the deleted ones.
+/// Returns the names in a listing, with `-` before the deleted ones.
 pub fn names(browser: &Browser, parameters: &str) -> Vec<String> {
     let name = |entry: &Value| {
         format!("{}{}", if entry["deleted"] == true { "-" } else { "" }, text(&entry["name"]))
@@ -69,7 +69,7 @@ fn files_go_up_and_come_down_whole_or_in_ranges() {
         up.address()
     );
     eggs_tests::send_raw(up.address(), cut.as_bytes(), eggs_tests::TOO_LONG);
-    // Without a body, curl speaks HTTP/2 and sends no length.
+    // A request without a body makes curl use HTTP/2 and send no length.
     browser.send("PUT", "/files/content?path=/cut", None).json(411);
     browser.get("/files/content?path=/cut").json(404);
     up.stop();
@@ -154,7 +154,7 @@ fn names_trees_and_versions_are_restored() {
     let changed = json!({ "change": "changed", "name": "/p/f", "path": "/p/f", "from": null, "kind": "file", "size": 3, "by": "local user" });
     assert_eq!((&diff["changes"], &diff["more"]), (&json!([changed]), &json!(false)));
 
-    // One file of a deleted tree brings back its directories, and nothing else.
+    // Restoring one file of a deleted tree also restores its parent directories, but nothing else.
     let now = browser.get("/files?path=/").ok()["at"].clone();
     up.ctl().ok("rm -r /p");
     let restored = browser.post("/files/restore", json!({ "path": "/p/tree/below/b", "at": now })).ok();
@@ -253,7 +253,7 @@ fn pages_have_each_name_once_however_often_it_died() {
             replace: eggs_client::Replace::File,
             ..Default::default()
         };
-        // The deaths of one name fill more than a page of the dead map.
+        // The deleted versions of one name fill more than a page of the dead map.
         for files in [(0..300).map(name).collect::<Vec<_>>(), vec![name(100); 2500]] {
             assert!(root.put_many(files.into_iter().map(file).collect()).await.iter().all(Result::is_ok));
         }

@@ -1,4 +1,4 @@
-//! Share links, as somebody without a login uses them.
+//! Tests of share links, as used by a visitor without a login.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -78,7 +78,7 @@ fn opens_only_with_its_password(maker: &Ctl, open: &Link) {
     assert_eq!(link.get_with("deep/f", password).status, 401);
 }
 
-/// DB-5. The cluster is another user's, so the holder is a stranger to it, as on another machine.
+/// DB-5. The cluster runs as another user, so the link's holder is unauthenticated, as on another machine.
 #[test]
 fn a_link_shows_its_tree_and_nothing_else() {
     let owner = OtherUser::new();
@@ -179,7 +179,7 @@ fn a_link_shows_its_tree_and_nothing_else() {
     let of_admin = Link::new(&admin, "/lab/other");
     assert_eq!(of_admin.text("hidden"), "classified");
 
-    // A link keeps nothing from a purge.
+    // A link does not protect its files from a purge.
     put(&ann, "/lab/team/out/brief", "brief");
     let before_purge = Link::new(&ann, "/lab/team/out/brief --at now");
     assert_eq!(before_purge.text(""), "brief");

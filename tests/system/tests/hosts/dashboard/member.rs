@@ -1,4 +1,4 @@
-//! What a user who has only grants, and no terminal, does in the dashboard.
+//! Tests of the dashboard as used by a user who has only grants, and no terminal.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::browser::{Browser, query};
 use super::files::{content, names, put, text};
 
-/// Adds a user with these grants, and pastes its login.
+/// Adds a user with these grants, and signs in by pasting the user's login.
 fn member(up: &Up, name: &str, grants: &[&str]) -> Browser {
     let login = up.ctl().add_user(name, "none");
     for grant in grants {
@@ -22,7 +22,7 @@ fn column<'a>(rows: &'a Value, name: &str) -> Vec<&'a str> {
     rows.as_array().unwrap().iter().map(|row| text(&row[name])).collect()
 }
 
-/// The names in a zip, each with its contents in hexadecimal. Python checks the CRCs.
+/// Returns the names in a zip, each with its contents in hexadecimal. Python checks the CRCs.
 fn unzip(browser: &Browser, parameters: &str) -> Vec<(String, String)> {
     let answer = browser.get(&format!("/files/zip?{parameters}"));
     assert_eq!((answer.status, answer.header("content-type")), (200, "application/zip"));
@@ -56,7 +56,7 @@ fn a_member_sorts_moves_finds_and_zips() {
     for _ in 0..2 {
         ann.post("/files/directory", json!({ "path": "/lab/x/z/deep", "parents": true })).ok();
     }
-    // More than one part of a download.
+    // This file spans more than one part of a download.
     let large = bytes(4_300_000, 1);
     for (name, contents) in [("B", &b"1"[..]), ("a", b"22"), ("c", b""), ("z/deep/Report", &large[..])] {
         put(&ann, &format!("/lab/x/{name}"), contents);
@@ -212,7 +212,7 @@ fn a_session_follows_the_groups_and_the_expiry_of_its_user() {
     assert_eq!(ann.get("/session").ok()["can"]["write"], true);
     put(&ann, "/x/f", b"1");
     admin.post("/user-groups", json!({ "name": "lab", "remove": ["ann"] })).ok();
-    // The role stays, also for the routes of the registry itself.
+    // The user keeps the role, including for the registry's own routes.
     ann.get("/cluster").ok();
     assert_eq!(ann.get("/session").ok()["can"]["write"], false);
 

@@ -1,4 +1,4 @@
-//! Requests that are well-formed as messages and mean anything at all.
+//! Generates well-formed requests with arbitrary contents.
 
 mod blocks;
 mod crossdir;
@@ -11,7 +11,7 @@ use eggs_proto::{InodeId, pb};
 use rand::{Rng as _, RngCore as _};
 use rand_chacha::ChaCha8Rng;
 
-/// Makes requests by chance, most of them wrong in a few places only.
+/// Generator of random requests, most of which are invalid in only a few places.
 #[derive(Debug)]
 pub struct Requests {
     pub rng: ChaCha8Rng,
@@ -37,7 +37,7 @@ impl Requests {
     fn inode(&mut self) -> u64 {
         match self.rng.random_range(0..4) {
             0 | 1 => InodeId::ROOT.0,
-            // One that may exist.
+            // Choose an inode that may exist.
             2 => {
                 self.rng.random_range(0..3) << 61
                     | self.rng.random_range(0..256) << 53

@@ -1,4 +1,4 @@
-//! A user with grants works as any other one: with commands, the library and a mount.
+//! Tests that a user with grants can work like any other user, through commands, the library and a mount.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -23,7 +23,7 @@ fn assert_has(ctl: &Ctl, words: &str, seed: u8) {
     assert!(ctl.ok(&format!("cat {words}")).stdout == contents(seed), "{words}");
 }
 
-/// A cluster with `/team/x` and `/team/y`, and Ann, who has no grant yet.
+/// Starts a cluster with `/team/x`, `/team/y` and the user Ann, who has no grant yet.
 fn start(folder: &Path) -> (Up, Ctl) {
     let up = Up::start(&folder.join("data"));
     up.ctl().ok("mkdir -p /team/x/deep /team/y");
@@ -49,7 +49,7 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
         client.hard_link("/team/x/deep/f", "/team/x/link").await.unwrap();
         client.hard_link("/team/y/theirs", "/team/x/was-linked").await.unwrap();
         client.unlink("/team/x/was-linked").await.unwrap();
-        // More entries than one step marks.
+        // Create more entries than a single marking step handles.
         for n in 0..300 {
             client.make(format!("/team/x/deep/{n}")).file("small").await.unwrap();
         }
@@ -66,7 +66,8 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
     ann.with("get -r /team/x", &[folder.path().join("copy").as_os_str()]).ok();
     assert_eq!(fs::read_dir(folder.path().join("copy/deep")).unwrap().count(), 301);
     assert_eq!(ann.ok("du --json /team/x").json(), ctl.ok("du --json /team/x").json());
-    // A copy that named the outside lender itself would wait for the janitor.
+    // If the copy referred directly to the lender outside the area, it would only be readable after the
+    // janitor had run.
     ctl.ok("cp /team/x/borrowed /team/x/deep/of-the-admin");
     assert_has(&ann, "/team/x/deep/of-the-admin", 9);
     for command in [
@@ -111,7 +112,7 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
     ann.ok("undelete /team/x/was-linked");
     ann.refused("cat /team/x/was-linked", &DENIED);
     ann.ok("policy set /team/x keep=40d");
-    // These look at the name of the area itself.
+    // These commands look up the name of the area itself.
     fs::create_dir(folder.path().join("source")).unwrap();
     let _ = ann.with("sync", &[folder.path().join("source").as_os_str(), "eggs:/team/x".as_ref()]).code(0);
     for command in ["snapshot ls /team/x", "purge --yes --only below /team/x"] {
@@ -225,7 +226,7 @@ fn a_mount_works_in_its_areas_and_passes_through_the_rest() {
     );
     ctl.ok("snapshot create first /team/read");
     assert!(fs::read(mount.path().join(".eggs/at/first/team/read/f")).unwrap() == contents(2));
-    // So many that the mount holds both directories, and answers from memory.
+    // Create enough files that the mount takes write delegations on both directories and replies from memory.
     for (directory, n) in (0..60).flat_map(|n| [("x", n), ("z", n)]) {
         fs::write(at(&format!("{directory}/{n}")), "small").unwrap();
     }

@@ -1,4 +1,4 @@
-//! Clusters that are open are closed, while they are used and after an upgrade.
+//! Tests of closing an open cluster, both while it is in use and after an upgrade.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ fn is_closed(ctl: &Ctl) -> bool {
     ctl.ok("status --json").json()["access"]["closed"].as_bool().expect("whether it is closed")
 }
 
-/// Stores a file with the library, and reads it.
+/// Stores a file through the library and reads it back.
 fn use_library(runtime: &Runtime, client: &Client, name: &str, round: u64) {
     let path = format!("/{name}-{round}");
     let contents = bytes(SIZE, round);
@@ -29,7 +29,7 @@ fn use_library(runtime: &Runtime, client: &Client, name: &str, round: u64) {
     });
 }
 
-/// The same with commands.
+/// Stores a file through `eggsctl` and reads it back.
 fn use_commands(ctl: &Ctl, name: &str, round: u64) {
     let path = format!("/{name}-{round}");
     let contents = bytes(SIZE, round);
@@ -37,7 +37,7 @@ fn use_commands(ctl: &Ctl, name: &str, round: u64) {
     assert!(ctl.run(["cat", &path]).ok().stdout == contents, "{path}");
 }
 
-/// Ends the programs, also if the test fails.
+/// Guard that stops the client programs when dropped, even if the test fails.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -96,7 +96,7 @@ fn programs_go_on_while_their_cluster_is_closed() {
             (stranger.run(["ls", "/"]).code == Some(1)).then_some(())
         });
         all_go_on("after it");
-        // Every service has heard of it by now, and connections were made again.
+        // Every service has learned of the change by now, and connections have been re-established.
         all_go_on("later");
     });
     assert!(is_closed(&ctl));
@@ -125,14 +125,14 @@ fn a_cluster_of_an_earlier_version_stays_open_until_it_is_closed() {
     assert!(names.contains(&"tree".to_owned()), "{names:?}");
     theirs.ok("mkdir /by-a-stranger");
     assert!(!is_closed(&theirs));
-    // People are told what to type.
+    // The status tells users which command to run.
     let status = theirs.ok("status").text();
     assert!(status.contains("eggsctl close"), "{status}");
     assert_ne!(theirs.run(["close", "--yes"]).code, Some(0), "this needs the secret");
     theirs.ok("ls /by-a-stranger");
 
     let closed = up.ctl().with_secret(data.join("secret")).run(["close", "--yes"]).code(0).text();
-    // Whoever has overheard the secret can still make any pass.
+    // Anyone who captured the secret earlier can still forge any pass.
     let last = closed.lines().next_back().expect("a line");
     assert!(last.contains("unencrypted") && last.contains("A new secret"), "{closed}");
     theirs.refused("ls /", &NOT_LET_IN);

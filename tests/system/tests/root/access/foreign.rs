@@ -1,5 +1,5 @@
-//! A user with a grant and a member of a group try every operation on foreign inodes and blocks, now and in
-//! the past (AR-2, AR-3).
+//! Tests in which a user with a grant and a member of a group try every operation on inodes and blocks
+//! outside their area, both at the present and at past instants (AR-2, AR-3).
 
 use std::collections::BTreeSet;
 
@@ -23,20 +23,20 @@ use super::plain::{Plain, key, login};
 
 mod table;
 
-/// In all foreign names, contents, attributes and keys.
+/// Marker that appears in all foreign names, contents, attributes and keys.
 const SECRET: &str = "secret";
 
-/// A directory and what is in it. All of it is on one shard.
+/// A directory and its contents, all on one shard.
 #[derive(Debug, Clone)]
 struct Tree {
     top: u64,
     below: u64,
-    /// With blocks, and the name [`Tree::name`].
+    /// A file that has blocks and is named [`Tree::name`].
     file: u64,
     /// A hard link, and the version and anchor behind it.
     link: u64,
     linked: pb::Linked,
-    /// It was deleted as [`Tree::dead_name`].
+    /// A deleted file, whose name was [`Tree::dead_name`].
     dead: u64,
     died_at: u64,
     name: Bytes,
@@ -47,17 +47,17 @@ struct Tree {
 /// The caller, the operator, and their trees.
 struct Scene {
     ann: Plain,
-    /// Has the same right as Ann, through a group.
+    /// A user who has the same rights as Ann, through a group.
     member: Plain,
     operator: Plain,
-    /// The parent of both trees, and an instant at which it had them.
+    /// The parent of both trees, and an instant at which it contained them.
     teams: u64,
     planted: u64,
     own: Tree,
     foreign: Tree,
-    /// An instant at which the dead files lived.
+    /// An instant at which the deleted files still existed.
     past: u64,
-    /// The operator's, with a lock on the foreign file.
+    /// The operator's lease, which holds a lock on the foreign file.
     lease: u64,
 }
 
@@ -137,7 +137,7 @@ fn lock_of(identity: u64) -> Option<pb::FileLock> {
     Some(pb::FileLock { identity, kind: 0, range: Some(pb::LockRange::whole(true)) })
 }
 
-/// A user with the pass that the registry gives for a login.
+/// Logs in, and returns a caller that uses the pass issued by the registry.
 async fn log_in(stranger: &Plain, line: &str) -> Plain {
     let pb::Login { name, secret, .. } = login(line);
     let answer = stranger.registry(pb::registry_request::Op::GetPass(pb::GetPass { name, secret })).await;
@@ -147,18 +147,19 @@ async fn log_in(stranger: &Plain, line: &str) -> Plain {
     }
 }
 
-/// Ann is an admin of `/teams/own`. `/teams/foreign` is on the same shard, where most can go wrong.
+/// Sets up the fixture. Ann is an admin of `/teams/own`. `/teams/foreign` is on the same shard, which is the
+/// riskiest case.
 async fn scene(up: &Up) -> Scene {
     let client = up.client().await;
     let stranger = Plain::connect(up.address()).await;
     let operator = stranger.in_role(up, Role::Admin);
-    // Hard links need the level that a new cluster reaches a moment after its start.
+    // Hard links need a level that a new cluster only reaches shortly after it starts.
     eggs_tests::until_level(&client, eggs_proto::limits::LEVEL_NEEDS).await;
     client.mkdir_all("/all/teams").await.unwrap();
     let (foreign, past) = plant(&client, &operator, "/all/teams/foreign", SECRET).await;
     let (own, _) = plant(&client, &operator, "/all/teams/own", "plain").await;
     assert_eq!(InodeId(own.top).shard(), InodeId(foreign.top).shard());
-    // It has left Ann's directory before that became an area.
+    // This file is moved out of Ann's directory before the directory becomes an area.
     client.make("/all/teams/own/left").file(SECRET).await.unwrap();
     client.rename("/all/teams/own/left", "/all/teams/foreign/secret-left", Replace::Refuse).await.unwrap();
     let teams = client.resolve("/all/teams").await.unwrap().0;
@@ -176,7 +177,7 @@ async fn scene(up: &Up) -> Scene {
     Scene { ann, member, operator, teams, planted, own, foreign, past, lease }
 }
 
-/// All that the operator sees of the foreign tree.
+/// Returns everything that the operator sees of the foreign tree.
 async fn state(scene: &Scene) -> Vec<Option<Reply>> {
     let mut state = Vec::new();
     for read in reads(&scene.foreign, scene.lease, 0)
@@ -223,7 +224,7 @@ async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
         let inodes = vec![foreign.top, foreign.file, foreign.dead, foreign.linked.anchor];
         let ahead = Some(pb::ListAhead { next: vec![foreign.top] });
         let shards = vec![InodeId(foreign.top).shard().0.into()];
-        // These are answered, without what is foreign.
+        // These requests succeed, but their replies must omit foreign data.
         for read in [
             Read::Stat(pb::Stat { inode: foreign.top, at }),
             Read::Walk(pb::Walk { start: foreign.top, second: Some(Box::new(to_file.clone())), ..to_file }),
@@ -267,7 +268,8 @@ async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
     tried
 }
 
-/// The parent of both trees shows only the own one, and answers alike for the foreign name and a missing one.
+/// Checks that the parent of both trees lists only the caller's tree, and gives the same reply for the
+/// foreign name as for a missing one.
 async fn try_ways(scene: &Scene, ann: &Plain) {
     let teams = scene.teams;
     for at in [0, scene.planted] {
@@ -353,7 +355,7 @@ async fn try_writes(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
         assert_eq!(code(&op).await, Some(expected), "{op:?}");
         tried.insert(op.name());
     }
-    // An own file with a foreign identity would bring a ticket to lock that.
+    // If Ann could give her own file a foreign identity, she would get a ticket to lock the foreign file.
     let more = Some(pb::MoreAttributes { identity: foreign.file, ..Default::default() });
     assert_eq!(
         code(&Op::PutSmall(pb::PutSmall { directory, name: "twin".into(), more, ..Default::default() }))
@@ -382,7 +384,7 @@ async fn try_all(scene: &Scene, ann: &Plain) {
         let is_denied = matches!(&answer, pb::crossdir_reply::Result::Error(error) if error.code == CrossdirError::Unauthorized.code());
         assert!(is_denied, "{op:?}: {answer:?}");
     }
-    // They name no inode, or need the cookie of a file or the token of a lease.
+    // These operations either name no inode, or need a file's cookie or a lease's token.
     let harmless = [
         "TakeLease",
         "TakeNumbers",
@@ -450,7 +452,7 @@ fn a_block_is_read_only_with_the_users_own_ticket_for_it() {
         assert_eq!(ann.with_tickets(tickets.clone()).reads(&other).await, [false; 3]);
         let changed = tickets.iter().map(|ticket| pb::Ticket { subject: other.block, ..*ticket }).collect();
         assert_eq!(ann.with_tickets(changed).reads(&other).await, [false; 3]);
-        // As after a revoke, or of another user.
+        // Use a different pass, as would be issued after a revoke or to another user.
         let grants = vec![pb::Grant { area: 99, role: pb::UserRole::Admin.into() }];
         let later = Pass { number: 1_000_001, grants, ..ann.pass(&up, Role::Stranger) };
         assert_eq!(

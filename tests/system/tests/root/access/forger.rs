@@ -1,4 +1,4 @@
-//! A program that is not of the cluster, and listens where a service is expected.
+//! A mock that does not belong to the cluster and listens where a service is expected.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -7,15 +7,15 @@ use std::time::Duration;
 
 const TLS: u8 = 0x16;
 
-/// A port that answers TLS as programs of 0.1.0 do, to which it is a malformed request.
+/// A listener that responds to TLS as 0.1.0 programs do, by treating it as a malformed request.
 pub struct Forger {
     pub address: SocketAddr,
-    /// What each connection began with.
+    /// The first bytes received on each connection.
     heard: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
 impl Forger {
-    /// It runs until the process of the test ends.
+    /// Starts the listener, which runs until the test process exits.
     pub fn start(listener: TcpListener) -> Forger {
         let address = listener.local_addr().expect("an address");
         let heard = Arc::<Mutex<Vec<_>>>::default();
@@ -33,7 +33,7 @@ impl Forger {
         Forger { address, heard }
     }
 
-    /// How many have connected. All of them have spoken TLS.
+    /// Returns the number of connections so far, and asserts that all of them used TLS.
     pub fn count(&self) -> usize {
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         for first in heard.iter() {

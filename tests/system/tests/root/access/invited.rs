@@ -1,4 +1,4 @@
-//! Hosts of a closed cluster: each is invited, and encrypts what it says to others.
+//! Tests that each host of a closed cluster must be invited and encrypts its traffic to other hosts.
 //!
 //! Needs root and network namespaces.
 
@@ -23,7 +23,7 @@ use super::forger::Forger;
 use super::plain::Plain;
 
 const HOSTS: usize = 3;
-/// One more host of the network.
+/// Index of an extra host on the network, which is not invited.
 const UNINVITED: usize = HOSTS;
 
 #[test]
@@ -32,7 +32,7 @@ fn only_invited_hosts_get_in_and_only_encrypted() {
     let network = Arc::new(network);
     let folder = scratch();
     let config = HostsConfig { network: Some(Arc::clone(&network)), closed: true, ..HostsConfig::new(HOSTS) };
-    // The bytes of the secret are text, too.
+    // The raw bytes of the secret are also valid text.
     let secret = "^U\x10N".repeat(8);
     let tap = network.tap(&[&secret, "quiet"]);
     let mut hosts = Hosts::prepare(folder.path(), config);
@@ -65,7 +65,7 @@ fn only_invited_hosts_get_in_and_only_encrypted() {
     nobody_is_led_to_plain_text(&network, &mut hosts);
 }
 
-/// Lets a host in, whose number then lets no other one in.
+/// Invites `host` and joins it, then checks that no other host can reuse the invitation.
 fn invite(network: &Network, hosts: &Hosts, first: &Ctl, host: usize) {
     let said = network.on_host(0, || first.run(["host", "invite"]).code(0).text());
     let invitation = said.split_whitespace().find(|word| word.starts_with("eggs-invite-"));
@@ -98,13 +98,13 @@ fn an_uninvited_host_is_refused(network: &Network, hosts: &Hosts, folder: &Path)
     network.on_host(UNINVITED, || Ctl::new(&shuckle).run(["ls", "/"])).refused(&NOT_LET_IN);
 }
 
-/// Not even a daemon's pass helps those who let everybody read it.
+/// Checks that unencrypted requests are refused even if they carry a daemon's pass.
 fn plain_text_is_refused(network: &Arc<Network>, hosts: &Hosts) {
     let shuckle = hosts.address(0, "shuckle");
     let shard = hosts.address(0, "shard");
     let key = pass::key(&Secret::load(&hosts.secret()).expect("a secret").to_array());
     let runtime = network.client_runtime();
-    // The runtime's own threads are where the clients are.
+    // The runtime's worker threads run in the clients' network namespace.
     let asked = runtime.spawn(async move {
         let daemon = Plain::open(shuckle).await.with_pass(&Pass::of_daemon().sign(&key));
         let hello = daemon.registry(registry_request::Op::Hello(pb::Hello {})).await;
@@ -120,7 +120,8 @@ fn plain_text_is_refused(network: &Arc<Network>, hosts: &Hosts) {
     }
 }
 
-/// Those who know that the cluster is closed believe nobody who seems to be of an earlier version.
+/// Checks that programs which know the cluster is closed do not fall back to plain text for a peer that looks
+/// like an earlier version.
 fn nobody_is_led_to_plain_text(network: &Network, hosts: &mut Hosts) {
     let forger = Forger::start(
         network.on_client(|| TcpListener::bind((network.client_address(), 0))).expect("a port"),
@@ -131,7 +132,7 @@ fn nobody_is_led_to_plain_text(network: &Network, hosts: &mut Hosts) {
     let people = forger.count();
     assert!(people > 0);
 
-    // A service knows it from its directory.
+    // A service learns from its data directory that the cluster is closed.
     hosts.kill(2, "crossdir");
     let mut command = program("eggs-crossdir");
     command.args(["--host", &hosts.name(2), "--shuckle", &forger.address.to_string()]);

@@ -1,4 +1,4 @@
-//! Programs in other languages: they have a login and gRPC, but no library of ours.
+//! Tests of programs in other languages, which have a login and gRPC but no EggsFS library.
 
 use eggs_proto::InodeId;
 use eggs_proto::errors::{RegistryError, ServiceError as _, ShardError};
@@ -41,7 +41,7 @@ fn a_program_needs_its_login_and_one_header() {
         let shard_reply::Result::List(listed) = listed else { panic!("{listed:?}") };
         assert_eq!(listed.entries.len(), 1, "{listed:?}");
 
-        // It only reads.
+        // The user is a reader, so writes are refused.
         let op = Some(write_op::Op::Unlink(pb::Unlink::default()));
         let write = pb::Write { ops: vec![pb::WriteOp { op }], ..Default::default() };
         let refused = program.shard(shard_request::Op::Write(write)).await.expect("an answer");

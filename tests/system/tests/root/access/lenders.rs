@@ -1,5 +1,5 @@
-//! AR-5 and AR-6: a grant gives nothing away that came before it, and its user can read the whole area when
-//! `grant` returns.
+//! AR-5 and AR-6: a grant does not expose outside data through files that predate it, and its user can read
+//! the whole area as soon as `grant` returns.
 
 use std::fs;
 use std::ops::Range;
@@ -22,7 +22,7 @@ async fn put(client: &Client, path: &str) -> InodeId {
     client.make(path).replace(Replace::File).file(contents(0..SIZE)).await.unwrap().inode
 }
 
-/// Publishes a range of `from` as `to`, which borrows it.
+/// Publishes a range of `from` as the file `to`, which shares those bytes with `from`.
 async fn borrow(client: &Client, from: &str, range: Range<u64>, to: &str) -> InodeId {
     let source = client.open(from).await.unwrap();
     let mut writer = client.make(to).replace(Replace::File).writer().await.unwrap();
@@ -32,9 +32,9 @@ async fn borrow(client: &Client, from: &str, range: Range<u64>, to: &str) -> Ino
     file
 }
 
-/// What is there before the grant.
+/// Files that exist before the grant.
 struct Before {
-    /// The lender of which the area has only a part.
+    /// A lender whose bytes are only partly referenced from the area.
     theirs: InodeId,
     rewritten: [InodeId; 3],
     shared: [InodeId; 2],
@@ -51,7 +51,7 @@ async fn fill(client: &Client) -> Before {
     put(client, "/team/x/edited").await;
     let edited = borrow(client, "/team/x/edited", PART, "/team/x/edited").await;
     client.make("/team/x/left-near").file("small").await.unwrap();
-    // These stay on the shard of the root.
+    // These files stay on the root's shard.
     for name in ["left-far", "former-name"] {
         client.make("/small").file("small").await.unwrap();
         client.rename("/small", format!("/team/x/{name}"), Replace::Refuse).await.unwrap();
@@ -77,7 +77,7 @@ fn a_grant_opens_neither_lenders_nor_former_names_outside_its_area() {
     let client = runtime.block_on(up.client());
     runtime.block_on(until_level(&client, LEVEL_NEEDS));
     let before = runtime.block_on(fill(&client));
-    // The lock keeps the parity that the policy would take away (BK-7).
+    // The lock preserves the parity that the new policy would remove (BK-7).
     ctl.ok("snapshot create safe /team/x --for 1d --locked");
     let at = client.now().0;
     runtime.block_on(replace_and_move(&client));

@@ -1,4 +1,4 @@
-//! A port of this host proves nothing: another program may have it, or forward it.
+//! Tests that a local port is not trusted, because another program may own it or forward it.
 
 use std::io::copy;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,14 +15,14 @@ use eggs_tests::{
 use super::NOT_LET_IN;
 use super::forger::Forger;
 
-/// Enough connections for every service to have tried, and to have tried again.
+/// Number of connections after which every service has tried at least twice.
 const TRIES: usize = 12;
 
 fn take_port(address: SocketAddr) -> Forger {
     Forger::start(TcpListener::bind(address).expect("the port is free"))
 }
 
-/// WI-14: passes, heartbeats, logins and invitations.
+/// WI-14: covers passes, heartbeats, logins and invitations.
 #[test]
 fn a_program_on_the_port_of_a_service_learns_nothing() {
     let folder = scratch();
@@ -63,7 +63,7 @@ fn a_program_on_the_port_of_a_service_learns_nothing() {
     });
 }
 
-/// Streams between stores begin with the cluster secret, and heartbeats have it.
+/// The cluster secret is sent at the start of streams between stores, and in heartbeats.
 #[test]
 fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
     let folder = scratch();
@@ -71,13 +71,13 @@ fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
     runtime().block_on(async {
         let client = hosts.client().await;
         until_upgraded(&client).await;
-        // Block services ask for the level as often as they report.
+        // Block services request the level with every report.
         let known = client.cluster_map().await.unwrap().now + 3 * HEARTBEAT_INTERVAL.as_nanos() as u64;
         while client.cluster_map().await.unwrap().block_services.iter().any(|disk| disk.last_seen < known) {
             tokio::time::sleep(HEARTBEAT_INTERVAL / 10).await;
         }
     });
-    // Without a quorum, every service asks every registry.
+    // Once the quorum is lost, every service tries every registry.
     hosts.kill_host(0);
     hosts.kill_host(1);
     let forgers = ["shuckle", "shard"].map(|part| take_port(hosts.address(0, part)));
@@ -86,7 +86,7 @@ fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
     });
 }
 
-/// WI-14: before the registry has answered.
+/// WI-14: a process must know of the upgrade before the registry has replied.
 #[test]
 fn a_process_knows_from_its_start_that_the_cluster_was_upgraded() {
     let folder = scratch();
@@ -105,16 +105,17 @@ fn a_process_knows_from_its_start_that_the_cluster_was_upgraded() {
     let ctl = Ctl::new(daemons.shuckle());
     ctl.with("gc pause --timeout 500ms --secret-file", &[daemons.secret().as_os_str()])
         .says(&["was upgraded"]);
-    // A store needs no file beside the secret.
+    // A store does not need the marker file next to the secret.
     std::fs::remove_file(daemons.secret().with_extension("upgraded")).unwrap();
     is_careful("shard");
     assert!(forger.count() > 3);
 }
 
-/// With a bare copy of the secret, a process cannot know that its open cluster has no programs of 0.1.0.
+/// A process that has only a copy of the secret cannot know whether its open cluster still has 0.1.0
+/// programs.
 #[test]
 fn another_users_port_gets_no_secret_with_0_1_0() {
-    /// A system account, such as that of a web server.
+    /// A system account, such as a web server's.
     const SYSTEM: u32 = 333;
     let user = OtherUser::new();
     let old = old_programs("0.1.0");
@@ -122,7 +123,7 @@ fn another_users_port_gets_no_secret_with_0_1_0() {
     let theirs = user.home().join("old");
     std::fs::copy(old.join("eggsctl"), &theirs).unwrap();
     chown(user.home(), Some(SYSTEM), None).unwrap();
-    // Connections to it come from the host's first address.
+    // Connections to this second address come from the host's first address.
     let [a, b, c, _] = network.address(0).octets();
     let second = Ipv4Addr::new(a, b, c, 199);
     network.on_host(0, || {
@@ -141,7 +142,8 @@ fn another_users_port_gets_no_secret_with_0_1_0() {
             let secret = data.join("secret");
             std::fs::copy(&secret, &copy).unwrap();
             up.ctl().with(words, &[copy.as_os_str()]).says(&["does not encrypt", "user 333 runs it"]);
-            // The owner of the file has the secret anyway, as `eggsfs` has where root runs a command.
+            // The file's owner already has the secret, just as the `eggsfs` user does when root runs a
+            // command.
             let said = up.ctl().with(words, &[secret.as_os_str()]).stderr;
             assert!(!said.contains("does not encrypt"), "{said}");
         }
@@ -177,7 +179,7 @@ fn stores_and_reads(ctl: &Ctl) {
     assert!(ctl.ok("cat /f").stdout == contents);
 }
 
-/// As with `ssh -L`, the user who runs the cluster makes the connections to it. The client cannot reach the
+/// The user who runs the cluster makes the connections to it, as with `ssh -L`. The client cannot reach the
 /// address in the map.
 #[test]
 fn a_login_has_its_own_role_through_a_forwarded_port() {
@@ -203,7 +205,7 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
             let with_secret = Ctl::new(format!("127.0.0.1:1,{forwarded}")).with_secret(&secret);
             stores_and_reads(&with_secret);
 
-            // The login keeps the address.
+            // The saved login remembers the forwarded address.
             let person = |words: &[&str]| {
                 let mut command = program("eggsctl");
                 command.env_remove("EGGS_SHUCKLE").env("XDG_CONFIG_HOME", folder.path());
@@ -216,8 +218,8 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
     });
 }
 
-/// As with `docker -p`, the client connects to its own host, and the cluster sees a connection from another
-/// one.
+/// The client connects to its own host, and the cluster sees a connection from another host, as with `docker
+/// -p`.
 #[test]
 fn a_login_works_through_a_port_that_another_host_forwards() {
     let network = Network::new(1);
@@ -258,7 +260,7 @@ fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
     assert!(said.ends_with(&format!(" at {}\n", up.address())), "{said}");
 }
 
-/// Services of 0.2.0 speak plain text within a host, and are upgraded one after the other.
+/// Services of 0.2.0 use plain text within a host, and are upgraded one at a time.
 #[test]
 fn services_share_a_host_with_0_2_0() {
     services_share_a_host("0.2.0");
@@ -273,8 +275,8 @@ fn services_share_a_host(release: &str) {
     let old = old_programs(release);
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
-    // A cluster that this version has founded refuses stores of a lower level, so the release founds another
-    // one.
+    // A cluster created by this version refuses stores of a lower level, so let the old release create a new
+    // cluster.
     for name in Daemons::names() {
         daemons.kill(name);
         std::fs::remove_dir_all(daemons.data(name)).unwrap();

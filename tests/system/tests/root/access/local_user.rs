@@ -1,4 +1,5 @@
-//! Users of one machine: a cluster on the loopback knows the one who runs it.
+//! Tests with several users on one machine. A cluster on the loopback interface recognises the user who runs
+//! it.
 
 use std::process::Command;
 
@@ -25,7 +26,7 @@ fn another_user_gets_in_by_a_login_only() {
     let theirs = up.ctl().run_by(&user);
     ctl.run_with(["put", "-", "/f"], b"private").ok();
     assert_eq!(ctl.ok("status --json").json()["access"]["closed"], true);
-    // The invitation would lead another host to itself.
+    // The invitation would contain a loopback address, which would point another host at itself.
     ctl.refused("host invite", &["127.0.0.1", "--listen"]);
     let refused = |words: &str| theirs.refused(words, &NOT_LET_IN);
     refused("ls /");
@@ -33,7 +34,7 @@ fn another_user_gets_in_by_a_login_only() {
     refused("rm /f");
 
     let line = ctl.add_user("ann", "reader");
-    // A line that was not copied whole is no login.
+    // A truncated login line is rejected.
     assert_ne!(theirs.run(["login", &line[..line.len() - 1]]).code, Some(0));
     refused("cat /f");
     let _ = theirs.run_with(["login"], format!("{line}\n").as_bytes()).code(0);
@@ -44,7 +45,8 @@ fn another_user_gets_in_by_a_login_only() {
     up.stop();
 }
 
-/// The user who runs the cluster is an admin without a login, and with one no more than it says.
+/// The user who runs the cluster is an admin when using no login. When using a login, that user has only the
+/// login's rights.
 #[test]
 fn a_removed_login_is_refused_also_if_the_local_user_has_it() {
     let folder = scratch();
@@ -65,13 +67,13 @@ fn a_removed_login_is_refused_also_if_the_local_user_has_it() {
         let error = runtime.block_on(program.mkdir("/d", None)).expect_err("it is a reader's");
         error.to_string().contains(is_not_accepted).then_some(())
     });
-    // A secret for other commands makes no more of it.
+    // Passing the secret as well, which is meant for other commands, does not give the login more rights.
     for rita in [&rita, &rita.with_secret(up.data().join("secret"))] {
         rita.refused("ls /", &[is_not_accepted]);
         rita.refused("mkdir /d", &[is_not_accepted]);
     }
     rita.refused("user add eve --role admin", &[is_not_accepted]);
-    // One of another cluster does not keep the local user out.
+    // The secret of another cluster does not lock the local user out.
     let other = folder.path().join("other");
     write_private(&other, &"7".repeat(64));
     ctl.with_secret(other).ok("mkdir /d");
@@ -96,7 +98,7 @@ fn root_is_a_stranger_to_the_cluster_of_another_user() {
     up.stop();
 }
 
-/// The kernel says that a socket belongs to root once its process has closed it.
+/// The kernel reports a socket as owned by root once its process has closed it.
 #[test]
 fn whoever_has_gone_already_is_a_stranger() {
     let user = OtherUser::new();
@@ -116,7 +118,7 @@ fn whoever_has_gone_already_is_a_stranger() {
         let op = Some(pb::registry_request::Op::AddUser(user));
         grpc_message(&pb::RegistryRequest { header: Some(header), op }.encode_to_vec())
     };
-    // The request is a good one, if the right user waits for its answer.
+    // The request succeeds if the right user sends it and waits for the reply.
     let mut connection = Connection::open(address);
     let stream = connection.post(REGISTRY, &add("waits")).expect("sent");
     connection.answer(stream, TOO_LONG).expect("an answer");
@@ -134,7 +136,7 @@ fn whoever_has_gone_already_is_a_stranger() {
     up.stop();
 }
 
-/// Whether this port has a connection whose other end was closed.
+/// Returns whether this port has a connection that the peer has closed.
 fn is_left(port: u16) -> bool {
     const CLOSE_WAIT: &str = "08";
     let connections = std::fs::read_to_string("/proc/net/tcp").expect("connections");

@@ -1,5 +1,5 @@
-//! No login removes what a locked snapshot has (BK-7): an admin tries each way, with `eggsctl` and with
-//! requests that no library checks.
+//! Tests that no login can remove data from a locked snapshot (BK-7). An admin tries every method, both with
+//! `eggsctl` and with raw requests that bypass the library's checks.
 
 use eggs_client::Client;
 use eggs_proto::access::Role;
@@ -17,13 +17,13 @@ use super::needs::{deaths, request_purge};
 use super::plain::Plain;
 use super::rights::limited;
 
-/// A copy of a file of this size borrows.
+/// A file size at which a copy shares the original's bytes.
 const SIZE: usize = 70_000;
 /// The files of the snapshot `safe`, in `/near/d`. All have the same contents.
 const FILES: [&str; 5] = ["copy", "linked", "moved", "plain", "sub/inner"];
 const NAMES_LOCK: &str = "the snapshot safe is locked until 20";
 
-/// The commands may have remarks.
+/// Runs several commands, which must succeed but may print warnings.
 fn run_all(ctl: &Ctl, commands: &str) {
     commands.split("; ").for_each(|command| drop(ctl.run(command.split(' ')).code(0)));
 }
@@ -33,7 +33,7 @@ fn listed(ctl: &Ctl, name: &str) -> Option<Value> {
     all.as_array()?.iter().find(|row| row["name"].as_str().is_some_and(|own| own.starts_with(name))).cloned()
 }
 
-/// Only an admin of the cluster locks, and a lock only gets longer.
+/// Locks a snapshot. Checks that only a cluster admin can do so, and that a lock can only be extended.
 fn lock(admin: &Ctl, ann: &Ctl) {
     ann.refused("snapshot create own /auto --for 1d --locked", &["locking snapshots needs the role admin"]);
     ann.refused("policy set /auto locked=off", &["admin in the whole cluster"]);
@@ -50,7 +50,7 @@ fn lock(admin: &Ctl, ann: &Ctl) {
     assert!(admin.ok("snapshot ls /near/d").text().contains("(locked until 20"));
 }
 
-/// The requests to the registry that a lock keeps from a login.
+/// Tries the registry requests that are refused to a login while a lock exists.
 async fn attack_registry(thief: &Plain, client: &Client, directory: InodeId) {
     let disk = client.cluster_map().await.unwrap().block_services[0].id;
     let flag =
@@ -137,7 +137,7 @@ fn an_admins_login_takes_nothing_from_a_locked_snapshot() {
     run_all(&admin, "rm -r /near /far/moved /far/sub /far/second /far/lender");
     let said = admin.run(["purge", "--yes", "/far/moved"]).code(1).stderr;
     assert!(said.contains("the snapshot safe keeps it, and is locked until 20"), "{said}");
-    // A purge can change what owns a file, so all is tried twice.
+    // A purge can change which entry owns a file, so try every purge twice.
     for directory in directories.repeat(2) {
         for death in runtime.block_on(deaths(&client, directory)) {
             runtime.block_on(request_purge(&thief, death));

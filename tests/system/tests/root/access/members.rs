@@ -1,5 +1,5 @@
-//! A grant is enough: members of a team, who are not root, work on the same files and see their own part of
-//! the cluster.
+//! Tests that a grant is sufficient for non-root team members to work on the same files and to see their own
+//! part of the cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -42,7 +42,7 @@ fn colleagues_change_each_others_files_in_their_own_mounts() {
     }
     ctl.ok("snapshot create all /");
 
-    // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
+    // All processes that the script started are killed when it ends, so no process waits for a mount forever.
     let mut script = Command::new("unshare");
     eggs_tests::Home::remove_from(&mut script);
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
@@ -116,7 +116,7 @@ fn a_member_sees_and_restores_her_own_part() {
     until("the new grant is listed", TOO_LONG, || (count() == 3).then_some(()));
     mount.stop();
 
-    // The former path is refused to her like a foreign one, and the mount follows its directory all the same.
+    // The former path is now refused like any foreign path, but the mount still follows its directory.
     let mount = MountedDirectory::start_by(&ann, &folder.path().join("mnt"), "/lab/x", &["--meta-ttl", "0"]);
     ctl.ok("mv /lab/x /lab/z");
     fs::write(mount.path().join("new"), "new").unwrap();

@@ -1,8 +1,8 @@
-//! Every need against every destroyer, through every door, on one shard and across two (ADR 0057).
+//! Tests every need against every destroyer, through every interface, on one shard and across two (ADR 0057).
 //!
-//! Each cell has a directory `work`, on which the destroyer runs, and a directory `data` outside the area of
-//! the user with a grant. One client writes most files in quick succession, so all but its first ones are in
-//! reserved places (ADR 0064).
+//! Each cell of the test matrix has a directory `work`, on which the destroyer runs, and a directory `data`
+//! outside the area of the user with a grant. One client writes most files in quick succession, so all but
+//! its first files use reserved places (ADR 0064).
 
 use std::time::{Duration, Instant};
 
@@ -24,11 +24,11 @@ use serde_json::json;
 use super::plain::{Plain, key};
 use super::rights::limited;
 
-/// A copy of a file of this size borrows.
+/// A file size at which a copy shares the original's bytes.
 const SIZE: usize = 70_000;
-/// In the names of all that is outside the areas, and of its snapshots.
+/// Marker in the names of everything outside the areas, including its snapshots.
 const HIDDEN: &str = "hidden";
-/// In the names of all snapshots.
+/// Marker in the names of all snapshots.
 const PINNED: &str = "pinned-";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,11 +36,11 @@ enum Door {
     Command,
     Library,
     CommandWithGrant,
-    /// By a user whose group has the grant.
+    /// A command run by a user whose group has the grant.
     CommandOfMember,
-    /// Without any check by the client, as from one of 0.3.0.
+    /// A raw request without client-side checks, as a 0.3.0 client would send.
     RequestWithGrant,
-    /// The same by an admin of the cluster, whom servers stop only for locks (BK-7, SH-31).
+    /// A raw request by a cluster admin, which servers refuse only because of locks (BK-7, SH-31).
     RequestOfAdmin,
     Janitor,
     /// The janitor, under a quota that allows no history.
@@ -68,9 +68,9 @@ fn doors(destroyer: Destroyer) -> &'static [Door] {
 enum Case {
     Renamed,
     Retained,
-    /// Only the policy `versioning` keeps it.
+    /// Only the `versioning` policy keeps the file.
     Versioned,
-    /// The policy `expire` has ended its name, and `keep` keeps it.
+    /// The `expire` policy has removed the file's name, and `keep` retains the file.
     Expired,
     Moved,
     LivingLink,
@@ -81,10 +81,11 @@ enum Case {
     SnapshotOfRoot,
     SnapshotOfOldName,
     Reader,
-    /// These two have opened it from memory, and have no spans yet.
+    /// The reader has opened the file from memory and has no spans yet. This applies to both the write
+    /// delegation and the read delegation case.
     ReaderWithHold,
     ReaderWithSharedHold,
-    /// As a mount has for what it writes or follows.
+    /// An in-use guard, as a mount takes for files that it writes or follows.
     Guard,
     ObjectLock,
     LegalHold,
@@ -111,7 +112,8 @@ fn cases(need: Need) -> &'static [Case] {
     }
 }
 
-/// An admin of the cluster may purge the history of the former directory, too.
+/// Returns whether the interface overrides the need for an old name. A cluster admin may also purge the
+/// history of the former directory.
 fn overrides_old_name(need: Need, door: Door) -> bool {
     need == Need::OldName && matches!(door, Door::Command | Door::Library)
 }
@@ -125,12 +127,12 @@ struct Cell {
     planted: Planted,
 }
 
-/// A version that something needs.
+/// A file version that is still needed.
 #[derive(Default)]
 struct Planted {
     version: InodeId,
     anchor: Option<InodeId>,
-    /// Where and when the need reads it, if not by its inode.
+    /// The path and instant at which the version is read, unless it is read by inode.
     seen: Option<(String, Time)>,
     reader: Option<FileReader>,
     guard: Option<InUse>,
@@ -163,7 +165,8 @@ async fn lock(client: &Client, path: &str) -> Time {
     client.create_locked_snapshot(new).await.unwrap().snapshot.instant
 }
 
-/// The policy is only needed to make the lock. Its versioning ends, so that nothing else keeps the file.
+/// Locks the file `f` in `directory`. The policy is only needed to create the lock. Its versioning is then
+/// turned off, so that only the lock keeps the file.
 async fn lock_object(client: &Client, directory: &str, change: LockChange) {
     client
         .set_lifetimes(directory, &LifetimeChange::new().set(Lifetime::ObjectLock, Duration::ZERO))
@@ -184,7 +187,8 @@ async fn save(client: &Client, path: &str, contents: &[u8]) {
     writer.publish(found.inode).await.unwrap();
 }
 
-/// The version is the second one, because the first has an old name, too.
+/// Creates a hard-linked file. The version under test is the second one, because the first also has an old
+/// name.
 async fn plant_link(client: &Client, case: Case, old: &str, new: &str) -> Planted {
     client.make(old).file("first").await.unwrap();
     client.hard_link(old, new).await.unwrap();
@@ -214,7 +218,7 @@ impl Programs {
         programs
     }
 
-    /// Makes the file `f` in a held directory, and opens it.
+    /// Creates the file `f` in a directory under a write delegation, and opens it.
     async fn open_with_hold(&self, path: &str) -> FileReader {
         let directory = self.holder.directory(path).await.unwrap();
         let began = Instant::now();
@@ -247,8 +251,8 @@ impl Programs {
     }
 }
 
-/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`, unless that is
-/// left to expiry.
+/// Creates a file on the shard of `data` and gives it exactly one need. Then removes its name in `work`,
+/// unless the case leaves that to expiry.
 async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, work: &str) -> Planted {
     let [old, new, other] = [format!("{data}/f"), format!("{work}/f"), format!("{work}/other")];
     if matches!(case, Case::LivingLink | Case::DeletedLink) {
@@ -314,7 +318,7 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
     planted
 }
 
-/// The cells of all doors whose cases are wanted.
+/// Creates the cells of the wanted cases for all interfaces.
 async fn plant_table(client: &Client, programs: &Programs, is_wanted: fn(Case) -> bool) -> Vec<Cell> {
     let mut cells = Vec::new();
     for destroyer in Destroyer::ALL {
@@ -325,8 +329,8 @@ async fn plant_table(client: &Client, programs: &Programs, is_wanted: fn(Case) -
     cells
 }
 
-/// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer
-/// has run.
+/// Creates the cells for one interface. Each cell also has an unneeded deleted file `waste`, whose removal
+/// shows that the destroyer has run.
 async fn plant_column(
     client: &Client,
     programs: &Programs,
@@ -394,7 +398,8 @@ impl Cell {
         all
     }
 
-    /// Runs `purge`, dry and for real. Returns what is wrong with its reports.
+    /// Runs `purge`, first as a dry run and then for real. Returns a description of any problem with its
+    /// reports.
     fn command(&self, ctl: &Ctl) -> Option<String> {
         let dry = ctl.run(["purge", "--json", &self.work]);
         let real = ctl.run(["purge", "--yes", &self.work]);
@@ -421,7 +426,7 @@ impl Cell {
         !is_retained && self.deaths(client).await.iter().any(|death| death.name == "waste")
     }
 
-    /// What is wrong after the destroyer has run.
+    /// Checks the cell after the destroyer has run, and returns a description of any problem.
     async fn fault(&self, client: &Client) -> Option<String> {
         let opened = match (&self.planted.seen, &self.planted.reader) {
             (Some((path, at)), _) => client.at(*at).open(path).await,
@@ -431,7 +436,7 @@ impl Cell {
         let read = async { opened?.read_all(u64::MAX).await }.await.map(|read| read == bytes(SIZE, 1));
         let has_entry = self.deaths(client).await.iter().any(|death| death.target == self.planted.version);
         let has_waste = self.has_waste(client).await;
-        // This does not come from the product's table, which could be wrong.
+        // The expectation is deliberately independent of the product's table, which could be wrong.
         let ends_retention = self.need == Need::Retention && self.door != Door::Janitor;
         let must_stay = !ends_retention && !overrides_old_name(self.need, self.door);
         let is_right =
@@ -486,7 +491,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     let daemon = stranger.in_role(&up, Role::Daemon);
     ctl.back_up();
     let stored = blocks(&up);
-    // A shorter retention is the other way in which an admin of a directory removes history.
+    // Shortening the retention is the other way for a directory admin to remove history.
     ann.ok("policy set /near/area/Janitor keep=0s --now");
     ctl.ok("gc run /near/area/Janitor");
     ctl.ok("quota set /near/area/Limit --history 0 --yes");
@@ -513,7 +518,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     faults.extend(cells.iter().filter_map(|cell| runtime.block_on(cell.fault(&client))));
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     ctl.ok("quota remove /near/area/Limit");
-    // The backups need every block that they name, too.
+    // The backups also need every block that they refer to.
     until("blocks are erased", TOO_LONG, || (blocks(&up) < stored).then_some(()));
     up.assert_backup_is_whole();
 
@@ -528,7 +533,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
         }
         tokio::join!(client.close(), programs.close());
     });
-    // Object locks alone keep the cluster secret from a login, too.
+    // Object locks on their own also prevent a login from obtaining the cluster secret.
     let invite = pb::registry_request::Op::Invite(pb::Invite { number_hash: vec![1; 32].into() });
     let invited = format!("{:?}", runtime.block_on(admin.registry(invite)));
     assert!(invited.contains("because files have object locks until"), "{invited}");

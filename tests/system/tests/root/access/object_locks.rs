@@ -1,5 +1,5 @@
-//! A locked version keeps its place and its metadata, also against requests that no library has checked
-//! (SH-31).
+//! Tests that a locked version keeps its location and metadata, even against raw requests that bypass the
+//! library's checks (SH-31).
 
 use bytes::Bytes;
 use eggs_proto::access::Role;
@@ -55,7 +55,7 @@ fn no_request_moves_or_changes_a_locked_version() {
             ..Default::default()
         })
     };
-    // These names are taken, so nothing moves while the servers have an older map.
+    // The target names already exist, so nothing moves even while the servers still have an older map.
     until("the servers know of locks", TOO_LONG, || {
         let by_shard = runtime.block_on(write(&admin, directory, rename("d", "empty")));
         (is_refused(&by_shard) && is_refused(&runtime.block_on(admin.crossdir(move_to("other")))))

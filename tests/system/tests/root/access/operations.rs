@@ -1,4 +1,4 @@
-//! Every operation there is, tried by a stranger, a reader, a writer and an admin.
+//! Tries every operation as a stranger, a reader, a writer and an admin.
 
 use eggs_proto::InodeId;
 use eggs_proto::access::Role;
@@ -15,9 +15,9 @@ use tonic::{Code, Status};
 use super::NOT_LET_IN;
 use super::plain::Plain;
 
-/// What each role may do that the one before it may not: numbers of operations in the messages of the shards,
-/// the coordinator and the registry, and of the writes of a shard. No other number is for users, but for what
-/// a pass with an id adds (`rights.rs`).
+/// The additional operations that each role may perform, compared with the previous role. The columns are
+/// operation numbers in requests to the shards, the coordinator and the registry, and in shard writes. No
+/// other operation is open to users, except the ones that a pass with an id adds (`rights.rs`).
 const TABLE: [(Role, [&[u32]; 4]); 4] = [
     (Role::Stranger, [&[], &[], &[2], &[]]),
     (
@@ -54,10 +54,11 @@ const TABLE: [(Role, [&[u32]; 4]); 4] = [
         ],
     ),
 ];
-/// No operation has a higher number.
+/// Upper bound on operation numbers.
 pub const NUMBER_MAX: u32 = 1000;
 
-/// A message with an empty operation of that number, or without one if there is none.
+/// Returns a message with an empty operation of the given number, or with no operation if the number is
+/// unused.
 pub fn with_operation<M: Message + Default>(number: u32) -> M {
     let mut bytes = Vec::new();
     encode_key(number, WireType::LengthDelimited, &mut bytes);
@@ -65,8 +66,8 @@ pub fn with_operation<M: Message + Default>(number: u32) -> M {
     M::decode(&bytes[..]).unwrap_or_default()
 }
 
-/// Whether a request was let in. `error` finds the service's error in its answer, and `unauthorized` is the
-/// one that refuses a role.
+/// Returns whether a request was authorized. `error` extracts the service's error from the reply, and
+/// `unauthorized` is the error code for an insufficient role.
 fn is_let_in<T>(
     role: Role,
     answer: Result<T, Status>,
@@ -97,7 +98,8 @@ fn shard_error(answer: shard_reply::Result) -> Option<pb::Error> {
     }
 }
 
-/// The operations that a caller may ask for, as in [`TABLE`]. They are empty, so they do nothing.
+/// Returns the operations that `caller` may request, in the layout of [`TABLE`]. The requests are empty, so
+/// they have no effect.
 async fn allowed(caller: &Plain, role: Role) -> [Vec<u32>; 4] {
     let mut allowed: [Vec<u32>; 4] = Default::default();
     for number in 1..=NUMBER_MAX {
@@ -124,7 +126,7 @@ async fn allowed(caller: &Plain, role: Role) -> [Vec<u32>; 4] {
             let answer = caller.crossdir(op).await;
             note(1, is_let_in(role, answer, CrossdirError::Unauthorized.code(), error));
         }
-        // Whoever shows no login and no invitation is refused, although everybody may show one.
+        // Anyone may present a login or an invitation, but these requests are refused when they contain none.
         let is_way_in = |op: &registry_request::Op| {
             matches!(op, registry_request::Op::GetPass(_) | registry_request::Op::Join(_))
         };
@@ -154,7 +156,7 @@ fn each_role_may_do_what_the_table_says() {
             }
             let caller = stranger.in_role(&up, role);
             assert_eq!(allowed(&caller, role).await, expected, "{role:?}");
-            // Those that change blocks also ask for a proof, which no user has.
+            // Calls that change blocks also require a proof, which no user has.
             let blocks = caller.blocks().await;
             let refused = blocks.map(|code| matches!(code, Code::Unauthenticated | Code::PermissionDenied));
             let expected = match role {
@@ -168,7 +170,7 @@ fn each_role_may_do_what_the_table_says() {
     up.stop();
 }
 
-/// Commands, and the role that each needs. ROLE stands for the one that tries it.
+/// Commands, and the role that each needs. `ROLE` stands for the role that runs the command.
 const COMMANDS: [(&str, Role); 11] = [
     ("ls /", Role::Reader),
     ("cat /d/f", Role::Reader),
@@ -198,8 +200,8 @@ fn try_commands(ctl: &Ctl, role: Role) {
     }
 }
 
-/// Writers may set how files are stored, but not how long they are kept. Of a command for both, neither is
-/// done.
+/// Checks that a command that is only partly permitted has no effect. Writers may set how files are stored,
+/// but not how long they are kept.
 fn is_not_half_done(ctl: &Ctl, writer: &Ctl) {
     ctl.ok("policy set /d stripe=64K");
     for command in
@@ -254,7 +256,7 @@ fn people_may_do_what_their_role_says() {
 fn the_log_names_what_was_refused() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    // Once it is made, all services have joined the cluster.
+    // Once this succeeds, all services have joined the cluster.
     up.ctl().ok("mkdir /d");
     let root = InodeId::ROOT;
     runtime().block_on(async {

@@ -1,4 +1,4 @@
-//! Passes: which are good, and for how long.
+//! Tests of which passes are valid, and for how long.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -34,7 +34,7 @@ fn a_pass_is_good_in_its_cluster_as_it_was_signed() {
         }
         assert_eq!(stranger.with_header(&good).stat().await, Code::Unauthenticated, "without its scheme");
 
-        // A daemon that sees a newer pass knows that the oldest ones have ended.
+        // A daemon that sees a newer pass knows that the oldest passes have expired.
         let newer = Pass { epoch: pass.epoch + EPOCHS_GOOD, ..pass };
         assert_eq!(stranger.with_pass(&newer.sign(&key(&up))).stat().await, Code::Ok);
         assert_eq!(stranger.with_pass(&good).stat().await, Code::Unauthenticated);
@@ -66,7 +66,7 @@ fn the_passes_of_a_user_end_with_the_user() {
     until("the pass ends", TOO_LONG, || (stat(&with_ann) == Code::Unauthenticated).then_some(()));
     assert!(get_pass(&ann).is_none());
 
-    // Somebody else may have the name later.
+    // Another user may get the same name later.
     let other_ann = login(&theirs.add_user("ann", "reader"));
     assert_eq!(stat(&get_pass(&other_ann).expect("a pass")), Code::Ok);
     assert!(get_pass(&ann).is_none());
@@ -89,7 +89,7 @@ fn programs_go_on_while_the_registry_is_away() {
     let mut command = theirs.command(["put", "-", "/f"]);
     let mut put = command.stdin(Stdio::piped()).spawn().expect("a program");
     let mut stdin = put.stdin.take().expect("stdin");
-    // The program does not hold as much, so it has begun to store the file when this is written.
+    // This is more than the program buffers, so it has begun to store the file once this write returns.
     stdin.write_all(&contents[..HALF]).expect("the first half");
     daemons.kill("shuckle");
     stdin.write_all(&contents[HALF..]).expect("the second half");

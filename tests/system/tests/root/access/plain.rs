@@ -1,4 +1,4 @@
-//! gRPC as programs in other languages use it: a plain channel, and a header that the caller makes.
+//! A gRPC client like those in other languages, with a plain channel and a header built by the caller.
 
 use std::net::SocketAddr;
 
@@ -29,7 +29,7 @@ const ROOT_SHARD: u32 = 1;
 pub struct Plain {
     channel: Channel,
     header: pb::RequestHeader,
-    /// What the registry has said of who is let in.
+    /// The access settings that the registry reported.
     access: pb::Access,
     authorization: Option<MetadataValue<Ascii>>,
 }
@@ -40,7 +40,7 @@ async fn connect(address: SocketAddr) -> Channel {
 }
 
 impl Plain {
-    /// Before it knows the cluster.
+    /// Opens a connection without learning the cluster's id.
     pub async fn open(registry: SocketAddr) -> Plain {
         let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
         let channel = connect(registry).await;
@@ -57,22 +57,22 @@ impl Plain {
         plain
     }
 
-    /// The same caller at another service of the cluster.
+    /// Returns the same caller, connected to another service of the cluster.
     pub async fn at(&self, service: SocketAddr) -> Plain {
         Plain { channel: connect(service).await, ..self.clone() }
     }
 
-    /// The same connection, with this pass in the header of each request.
+    /// Returns a client on the same connection that sends `pass` in the header of each request.
     pub fn with_pass(&self, pass: &str) -> Plain {
         self.with_header(&format!("Bearer {pass}"))
     }
 
-    /// The same, with anything in that header.
+    /// Returns a client on the same connection that sends an arbitrary `authorization` header.
     pub fn with_header(&self, authorization: &str) -> Plain {
         Plain { authorization: Some(authorization.parse().expect("a header")), ..self.clone() }
     }
 
-    /// A pass as the registry gives it to a user of this role.
+    /// Builds a pass like the one the registry issues to a user with `role`.
     pub fn pass(&self, up: &Up, role: Role) -> Pass {
         assert!(self.access.closed, "the cluster of {} is open", up.address());
         Pass {
@@ -84,7 +84,7 @@ impl Plain {
         }
     }
 
-    /// The same connection, with a good pass of this role. A stranger has none.
+    /// Returns a client on the same connection with a valid pass for `role`. A stranger gets no pass.
     pub fn in_role(&self, up: &Up, role: Role) -> Plain {
         match role {
             Role::Stranger => self.clone(),
@@ -119,12 +119,12 @@ impl Plain {
         Ok(reply.into_inner().result.expect("a result"))
     }
 
-    /// The same caller, showing these tickets.
+    /// Returns the same caller, presenting `tickets`.
     pub fn with_tickets(&self, tickets: Vec<pb::Ticket>) -> Plain {
         Plain { header: pb::RequestHeader { tickets, ..self.header.clone() }, ..self.clone() }
     }
 
-    /// Asks the shard of an inode.
+    /// Sends a request to the shard of `inode`.
     pub async fn about(&self, inode: u64, op: shard_request::Op) -> pb::ShardReply {
         let header = Some(self.header.clone());
         let shard = InodeId(inode).shard().0.into();
@@ -132,7 +132,7 @@ impl Plain {
         ShardServiceClient::new(self.channel.clone()).call(request).await.expect("an answer").into_inner()
     }
 
-    /// Whether `Fetch`, `FetchMany` and `Check` are answered for a block.
+    /// Returns whether `Fetch`, `FetchMany` and `Check` are answered for a block.
     pub async fn reads(&self, of: &pb::Block) -> [bool; 3] {
         let mut client = BlockServiceClient::new(self.channel.clone());
         let header = Some(self.header.clone());
@@ -155,7 +155,8 @@ impl Plain {
         ]
     }
 
-    /// What comes of reading the attributes of the root directory. A refusal must be that of the port.
+    /// Reads the attributes of the root directory and returns the status code. A refusal must come from the
+    /// port, not from the shard.
     pub async fn stat(&self) -> Code {
         match self.shard(shard_request::Op::Stat(pb::Stat { inode: InodeId::ROOT.0, at: 0 })).await {
             Ok(shard_reply::Result::Stat(_)) => Code::Ok,
@@ -164,7 +165,7 @@ impl Plain {
         }
     }
 
-    /// How each call of the block services ends. Their requests are empty.
+    /// Makes each block service call with an empty request, and returns the status codes.
     pub async fn blocks(&self) -> [Code; 8] {
         let mut client = BlockServiceClient::new(self.channel.clone());
         let parts = tokio_stream::iter([pb::WriteBlockRequest::default()]);
@@ -187,13 +188,13 @@ fn code<T>(answer: Result<Response<T>, Status>) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// The key that the passes of a cluster are signed with.
+/// Returns the key that signs the cluster's passes.
 pub fn key(up: &Up) -> eggs_proto::mac::Key {
     let secret = Secret::load(&up.data().join("secret")).expect("a secret");
     pass::key(&secret.to_array())
 }
 
-/// What is in the line that `eggsctl user add` prints: a prefix, and in base32 the login and a CRC-32.
+/// Parses the line that `eggsctl user add` prints: a prefix, followed by the login and a CRC-32 in base32.
 pub fn login(line: &str) -> pb::Login {
     const DIGITS: &[u8] = b"abcdefghijklmnopqrstuvwxyz234567";
     let word = line.strip_prefix("eggs-login-").expect("a login");

@@ -1,20 +1,20 @@
-//! Programs in Python, which has gRPC and no library of ours: the one that docs/reference/json-and-http.md
-//! shows, and one that was written for 0.1.0.
+//! Tests of Python programs, which have gRPC but no EggsFS library: the example in
+//! `docs/reference/json-and-http.md`, and a program written for 0.1.0.
 //!
-//! Needs `python3` with its module venv, `openssl`, and PyPI.
+//! Needs `python3` with the `venv` module, `openssl`, and PyPI.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use eggs_tests::{OtherUser, Outcome, TOO_LONG, Up, checkout, run, scratch, write_private};
 
-/// As the page says, but always of the same versions.
+/// The installation command from the documentation, with fixed versions.
 const INSTALL: &str = "openssl version && python3 -m venv venv && pip install --quiet --no-compile grpcio==1.86.1 grpcio-tools==1.86.0";
 
 /// A folder with Python and the modules for gRPC.
 struct Python {
     folder: PathBuf,
-    /// Where the shell finds programs.
+    /// The shell's `PATH`.
     path: String,
 }
 
@@ -30,7 +30,7 @@ impl Python {
         python
     }
 
-    /// Runs what people type, in the folder.
+    /// Runs a shell command line in the folder.
     fn shell(&self, line: &str) -> Outcome {
         let mut shell = Command::new("sh");
         shell.args(["-c", line]).current_dir(&self.folder).env("PATH", &self.path);
@@ -38,12 +38,12 @@ impl Python {
     }
 }
 
-/// The block of docs/reference/json-and-http.md that has these words.
+/// Returns the code block of `docs/reference/json-and-http.md` that contains `words`.
 fn documented(words: &str) -> String {
     let page = std::fs::read_to_string(checkout().join("docs/reference/json-and-http.md"))
         .expect("docs/reference/json-and-http.md");
     let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(words));
-    // Behind the marks may be the name of a language.
+    // The opening fence may be followed by a language name.
     let block = block.and_then(|block| block.split_once('\n'));
     block.unwrap_or_else(|| panic!("no block of docs/reference/json-and-http.md has '{words}'")).1.to_owned()
 }
@@ -58,7 +58,7 @@ fn programs_in_python_get_in() {
     one_with_a_login(&python, &user);
 }
 
-/// Its cluster is run by the same user, so it needs no login.
+/// Runs the program written for 0.1.0. The same user runs the cluster, so the program needs no login.
 fn one_of_0_1_0(python: &Python, data: &Path) {
     let up = Up::start(data);
     let program = checkout().join("tests/compat/0.1.0/client.py");

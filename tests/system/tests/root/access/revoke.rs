@@ -1,4 +1,4 @@
-//! The revoke of one grant ends nothing in the others (AR-4).
+//! Tests that revoking one grant does not affect work under other grants (AR-4).
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -10,7 +10,7 @@ use eggs_tests::{MountedDirectory, Up, bytes, runtime, scratch, until_level};
 
 use super::rights::limited;
 
-/// Longer than the test, so that only the revoke can end a lease.
+/// A lease lifetime longer than the test, so that only the revoke can end a lease.
 const LIFETIME: Duration = Duration::from_secs(600);
 
 #[test]
@@ -21,7 +21,7 @@ fn locks_keys_and_uploads_outlast_the_revoke_of_another_grant() {
     let runtime = runtime();
     runtime.block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
     let user = limited(&ctl, folder.path(), "ann");
-    // Both are on one shard, where one lease could have all locks.
+    // Both directories are on one shard, where a single lease could hold all the locks.
     for command in [
         "mkdir -p /all/team/kept /all/team/lost",
         "touch /all/team/kept/f /all/team/lost/f",
@@ -52,7 +52,7 @@ fn locks_keys_and_uploads_outlast_the_revoke_of_another_grant() {
     runtime.block_on(upload.write(&contents[..100_000])).unwrap();
 
     ctl.ok("revoke ann /all/team/lost");
-    // The mount's lease there runs out.
+    // The mount's lease in the revoked area expires.
     let _ = ctl.run(["lock", "--wait", "60s", "/all/team/lost/f", "--", "true"]).code(0);
     runtime.block_on(async {
         upload.write(&contents[100_000..]).await.unwrap();

@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use super::operations::{NUMBER_MAX, with_operation};
 use super::plain::{Plain, key};
 
-/// `eggsctl` as a new user without a role.
+/// Adds a user without a role, and returns an `eggsctl` that runs as this user.
 pub fn limited(ctl: &Ctl, folder: &Path, name: &str) -> Ctl {
     write_private(&folder.join(name), &ctl.add_user(name, "none"));
     ctl.with_login(folder.join(name))
 }
 
-/// Some fields of each row of a list, joined by blanks.
+/// Returns the given fields of each row of a list, joined by spaces.
 fn rows(list: &Value, fields: &[&str]) -> Vec<String> {
     let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let row = |row: &Value| fields.iter().map(|field| word(&row[field])).collect::<Vec<_>>().join(" ");
@@ -111,7 +111,8 @@ fn snapshots_hold_against_the_admin_of_their_directory() {
     ctl.ok("snapshot rm theirs /own");
     ann.ok("purge /own/f --yes");
 
-    // The purge has overtaken this request. At its instant, the directory can no longer be listed.
+    // Simulate a request that the purge has overtaken. The directory can no longer be listed at the requested
+    // instant.
     let pin = pb::Pin { name: "slow".into(), directory: directory.0, instant: early.0, ..Default::default() };
     let plain = runtime.block_on(Plain::connect(up.address()));
     let writer = plain.in_role(&up, Role::Writer);
@@ -169,13 +170,12 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
     let grant = |area, role: pb::UserRole| [pb::Grant { area, role: role.into() }];
     assert_eq!(answers(&[]), [2, 3, 174, 175]);
     assert_eq!(answers(&grant(1, pb::UserRole::Admin)), [2, 3, 4, 17, 19, 170, 172, 174, 175, 220, 235]);
-    // That of an admin's access key.
+    // This is the grant of an admin's access key.
     assert_eq!(
         answers(&grant(0, pb::UserRole::Admin)),
         [2, 3, 4, 15, 16, 17, 19, 170, 172, 174, 175, 220, 235]
     );
-    // Only a whole login manages keys and links. This id is not that of ann, so the pass gets none of her
-    // keys.
+    // Only a full login can manage keys and links. This id is not Ann's, so the pass gets none of her keys.
     let reader = grant(1, pb::UserRole::Reader);
     let usual = answers(&reader);
     let mut further = answers_with_id(1_000_000, &reader);

@@ -1,4 +1,5 @@
-//! Strangers that say little, or nonsense, before and inside TLS: they do not hinder those who are let in.
+//! Tests that strangers who send too little or send garbage, before or inside TLS, do not hinder authorized
+//! clients.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use tonic::Code;
 use super::plain::Plain;
 use crate::hosts::hostile;
 
-/// The beginning of HTTP/2.
+/// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The head of a TLS record with a hello of 512 bytes, and a part of that.
+/// The header of a TLS record with a 512-byte hello, followed by the start of that hello.
 const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
-/// Connections of each kind.
+/// Number of connections of each kind.
 const CROWD: usize = 20;
-/// How long an answer to nonsense is waited for.
+/// How long to wait for a reply to garbage.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 async fn connect(address: SocketAddr) -> TcpStream {
@@ -31,7 +32,7 @@ async fn connect(address: SocketAddr) -> TcpStream {
 async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) {
     stream.write_all(bytes).await.expect("send");
     stream.flush().await.expect("send");
-    // How it closes does not matter.
+    // The way in which the peer closes does not matter.
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
@@ -49,7 +50,7 @@ fn half_open_connections_end_and_hinder_nobody() {
             for bytes in [&b""[..], b"eggs", &PREFACE[..10], &HALF_HELLO[..1], HALF_HELLO] {
                 crowd.spawn(async move { say(connect(address).await, bytes).await });
             }
-            // These have finished the handshake.
+            // These connections complete the TLS handshake first.
             for bytes in [&b""[..], &PREFACE[..10]] {
                 let secret = secret.clone();
                 crowd.spawn(async move {
@@ -90,7 +91,7 @@ fn nonsense_is_refused_before_and_inside_tls() {
             all.spawn(async move {
                 let stream =
                     secret.trust().encrypt(connect(address).await, b"h2").await.expect("a handshake");
-                // The daemon may close before it has all.
+                // The daemon may close the connection before it has received everything.
                 let (mut read, mut write) = tokio::io::split(stream);
                 let said = async { write.write_all(&bytes).await.and(write.shutdown().await) };
                 let heard = async { read.read_to_end(&mut Vec::new()).await };

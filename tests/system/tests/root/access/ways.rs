@@ -1,4 +1,4 @@
-//! Above their areas, users with grants see the names that lead there, and nothing else (AR-3).
+//! Tests that above their areas, users with grants see only the names that lead to those areas (AR-3).
 
 use eggs_client::{Client, ListOptions, Login};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -51,7 +51,7 @@ fn a_user_lists_the_ways_to_the_grants_now_and_in_the_past() {
     let synced = ann.with("sync --delete eggs:/other", &[copy.as_os_str()]);
     synced.refused(&["needs a grant for all of it"]);
 
-    // Its pass is older than the move.
+    // The running client's pass predates the move.
     runtime.block_on(async {
         running.stat("/other").await.unwrap();
         let moved = running.resolve("/other/moved").await.unwrap();

@@ -1,4 +1,4 @@
-//! What a web page can make a browser send to a cluster on its host.
+//! Tests of the requests that a web page can make a browser send to a cluster on the same host.
 
 use std::net::SocketAddr;
 
@@ -16,8 +16,8 @@ fn hello() -> pb::RegistryRequest {
     pb::RegistryRequest { header, op: Some(registry_request::Op::Hello(pb::Hello {})) }
 }
 
-/// The status of the answer to a request in HTTP/1.1. A call that reaches its service is answered with 200,
-/// also if it fails there.
+/// Sends an HTTP/1.1 request and returns the response status. A call that reaches its service gets 200, even
+/// if it fails there.
 fn status(address: SocketAddr, method: &str, path: &str, headers: &str) -> u16 {
     use std::io::{Read as _, Write as _};
     let body = grpc_message(&hello().encode_to_vec());
@@ -60,7 +60,7 @@ fn a_web_page_can_change_nothing_in_an_open_cluster() {
         let channel = eggs_daemon::channel::connect(&shuckle.to_string(), None).unwrap();
         let mut client = RegistryServiceClient::new(channel);
         client.call(hello()).await.unwrap();
-        // A page can give its own name the address of this host.
+        // A page can make its own host name resolve to this host's address (DNS rebinding).
         for origin in ["http://other.example".to_owned(), "null".to_owned(), format!("http://{shuckle}")] {
             let mut request = Request::new(hello());
             request.metadata_mut().insert("origin", origin.parse().unwrap());
@@ -68,7 +68,7 @@ fn a_web_page_can_change_nothing_in_an_open_cluster() {
             assert!(refusal.message().contains("403"), "{origin}: {refusal}");
         }
     });
-    // The dashboard only shows.
+    // The dashboard is read-only.
     for page in
         ["/", "/api/v1/status", "/api/v1/block-services", "/api/v1/janitor", "/api/v1/mounts", "/metrics"]
     {

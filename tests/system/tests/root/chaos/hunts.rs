@@ -1,5 +1,5 @@
-//! `run`, `replay` and the demos. `EGGS_TEST_ROUNDS=200` lets the right script of each rule pass that many
-//! seeds.
+//! Tests of `run`, `replay` and the demos. With `EGGS_TEST_ROUNDS=200`, the correct script of each rule must
+//! pass that many seeds.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::{LATE, Scene, assert_has, finish, read};
 
-/// `chaos WORDS -- sh -c SCRIPT`, in which `$a` and `$b` are the mounts.
+/// Runs `chaos WORDS -- sh -c SCRIPT`. In the script, `$a` and `$b` are the mounts.
 fn with_script(scene: &Scene, words: &str, script: &str) -> Outcome {
     let script = format!("a=$CHAOS_MOUNT_1 b=$CHAOS_MOUNT_2; {script}");
     finish(scene.command(words).args(["--", "sh", "-ec", &script]))
@@ -19,7 +19,8 @@ fn trace_in(said: &str) -> &str {
     said.lines().find_map(|line| line.strip_prefix("eggsctl chaos replay ")?.split(' ').next()).unwrap()
 }
 
-/// The wrong script of a rule fails within 20 seeds and for this reason, and the right one passes.
+/// Checks that a rule's incorrect script fails for `reason` within 20 seeds, and that its correct script
+/// passes.
 fn check_rule(rule: &str, knobs: &str, reason: &str) {
     let scene = Scene::new();
     let hunt = |options: &str, which: &str| {
@@ -102,8 +103,8 @@ fn a_replay_has_the_recorded_order_and_time() {
     scene.chaos("settle m/a").ok();
     assert!(a.join("late").exists());
     scene.chaos("umount --mount-base m").ok();
-    // With a minute between requests, the replay waits for the slowest machine. Two hours take the place of
-    // the `settle`.
+    // Space the requests a minute apart, so that the replay waits even for the slowest machine. A two-hour
+    // gap replaces the `settle`.
     let mut minutes = 0_u64;
     let stretch = |line: &str| {
         let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -115,8 +116,8 @@ fn a_replay_has_the_recorded_order_and_time() {
     };
     fs::write(scene.path("trace"), read(scene.path("trace")).lines().map(stretch).collect::<String>())
         .unwrap();
-    // Without the trace, a would win, and look far more often. Perl makes no calls but those that are written
-    // here.
+    // If the trace were ignored, client `a` would win and would poll far more often. Perl is used because it
+    // makes only the calls written here.
     let script = r#"
         perl -e 'print "a loses\n" unless mkdir "$ARGV[0]/lock"; $n++ until -e "$ARGV[0]/late"; print $n + 1, " looks\n"' "$a" &
         perl -e 'select undef, undef, undef, 0.1; mkdir "$ARGV[0]/$_" for "lock", "late"' "$b"

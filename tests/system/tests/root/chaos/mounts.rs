@@ -14,7 +14,7 @@ fn kill(server: i32) {
     kill_process(Pid::from_raw(server).unwrap(), Signal::KILL).unwrap();
 }
 
-/// Also if it has not been reaped yet.
+/// Returns whether the server process has exited, even if it has not been reaped yet.
 fn has_ended(server: i32) -> bool {
     fs::read_dir(format!("/proc/{server}/fd")).map_or(true, |mut open| open.next().is_none())
 }
@@ -207,7 +207,7 @@ fn orders_from_another_mount_namespace_are_refused() {
 fn users_need_no_root() {
     let scene = Scene::new();
     let user = OtherUser::new();
-    // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
+    // All processes that the script started are killed when it ends, so no process waits for a mount forever.
     let mut script = Command::new("unshare");
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
     scene.prepare(script.arg(checkout().join("tests/system/tests/root/chaos/user.sh")).arg(user.home()));

@@ -1,4 +1,4 @@
-//! Suites that others have written, in a mount: pjdfstest for names and attributes, fsx for contents.
+//! Runs third-party test suites in a mount: pjdfstest for names and attributes, and fsx for contents.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +10,7 @@ use rand::Rng as _;
 
 use super::{Scene, finish};
 
-/// Linux has two users of these names.
+/// Configuration for pjdfstest. The users `bin` and `daemon` both exist on Linux.
 const PJDFSTEST: &str = r#"
 features = { posix_fallocate = {}, rename_ctime = {}, utime_now = {}, utimensat = {} }
 settings = { naptime = 0.01 }
@@ -28,7 +28,8 @@ fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
     fs::set_permissions(scene.path(""), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(scene.path("settings"), PJDFSTEST).unwrap();
     let mount = scene.mount("a", "--preset none --allow-other");
-    // Runs the tests whose names have one of these parts, or all. Returns those that have failed.
+    // Runs the tests whose names contain one of `parts`, or all tests if it is empty. Returns the failed
+    // tests.
     let failed = |directory: &Path, parts: &[String]| -> Vec<String> {
         let mut suite = Command::new("pjdfstest");
         suite.arg("-c").arg(scene.path("settings")).arg("-p").arg(directory).args(parts);
@@ -40,8 +41,8 @@ fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
     assert!(in_mount.is_empty() || in_mount == failed(&scene.path("backing"), &in_mount), "{in_mount:#?}");
 }
 
-/// With `classic` there is a second client, for which the former bytes are kept. The writer must see none of
-/// them (CH-2).
+/// The `classic` preset runs with a second client, for which the old bytes are kept. The writer must never
+/// see those bytes (CH-2).
 #[test]
 fn one_client_reads_what_it_has_written() {
     let mut scene = Scene::new();

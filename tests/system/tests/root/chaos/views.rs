@@ -1,5 +1,5 @@
-//! What clients see and get: late changes, injected errors, locks, and a backing that has what they did
-//! (CH-1).
+//! Tests of what clients observe: delayed changes, injected errors and locks. The backing must reflect the
+//! clients' changes (CH-1).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -47,7 +47,8 @@ fn clients_see_each_other_late_and_the_trace_says_why() {
     assert!(!b.join("there").exists());
     assert_has(&scene.log("b"), "b: lookup there: ENOENT, but a made it ");
 
-    // The server decides, and the client that loses learns the truth. No write goes to a file that is gone.
+    // The server resolves the conflict, and the losing client then sees the current state. No write goes to a
+    // removed file.
     assert_eq!(errno(File::create_new(b.join("there"))), Some(Errno::EXIST));
     assert!(b.join("there").exists());
     fs::write(b.join("removed"), "again").unwrap();
@@ -93,7 +94,7 @@ fn only_what_is_named_is_late_slow_or_fails() {
     assert_eq!(names(&a), ["d1", "d3", "e", "f.late", "g"]);
     assert_has(&scene.log("a"), "a: rename f: EIO after its effect (--fail rename:*:EIO:always:after)");
 
-    // An operation that fails by itself has no effect to fail after.
+    // No `after` failure is injected into an operation that fails on its own, because it has no effect.
     fs::write(a.join("e/f"), "").unwrap();
     assert_eq!(errno(fs::rename(a.join("d1"), a.join("e"))), Some(Errno::NOTEMPTY));
     assert!(!scene.log("a").contains("rename d1"));
@@ -140,8 +141,8 @@ fn a_removed_file_stays_until_it_is_closed() {
     until("it is gone", TOO_LONG, || (names(&a) == ["f"]).then_some(()));
 }
 
-/// Two clients change names and bytes at random, and what succeeds is done again in a plain folder. Returns
-/// whether the backing is like that folder.
+/// Lets two clients change names and bytes at random, and repeats each successful change in a plain folder.
+/// Returns whether the backing ends up equal to that folder.
 fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
     let backing = scene.directory(name);
     let twin = scene.directory(&format!("{name}.twin"));
@@ -151,8 +152,8 @@ fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
     let mut open: Vec<[File; 2]> = Vec::new();
     for step in 0..1000 {
         let client = random.random_range(0..2);
-        // A client moves only to names of its own. With stale names, the kernel could take a move for one of
-        // a file onto itself.
+        // Each client renames only to its own set of names. With stale names, the kernel could otherwise
+        // mistake a rename for renaming a file onto itself.
         let from = format!("f{}", random.random_range(0..6));
         let to = format!("t{client}{}", random.random_range(0..3));
         let kind = random.random_range(0..8);
@@ -188,7 +189,7 @@ fn the_backing_is_what_the_successful_changes_make_it() {
     for round in 0..rounds(1) {
         let mut scene = Scene::new();
         assert!(is_like_its_twin(&mut scene, &format!("dropped{round}"), "--drop-prob 0.1"), "CH-1");
-        // The one exception shows that the check can fail.
+        // `after` failures are the one exception to the rule, and show that the check can fail.
         assert!(!is_like_its_twin(&mut scene, "after", "--fail change:*:EIO:0.3:after"));
     }
 }

@@ -1,4 +1,4 @@
-//! `deploy/kubernetes/chart`.
+//! Tests of `deploy/kubernetes/chart`.
 
 use eggs_tests::{Process, checkout};
 use serde_json::{Value, json};
@@ -6,16 +6,17 @@ use serde_json::{Value, json};
 use super::node::{Access, Container, Node, image_user, own, stop, until_ready};
 use super::{items, output, store_over_s3, text};
 
-/// Where docs/operate/kubernetes.md says that the files appear.
+/// The mountpoint documented in `docs/operate/kubernetes.md`.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
-/// The hosts of the network that the pods of the mount and the gateway have, and that no pod has at first.
+/// Network host indexes for the mount's pod, for the gateway's pod, and for a spare host that initially has
+/// no pod.
 const MOUNT: usize = 3;
 const GATEWAY: usize = 4;
 const SPARE: usize = 5;
 
-/// Prints the documents of YAML as one list of JSON, with the data of Secrets decoded. It leaves out the
-/// supervisor, which needs the API of Kubernetes, and the empty Secret that it fills:
-/// `deploy/kubernetes/checks` tests those.
+/// Script that prints YAML documents as one JSON list, with the data of Secrets decoded. It omits the
+/// supervisor, which needs the Kubernetes API, and the empty Secret that the supervisor fills.
+/// `deploy/kubernetes/checks` tests those two.
 const TO_JSON: &str = "
 import base64, json, sys, yaml
 objects = [item for item in yaml.safe_load_all(sys.stdin) if item]
@@ -81,7 +82,7 @@ impl Release {
         node.resolve(&names.zip(hosts).collect::<Vec<_>>());
     }
 
-    /// Makes a volume of a pod as the kubelet does, and returns its path on the node.
+    /// Creates a pod's volume as the kubelet does, and returns its path on the node.
     fn volume(&self, node: &Node, workload: &Value, pod: &str, name: &Value) -> String {
         let spec = &workload["spec"]["template"]["spec"];
         let group = spec["securityContext"]["fsGroup"].as_u64().map(|group| u32::try_from(group).unwrap());
@@ -120,7 +121,7 @@ impl Release {
         folder
     }
 
-    /// Makes a pod of the workload of this kind, and runs its init containers.
+    /// Creates a pod for the workload of the given kind, and runs its init containers.
     fn pod(&self, node: &Node, kind: &str, name: &str, host: usize) -> Pod {
         let workload = self.only(kind);
         let spec = &workload["spec"]["template"]["spec"];
@@ -173,7 +174,8 @@ impl Release {
         self.publish(node, [0, 1, 2]);
         let pods = [0, 1, 2].map(|number| self.host(node, number, number));
         let mut first = node.start(&pods[0].0[0].0);
-        // A host that waits for the others is alive, so the kubelet does not restart it. It is not ready.
+        // A host that is waiting for the others counts as alive, so the kubelet does not restart it, but it
+        // is not ready yet.
         until_ready(&mut first, || pods[0].passes(node, 0, "startupProbe"));
         assert!(pods[0].passes(node, 0, "livenessProbe"));
         assert!(!pods[0].passes(node, 0, "readinessProbe"));
@@ -277,8 +279,8 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     assert_eq!(node.mounts_at(MOUNTPOINT), mounts);
     assert!(node.read(&path).unwrap() == contents);
 
-    // A new pod has the same name and volumes, but another address. Once the next host stops, no write
-    // succeeds without it.
+    // A new pod has the same name and volumes, but a different address. Once the next host stops, writes can
+    // only succeed with the new pod.
     stop(first);
     release.publish(&node, [SPARE, 1, 2]);
     let _first = release.host(&node, 0, SPARE).start(&node, 0);
@@ -286,7 +288,7 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     let contents = node.store(&format!("{MOUNTPOINT}/second"));
     assert!(node.exec_ok(&hosts[2].0[0].0, &["eggsctl", "cat", "/second"]) == contents);
 
-    // Between two pods, programs see no empty directory, and write nothing to the node's disk.
+    // While no pod serves the mount, programs must not see an empty directory or write to the node's disk.
     stop(cache);
     stop(mount);
     node.until_dead(&path);

@@ -1,4 +1,4 @@
-//! `deploy/container/compose.yaml`.
+//! Tests of `deploy/container/compose.yaml`.
 
 use eggs_tests::Process;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use super::node::{Access, Container, Node, image_user, stop, until_ready};
 use super::{items, output, store_over_s3, text};
 
 const SERVICES: [&str; 5] = ["eggs1", "eggs2", "eggs3", "mount", "s3"];
-/// Where docs/operate/containers.md says that the files appear.
+/// The mountpoint documented in `docs/operate/containers.md`.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
 
 fn container(node: &Node, service: &Value, host: usize) -> Container {
@@ -62,7 +62,7 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
         until_ready(process, || node.exec(&containers[number], &check[1..]).code == Some(0));
     };
     let up = || {
-        // The host that makes the secret starts last.
+        // The host that generates the secret starts last.
         let mut hosts = [2, 1, 0].map(|number| (number, node.start(&containers[number])));
         for (number, process) in &mut hosts {
             until_healthy(*number, process);
@@ -86,7 +86,7 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
     store_over_s3(&node, &containers[0], &format!("http://s3:{}", service(4)["ports"][0]["target"]));
     stop(gateway);
 
-    // The mount is killed and stays behind, and then everything starts again.
+    // Kill the mount process, which leaves a dead mount behind, and then restart everything.
     mount.kill();
     node.until_dead(&path);
     std::thread::scope(|scope| {

@@ -27,11 +27,11 @@ pub enum Access {
     Shared,
 }
 
-/// What an engine would be told. The sources of volumes are paths of the node.
+/// The container settings that an engine would receive. Volume sources are paths on the node.
 #[derive(Debug, Clone)]
 pub struct Container {
     pub hostname: String,
-    /// The host of the network whose address it has.
+    /// Index of the network host whose address the container uses.
     pub host: usize,
     pub user: u32,
     pub has_capabilities: bool,
@@ -41,13 +41,13 @@ pub struct Container {
 }
 
 pub struct Node {
-    /// Keeps the mount namespace.
+    /// A process that keeps the mount namespace alive.
     holder: Process,
     pub network: Network,
     folder: tempfile::TempDir,
 }
 
-/// The user that the Dockerfile runs programs as, and the directories that it gives to that user.
+/// Returns the user that the Dockerfile runs programs as, and the directories that it creates for that user.
 pub fn image_user() -> (u32, Vec<String>) {
     let file = std::fs::read_to_string(checkout().join("deploy/container/Dockerfile")).unwrap();
     let user = file.lines().find_map(|line| line.strip_prefix("USER ")?.split(':').next()).unwrap();
@@ -74,7 +74,7 @@ impl Node {
         Node { holder, network, folder }
     }
 
-    /// Where this process finds a path of the node.
+    /// Translates a path on the node to a path that this process can open.
     pub fn path(&self, path: &str) -> PathBuf {
         format!("/proc/{}/root{path}", self.holder.id()).into()
     }
@@ -88,7 +88,7 @@ impl Node {
         volume
     }
 
-    /// From now on, each name has the address of its host of the network.
+    /// Makes each name resolve to the address of its network host.
     pub fn resolve(&self, names: &[(String, usize)]) {
         let mut lines = "127.0.0.1 localhost\n".to_owned();
         for (name, host) in names {
@@ -131,14 +131,15 @@ impl Node {
         self.network.on_host(container.host, || run(&mut command, b"", TOO_LONG))
     }
 
-    /// As [`Node::exec`] for a command that must succeed. Returns what it prints.
+    /// Like [`Node::exec`], but the command must succeed. Returns its standard output.
     pub fn exec_ok(&self, container: &Container, words: &[impl AsRef<str>]) -> Vec<u8> {
         let outcome = self.exec(container, words);
         assert_eq!(outcome.code, Some(0), "in {}: {}", container.hostname, outcome.stderr);
         outcome.stdout
     }
 
-    /// Whether a page answers 200 to somebody outside the containers who has no login, such as the kubelet.
+    /// Returns whether a page responds with 200 to a caller outside the containers that has no login, such as
+    /// the kubelet.
     pub fn answers(&self, host: usize, port: u16, path: &str) -> bool {
         let address = format!("http://{}:{port}{path}", self.network.address(host));
         let mut curl = Command::new("curl");
@@ -168,7 +169,7 @@ impl Node {
         });
     }
 
-    /// How many mounts the node has at a path, dead or alive.
+    /// Counts the node's mounts at `path`, including dead ones.
     pub fn mounts_at(&self, path: &str) -> usize {
         let table = std::fs::read_to_string(format!("/proc/{}/mountinfo", self.holder.id())).unwrap();
         table.lines().filter(|line| line.split(' ').nth(4) == Some(path)).count()
@@ -180,7 +181,7 @@ pub fn own(path: &Path, (user, group): (u32, u32), mode: u32) {
     std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
 }
 
-/// Waits until a probe passes. A container must not end meanwhile.
+/// Waits until a probe passes, and panics if the container exits first.
 pub fn until_ready(process: &mut Process, mut probe: impl FnMut() -> bool) {
     until("the probe passes", TOO_LONG, || {
         assert!(process.is_running(), "the container has ended:\n{}", process.said());
@@ -195,8 +196,8 @@ pub fn stop(mut process: Process) {
     assert!(status.success(), "{status}");
 }
 
-/// No signal ends a wait for a mount. If the work hangs, the panic kills the mount's process, and that frees
-/// the thread.
+/// Runs `work` on another thread with a timeout, because no signal can interrupt a wait on a mount. If the
+/// work hangs, the panic kills the mount's process, which frees the thread.
 fn within_limit<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, result) = std::sync::mpsc::channel();
     std::thread::spawn(move || drop(done.send(work())));

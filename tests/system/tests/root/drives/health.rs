@@ -1,4 +1,4 @@
-//! The everyday events of hardware after which `healthy` must stay true (ADR 0090).
+//! Tests that `healthy` remains accurate after everyday hardware events (ADR 0090).
 
 use std::fs;
 use std::io::Write as _;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Drive, Files, LARGE_BYTES, can_lose, layout, start, take_away, until_finding};
 
-/// The janitor's patience and pauses, shortened to seconds.
+/// Flags that shorten the janitor's timeouts and intervals to seconds.
 pub(super) const EAGER: [&str; 2] = ["--lost-after=1s", "--garbage-interval=1s"];
 
 fn start_on<const N: usize>(folder: &Path, drives: &[Drive; N]) -> (Up, Ctl) {
@@ -35,7 +35,7 @@ pub(crate) fn listed(ctl: &Ctl, disk: &Path) -> Value {
 pub(crate) fn copy_disk(from: &Path, to: &Path) {
     let mut rsync = Command::new("rsync");
     let copied = run(rsync.args(["-a", "--checksum", "--delete"]).arg(from.join("")).arg(to), b"", TOO_LONG);
-    // The code 24 means that a file has vanished.
+    // Exit code 24 means that a file vanished during the copy.
     assert!(matches!(copied.code, Some(0 | 24)), "{}", copied.stderr);
 }
 

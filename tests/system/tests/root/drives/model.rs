@@ -1,6 +1,6 @@
-//! Draws drives and a history of their events, and compares `healthy`, `can lose` and `df` of a real cluster
-//! with the truth after each event. The truth is found by having every block read, by taking drives away, and
-//! by writing.
+//! Generates random drives and a random sequence of drive events. After each event, compares the `healthy`,
+//! `can lose` and `df` reports of a real cluster with its actual state. The actual state is determined by
+//! reading every block, removing drives, and writing.
 //!
 //! `EGGS_TEST_ROUNDS` sets how often each kind of event happens.
 
@@ -35,7 +35,7 @@ enum Event {
 }
 
 struct Slot {
-    /// Hides the drive while it is unplugged. It is dropped first.
+    /// A mount that hides the drive while it is unplugged. This field must be dropped first.
     cover: Option<Drive>,
     drive: LoopDrive,
     mib: u64,
@@ -56,7 +56,7 @@ impl Slot {
         self.cover.is_none() && !self.fails_writes && !self.is_drained
     }
 
-    /// A drive that has failed writes works again after it was unplugged.
+    /// Unplugs the drive. A drive that was failing writes works again afterwards.
     fn unplug(&mut self, ctl: &Ctl) {
         self.set_failing(false);
         self.cover.get_or_insert_with(|| Drive::mount(self.drive.path().to_owned(), 1));
@@ -72,11 +72,12 @@ impl Slot {
         });
     }
 
-    /// ext4 rejects writes to immutable files, also if they are open already.
+    /// Makes writes fail or work again. This relies on ext4 rejecting writes to immutable files, even if they
+    /// are already open.
     fn set_failing(&mut self, fails_writes: bool) {
         let mut chattr = Command::new("chattr");
         chattr.args(["-R", "-f", if fails_writes { "+i" } else { "-i" }]).arg(self.disk().join("segments"));
-        // It fails if a segment is removed meanwhile, which does no harm.
+        // `chattr` fails if a segment is removed concurrently, which is harmless.
         let _ = run(&mut chattr, b"", TOO_LONG);
         self.fails_writes = fails_writes;
     }
@@ -88,12 +89,12 @@ struct Site {
     slots: Vec<Slot>,
     folder: PathBuf,
     files: Files,
-    /// The least number of losses that the admin has asked for.
+    /// The minimum number of drive losses that the admin has asked files to survive.
     target: i64,
     was_restarted: bool,
 }
 
-/// The losses of a new cluster, by the table in the manual.
+/// Returns the number of losses that a new cluster tolerates, according to the table in the manual.
 fn table(drives: usize) -> i64 {
     [0, 0, 1, 1].get(drives).copied().unwrap_or(2)
 }
@@ -144,7 +145,7 @@ fn health_is_true_after_every_event_of_the_hardware() {
 
 impl Site {
     fn apply(&mut self, event: Event, index: usize, rng: &mut impl Rng) {
-        // Only a drive that works is damaged, and only while all files can do without it.
+        // Only damage a working drive, and only while all files can survive its loss.
         let may_damage = self.slots[index].takes_blocks() && self.spare() > 0;
         let is_needed = self.slots.iter().filter(|slot| slot.cover.is_none()).count() == 1;
         match event {
@@ -254,7 +255,7 @@ impl Site {
         self.target = self.target.min(table(self.intended().count()));
     }
 
-    /// How many more drives the weakest span can lose, after all blocks were read.
+    /// Reads all blocks, and returns how many more drives the weakest span can lose.
     fn spare(&self) -> i64 {
         runtime().block_on(async {
             let up = self.up.as_ref().unwrap();
@@ -290,7 +291,8 @@ impl Site {
         })
     }
 
-    /// The janitor only improves the truth meanwhile, so the claims are read first.
+    /// Compares the cluster's reports with its actual state. The reports are read first, because the janitor
+    /// can only improve the actual state in the meantime.
     fn check(&mut self, rng: &mut impl Rng) {
         let (status, claimed) = until("the counts", TOO_LONG, || {
             let status = self.ctl.run(["status", "--check", "--json"]).json();
@@ -323,7 +325,8 @@ impl Site {
         }
     }
 
-    /// Once all drives work again, the cluster heals without a command, and holds what `df` says.
+    /// Checks that once all drives work again, the cluster heals without a command and can store what `df`
+    /// reports.
     fn check_recovery(&mut self) {
         self.bring_all_back();
         let mut printed = serde_json::Value::Null;

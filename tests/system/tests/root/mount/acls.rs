@@ -1,4 +1,4 @@
-//! POSIX ACLs behave as on the disk of the scratch directory, which is ext4 as a rule.
+//! Tests that POSIX ACLs behave as they do on the scratch directory's file system, which is usually ext4.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

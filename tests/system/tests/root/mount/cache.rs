@@ -1,4 +1,5 @@
-//! The cache on a host's disk: what it saves, who shares it, and that nothing about it can fail a read.
+//! Tests of the cache on a host's disk: which reads it saves, how programs share it, and that no cache
+//! problem can fail a read.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
@@ -17,10 +18,10 @@ use super::names;
 use super::outages::Frozen;
 
 const MIB: usize = 1 << 20;
-/// Mirrored, coded with padding, and of several stripes.
+/// File sizes that are stored mirrored, erasure-coded with padding, and in several stripes.
 const SIZES: [usize; 3] = [9000, 300_001, 5 * MIB + 77];
 
-/// The disks of `up` are flash.
+/// Opens a cache that also stores data from flash, because the disks of `up` are flash.
 fn open(directory: &Path, size: u64) -> Cache {
     let mut settings = CacheSettings::default();
     (settings.size, settings.flash) = (Some(size), Some(true));
@@ -33,7 +34,7 @@ async fn client_with(up: &Up, cache: &Cache) -> Client {
     client
 }
 
-/// Stores `/d/0` and so on, past any cache.
+/// Stores `/d/0`, `/d/1` and so on, bypassing any cache.
 fn store(up: &Up, sizes: &[usize]) -> Vec<Vec<u8>> {
     let all: Vec<_> = (0..).zip(sizes).map(|(n, &size)| bytes(size, n)).collect();
     runtime().block_on(async {
@@ -77,7 +78,7 @@ fn what_one_program_has_read_or_written_is_a_hit_for_the_next() {
         first.make("/d/3").file(all[3].clone()).await.unwrap();
         first.close().await;
         until_true(|| room(&directory) >= 3 * MIB as u64);
-        // On a busy machine the cache is late now and then, and gets nothing of that read.
+        // On a busy machine the cache is occasionally too slow, and then stores nothing from that read.
         while room(&directory) < all.iter().map(|it| it.len() as u64).sum() {
             assert!(first.metrics().block_bytes_read < 1 << 30, "the cache is not filled");
             read_all(&first, &all).await;
@@ -107,7 +108,7 @@ fn until_true(is_true: impl Fn() -> bool) {
     until("the cache's threads are done", TOO_LONG, || is_true().then_some(()));
 }
 
-/// Ends the readers, also after a panic.
+/// Guard that stops the readers when dropped, even after a panic.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -178,7 +179,7 @@ fn a_frozen_full_or_read_only_disk_fails_no_read() {
         while spans(&directory).len() < 2 {
             read_all(&client, &all[..2]).await;
         }
-        // A hit on these records its use, which waits for the disk.
+        // A hit on these old files records their use, which blocks on the disk.
         let long_ago = SystemTime::now() - Duration::from_secs(600);
         spans(&directory).iter().for_each(|path| File::open(path).unwrap().set_modified(long_ago).unwrap());
         let frozen = Frozen::new(&directory);
@@ -305,7 +306,7 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     };
     (0..4).for_each(|n| assert!(read(n).unwrap()));
     fs::remove_file(top.join("3")).unwrap();
-    // The requests that take and release a hold must not make the mount forget anything.
+    // The requests that take and release a write delegation must not make the mount forget anything.
     fs::create_dir(mount.path().join("held")).unwrap();
     until("a full cache", TOO_LONG, || {
         (0..3).for_each(|n| assert!(read(n).unwrap()));
@@ -313,8 +314,8 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     });
     assert_eq!(names(&top), ["0", "1", "2"]);
     (0..8).for_each(|n| fs::write(mount.path().join(format!("held/{n}")), "").unwrap());
-    // Nor must a shared hold of the root, which does not cover the directories in it that are on other
-    // shards.
+    // A read delegation on the root must not do so either. That delegation does not cover subdirectories on
+    // other shards.
     (0..500).for_each(|n| assert!(!mount.path().join(format!("none-{n}")).exists()));
 
     up.process().hold();

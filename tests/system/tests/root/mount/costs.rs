@@ -1,5 +1,5 @@
-//! A change costs what was changed, and a copy costs nothing: counted in the bytes that a mount sends to
-//! disks and fetches from them.
+//! Tests that a change transfers only the changed data and that a copy transfers none, measured in the bytes
+//! that a mount sends to and fetches from disks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -43,7 +43,7 @@ impl Hosts {
         up.stop();
     }
 
-    /// By how much `work` raises a counter of the mount that writes.
+    /// Returns how much `work` increases a counter of the writing mount.
     fn count(&self, counter: &str, work: impl FnOnce()) -> usize {
         let value = || -> usize {
             let page = get(self.metrics, "/metrics").body;

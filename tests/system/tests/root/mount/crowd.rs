@@ -1,5 +1,5 @@
-//! A hundred readers and writers of the same files, half of them in another mount. None may wait for ever:
-//! after a while the mounts are cut off, and who still waits gets an error.
+//! Tests a hundred readers and writers of the same files, half of them in a second mount. No thread may wait
+//! forever: after a timeout the mounts are aborted, and any thread that still waits gets an error.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -16,17 +16,18 @@ use super::{names, two_mounts};
 
 const READERS: usize = 50;
 const WRITERS: usize = 50;
-/// Files that all of them use.
+/// Number of files shared by all readers and writers.
 const FILES: usize = 10;
-/// Versions of files that a writer makes.
+/// Number of file versions that each writer creates.
 const VERSIONS: usize = 4;
-/// No thread waits longer for one thing in a way that no signal ends.
+/// The longest that a thread may spend in a single uninterruptible wait.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// Readers and writers, as /proc has them.
+/// The `/proc` directories of the reader and writer threads.
 type Threads = Mutex<Vec<PathBuf>>;
 
-/// The contents of a file say which they are, so that half a file, or a mixture of two, is found.
+/// Returns file contents that start with their version number, so that a partial file or a mixture of two
+/// versions is detected.
 fn version(number: u64) -> Vec<u8> {
     let mut contents = number.to_be_bytes().to_vec();
     contents.extend(bytes(1000 << (number % 8), number));
@@ -69,7 +70,7 @@ fn a_hundred_readers_and_writers_do_not_block_each_other() {
             };
             let writers: Vec<_> = (0..WRITERS).map(begin).collect();
             let ended: Vec<_> = writers.into_iter().map(ScopedJoinHandle::join).collect();
-            // Also if one has failed: the readers would go on for ever.
+            // Stop the readers even if a writer has failed, or they would run forever.
             stop.store(true, Ordering::Relaxed);
             ended.into_iter().for_each(Result::unwrap);
         });
@@ -90,7 +91,7 @@ fn a_hundred_readers_and_writers_do_not_block_each_other() {
     up.stop();
 }
 
-/// Lets [`watch`] look after this thread.
+/// Registers the current thread with [`watch`].
 fn join(threads: &Threads) {
     let this = fs::read_link("/proc/thread-self").unwrap();
     threads.lock().unwrap().push(Path::new("/proc").join(this));
@@ -115,7 +116,7 @@ fn watch(threads: &Threads, stop: &AtomicBool) {
     }
 }
 
-/// Replaces one shared file after another, and notes each in a log.
+/// Replaces one shared file after another, and records each replacement in a log.
 fn write(directory: &Path, writer: usize) {
     for n in 0..VERSIONS {
         let new = directory.join(format!("new-{writer}"));
@@ -126,8 +127,8 @@ fn write(directory: &Path, writer: usize) {
     }
 }
 
-/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few
-/// times (docs/reference/known-issues.md).
+/// Opens the log for appending. This may fail a few times if programs in the other mount keep saving the log
+/// concurrently (`docs/reference/known-issues.md`).
 fn append(log: &Path) -> File {
     let mut tries = (0..100).map(|_| OpenOptions::new().append(true).create(true).open(log));
     let is_final = |opened: &io::Result<File>| {
@@ -136,7 +137,7 @@ fn append(log: &Path) -> File {
     tries.find(is_final).expect("an open that is not refused").unwrap()
 }
 
-/// Reads the shared files, which are there all the time, and always whole.
+/// Reads the shared files, and checks that they always exist and are always complete.
 fn read(directory: &Path, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
         let shared: Vec<String> =

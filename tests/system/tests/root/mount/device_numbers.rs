@@ -1,4 +1,5 @@
-//! The kernel gives a mount's device number to the next mount, while the former one's process still runs.
+//! Tests the case where the kernel reuses a mount's device number for the next mount while the former mount's
+//! process is still running.
 
 use std::fs;
 use std::path::Path;
@@ -8,16 +9,16 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use super::guarded::Place;
 
-/// Of the lowest mount at a place.
+/// Returns the device number of the lowest mount at `place`.
 fn device_number(place: &Path) -> String {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let line = table.lines().find(|line| line.split(' ').nth(4) == place.to_str()).unwrap();
     line.split(' ').nth(2).unwrap().to_owned()
 }
 
-/// Runs `act` beside a process that has lost its mount. `act` mounts at the place that it gets, and returns
-/// the device number. Other tests take and free numbers too, so this is repeated until that is the number of
-/// the lost mount.
+/// Runs `act` while a process that has lost its mount is still alive. `act` mounts at the given path and
+/// returns the device number. Other tests also take and free numbers, so this repeats until `act` gets the
+/// lost mount's number.
 fn with_reused_number(act: impl Fn(&Up, &Path) -> String) {
     let data = scratch();
     let up = Up::start(&data.path().join("data"));

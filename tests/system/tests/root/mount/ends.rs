@@ -1,5 +1,5 @@
-//! How mounts begin and end: as mount(8) and umount(8) ask for it, by a user who is not root, when the kernel
-//! has cut one off, and while the cluster is away.
+//! Tests of how mounts start and stop: through mount(8) and umount(8), by a non-root user, after the kernel
+//! has aborted a mount, and while the cluster is offline.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -20,11 +20,12 @@ fn helper(name: &str, words: &[&str]) -> Outcome {
     run(program("eggsctl").arg0(name).args(words), b"", TOO_LONG)
 }
 
-/// A program whose output a shell has sent to a file.
+/// A program whose output a shell has redirected to a file.
 pub(super) struct Server(Process);
 
 impl Server {
-    /// Returns when it has written part of a line. A whole one would be published while it runs.
+    /// Starts the program, and returns once it has written a partial line. A complete line would be published
+    /// while the program runs.
     pub fn start(log: &Path) -> Server {
         let script = r#"exec >"$0"; printf started; echo ready >&2; exec sleep 1000"#;
         let server = Process::spawn("server", Command::new("sh").args(["-c", script]).arg(log));
@@ -38,7 +39,7 @@ impl Server {
     }
 }
 
-/// A file that a program does not finish.
+/// Creates a partly written file that stays open.
 fn unfinished(path: &Path) -> File {
     let mut file = File::create(path).unwrap();
     file.write_all(b"half").unwrap();
@@ -56,14 +57,14 @@ fn mount_and_umount_find_their_helpers() {
     let log = folder.path().join("mount.log").display().to_string();
     let source = format!("{}:/d", up.address());
     let place = mountpoint.display().to_string();
-    // As it comes from a line with `noatime,allow_other,_netdev,user,nofail`.
+    // These are the options that result from an fstab line with `noatime,allow_other,_netdev,user,nofail`.
     let options = format!(
         "rw,noatime,noexec,nosuid,nodev,allow_other,log={log},cache_dir={log}.cache,_netdev,user,nofail"
     );
     let _mount = InBackground { ctl: ctl.clone(), mountpoint: mountpoint.clone(), log };
     helper("/sbin/mount.eggsfs", &[&source, &place, "-o", &options]).ok();
     let _watchdog = Watchdog::over(&mountpoint);
-    // mount(8) finds the type in the table of mounts then.
+    // For a remount, mount(8) takes the type from the mount table.
     helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "ro,remount"]).ok();
     assert_eq!(
         fs::create_dir(mountpoint.join("d")).unwrap_err().kind(),
@@ -73,7 +74,7 @@ fn mount_and_umount_find_their_helpers() {
     let table = fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(table.contains(&format!("{place} fuse.eggsfs rw,nosuid,noexec")), "{table}");
 
-    // Nobody waits for what a stopped server has written, but for umount.
+    // Only `umount` waits for a stopped server's writes to be stored.
     Server::start(&mountpoint.join("log")).stop();
     helper("/sbin/umount.fuse.eggsfs", &[&place]).ok();
     assert!(!is_mounted(&mountpoint));
@@ -89,12 +90,12 @@ fn what_is_not_stored_at_the_end_is_said() {
     let start =
         |name: &str| MountedDirectory::start(up.address(), &folder.path().join(name), &["--grace", "3s"]);
 
-    // A program that does not finish its file keeps no mount from ending. What it has written is published or
-    // can be undeleted, and so nothing is lost.
+    // An unfinished file does not prevent the mount from stopping. Its data is either published or can be
+    // undeleted, so nothing is lost.
     ctl.run_with(["put", "-", "/output"], b"old").ok();
     let mount = start("healthy");
     let file = unfinished(&mount.path().join("unfinished"));
-    // The mount is asked to stop, and not this program.
+    // Only the mount is asked to stop. This program keeps running.
     let server = Server::start(&mount.path().join("output"));
     // A child of the program closes the file, too.
     assert!(Command::new("true").status().unwrap().success());
@@ -106,7 +107,7 @@ fn what_is_not_stored_at_the_end_is_said() {
         assert_eq!(ctl.ok(&format!("cat {name}")).text(), contents);
     }
 
-    // Without a cluster, mounts end as well.
+    // Mounts also stop when the cluster is down.
     let unmounted = start("unmounted");
     let mut stopped = start("stopped");
     let server = Server::start(&unmounted.path().join("log"));
@@ -136,7 +137,7 @@ fn only_dead_mounts_are_replaced() {
     let inside = format!("mount --log {} other", mountpoint.join("log").display());
     ctl.refused(&inside, &["it is in a mount of a cluster"]);
 
-    // It lives, whatever has become of its record.
+    // The mount counts as alive even if its record is gone.
     let records = fs::read_dir("/run/eggsfs/mounts").unwrap().flatten();
     let is_its =
         |record: &fs::DirEntry| record.file_name().to_string_lossy().starts_with(&format!("{first}-"));
@@ -151,7 +152,7 @@ fn only_dead_mounts_are_replaced() {
     assert_eq!(fs::read(mountpoint.join("f")).unwrap(), b"f");
     ctl.ok("umount m");
 
-    // Until the next one is ready, a dead mount keeps programs from the directory below it.
+    // Until the next mount is ready, a dead mount keeps programs out of the underlying directory.
     let mut dead = MountedDirectory::start(up.address(), &folder.path().join("dead"), &[]);
     dead.process().kill();
     up.kill();
@@ -170,7 +171,7 @@ fn only_dead_mounts_are_replaced() {
 fn users_mount_with_fusermount3() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
-    // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
+    // All processes that the script started are killed when it ends, so no process waits for a mount forever.
     let mut script = Command::new("unshare");
     eggs_tests::Home::remove_from(&mut script);
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);

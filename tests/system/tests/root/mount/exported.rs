@@ -20,7 +20,7 @@ impl Handle {
         let path = CString::new(path.as_os_str().as_bytes()).unwrap();
         let mut handle = Handle([32, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         let mut mount = 0;
-        // SAFETY: the handle has the room that it states.
+        // SAFETY: the handle's buffer has the capacity that its size field states.
         let result = unsafe {
             libc::syscall(
                 libc::SYS_name_to_handle_at,
@@ -52,7 +52,7 @@ impl Handle {
         }
     }
 
-    /// `None`: it is stale.
+    /// Reads the file, or returns `None` if the handle is stale.
     fn read(self, mount: &Path) -> Option<String> {
         match self.open(mount, libc::O_RDONLY) {
             Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => None,
@@ -106,7 +106,8 @@ fn handles_outlast_caches_and_mounts_and_open_nothing_else() {
             .map(|handle| handle.read(here).unwrap_or_default());
         assert_eq!(read, ["kept", "a longer version", "renamed and saved", "linked", "", ""], "{event}");
         until("a directory outside is stale", TOO_LONG, || leaving.open(here, libc::O_RDONLY).err());
-        // The mount believes for its `--meta-ttl` that the file's directory is inside.
+        // For the duration of `--meta-ttl`, the mount still assumes that the file's directory is inside the
+        // export.
         until("a file below it is stale", TOO_LONG, || below.read(here).is_none().then_some(()));
         let listed = directory.open(here, libc::O_RDONLY).unwrap();
         let names = names(Path::new(&format!("/proc/self/fd/{}", listed.as_raw_fd())));

@@ -1,4 +1,5 @@
-//! What another host sees of a file before its writer closes it, and what an open file follows (MT-17).
+//! Tests of what another host sees of a file before its writer closes it, and which changes an open file
+//! follows (MT-17).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -26,7 +27,7 @@ fn append(path: &Path, line: &str) {
     OpenOptions::new().append(true).create(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
 }
 
-/// Reads on as `tail -f` does.
+/// Continues reading like `tail -f`, and asserts that `expected` comes next.
 #[track_caller]
 fn assert_next(mut file: &File, expected: &str) {
     let mut read = String::new();

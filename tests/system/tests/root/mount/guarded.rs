@@ -1,4 +1,5 @@
-//! `--keep-mounted`: programs get their files or an error, and never the directory below the mount.
+//! Tests of `--keep-mounted`: programs get their files or an error, and never see the directory underneath
+//! the mount.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -11,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::names;
 
-/// A mountpoint, which is made removable at the end.
+/// A mountpoint that is made removable again on drop.
 pub(super) struct Place(pub PathBuf);
 
 impl Place {
@@ -25,7 +26,7 @@ impl Place {
         while rustix::mount::unmount(&self.0, UnmountFlags::DETACH).is_ok() {}
     }
 
-    /// Looks without a pause until the file is there, and never sees a directory without it.
+    /// Polls continuously until the file appears, and asserts that the directory is never seen empty.
     fn wait_for_file(&self) {
         let is_listed = || fs::read_dir(&self.0).ok()?.next().expect("an empty directory").ok();
         let listed = until("the files", TOO_LONG, || (0..1000).find_map(|_| is_listed()));

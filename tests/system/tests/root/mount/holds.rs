@@ -1,5 +1,5 @@
-//! Held directories and their queues: what they save, what other hosts see, and what a crash or a lapsed
-//! lease leaves.
+//! Tests of write delegations on directories and their queues: which requests they save, what other hosts
+//! see, and what remains after a crash or an expired lease.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,14 +29,14 @@ fn with_cluster(test: impl FnOnce(&Up, &Path)) {
     up.stop();
 }
 
-/// The sum of a mount's series whose lines contain `part`.
+/// Returns the sum of a mount's metric series whose lines contain `part`.
 fn counted(metrics: SocketAddr, name: &str, part: &str) -> f64 {
     let page = get(metrics, "/metrics").body;
     let lines = page.lines().filter(|line| line.starts_with(name) && line.contains(part));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
 
-/// Inline, in mirrored blocks, and coded.
+/// Returns file contents whose sizes cycle through inline, mirrored and erasure-coded storage.
 fn contents(n: usize) -> Vec<u8> {
     bytes([100, 3000, 9000, 100_000][n % 4] + n, n as u64)
 }
@@ -52,7 +52,7 @@ fn fuse_reports_birth_times() -> bool {
     numbers.map(|number| number.parse::<u32>().unwrap()).ge([6, 6])
 }
 
-/// All that `stat` says of the entries of a tree, but for the numbers of blocks.
+/// Collects everything that `stat` reports for the entries of a tree, except the block counts.
 fn facts(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) {
     let it = fs::symlink_metadata(path.join(below)).unwrap();
     let created = fuse_reports_birth_times().then(|| it.created().unwrap());
@@ -114,7 +114,7 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
             let object = |n: usize| mount.path().join(format!("d/{}/{n}", n % 20));
             let before = reads();
             for n in 0..100 {
-                // As git does. The next look-up of a thread that has just opened a file opens, too.
+                // Imitate git. When a thread has just opened a file, its next lookup also opens the file.
                 let _ = File::open(object(n / 2));
                 let draft = object(n).with_extension("tmp");
                 fs::create_dir_all(draft.parent().unwrap()).unwrap();
@@ -189,7 +189,8 @@ fn another_host_finds_what_was_closed_and_takes_part() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             let [here, there] = super::two_mounts(up.address(), folder, &[durable]);
-            // A directory that was recalled is not held again for a while, so each round has its own.
+            // A directory whose delegation was recalled is not delegated again for a while, so each round
+            // uses a new one.
             for round in 0..6 {
                 let [near, far] = [&here, &there].map(|mount| mount.path().join(format!("d/{round}")));
                 fs::create_dir(&near).unwrap();
@@ -202,7 +203,7 @@ fn another_host_finds_what_was_closed_and_takes_part() {
                 }
                 fs::write(far.join("theirs"), "theirs").unwrap();
                 assert_eq!(fs::read(near.join("theirs")).unwrap(), b"theirs");
-                // The coordinator moves it.
+                // This rename goes through the coordinator.
                 fs::rename(&near, here.path().join(format!("moved{round}"))).unwrap();
             }
             [here, there].into_iter().for_each(MountedDirectory::stop);
@@ -254,9 +255,12 @@ fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
     }
 }
 
-/// Lets `queue` change a held directory that has the files `0` to `4`, and stops the mount until its lease
-/// has ended and another client has written the file `theirs` there. Returns the directory's path in the
-/// cluster. `may_be_sent`: how many of its first new names need not be late.
+/// Lets `queue` change a delegated directory that contains the files `0` to `4`. Then stops the mount until
+/// its lease has expired and another client has written the file `theirs` there. Returns the directory's path
+/// in the cluster.
+///
+/// `may_be_sent` is the number of the queue's first new names that may reach the cluster before the lease
+/// expires.
 fn outlive_the_lease<T>(
     up: &Up,
     mount: &mut MountedDirectory,
@@ -287,7 +291,7 @@ fn outlive_the_lease<T>(
             return (top, queued);
         }
         let _ = sync(&mounted);
-        // Until then, the mount queues nothing.
+        // The mount queues nothing until this pause has passed.
         thread::sleep(HOLD_PAUSE);
     }
     panic!("no queue has outlived its lease");
@@ -361,13 +365,13 @@ fn a_file_that_cannot_be_stored_stops_its_queue_and_can_be_undeleted() {
         let mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let top = mount.path().join("d");
         (0..5).for_each(|n| fs::write(top.join(n.to_string()), "warm").unwrap());
-        // As a rule it is on another shard, and so has another queue.
+        // This directory is usually on another shard, and therefore has a separate queue.
         let beside = mount.path().join("e");
         fs::create_dir(&beside).unwrap();
         (0..5).for_each(|n| fs::write(beside.join(n.to_string()), "warm").unwrap());
         sync(&top).unwrap();
         fs::write(top.join("new"), contents(3)).unwrap();
-        // These fail if the refusal has come already.
+        // These calls fail if the refusal has already arrived.
         let _ = fs::remove_file(top.join("1"));
         let _ = fs::rename(top.join("new"), top.join("0"));
         let _ = fs::remove_file(beside.join("0"));
@@ -454,7 +458,8 @@ fn a_kept_listing_shows_every_change() {
         compare("7", "seven");
         fs::rename(top.join("8"), top.join("eight")).unwrap();
         compare("8", "eight");
-        // The last of these is in the queue of a holder, and the directory's row does not show it.
+        // The last of these renames is still in the delegation holder's queue, so the directory's row does
+        // not show it.
         let holder = MountedDirectory::start(up.address(), &folder.join("holder"), &[FSYNC]);
         let held = holder.path().join("d");
         for (old, new) in [("1", "a"), ("a", "b"), ("b", "c"), ("c", "one")] {
@@ -482,7 +487,7 @@ fn a_small_read_fetches_little() {
             file.read_exact_at(&mut page, at as u64).unwrap();
             assert!(page == all[at..at + 4096], "at {at}");
         }
-        // A late answer costs whole cells, and a busy machine has some.
+        // A late reply causes whole cells to be fetched, which happens occasionally on a busy machine.
         let fetched = counted(metrics, "eggs_client_block_read_bytes_total", "");
         let hedged = counted(metrics, "eggs_client_hedges_total", "");
         assert!(hedged > 0.0 || fetched == 200.0 * 4096.0, "{fetched} bytes");

@@ -1,4 +1,5 @@
-//! Nothing destroys what programs in a mount read or write (MT-21, MT-22). The programs are in `in_use.py`.
+//! Tests that data being read or written through a mount is never destroyed (MT-21, MT-22). The programs are
+//! in `in_use.py`.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -16,10 +17,10 @@ use rustix::process::Signal;
 
 use super::two_mounts;
 
-/// Files are streamed from 1 MiB on.
+/// Mount options under which files are streamed once they reach 1 MiB.
 const EARLY_STREAMS: &[&str] = &["--staging-size", "4MiB"];
 const STREAMED_BYTES: usize = 2_200_000;
-/// The files of `writers`: the name, the bytes that are written, and the zeros behind them.
+/// The files of `writers`, each with its name, the number of bytes written, and the number of trailing zeros.
 const WRITTEN: [(&str, usize, usize); 4] = [
     ("staged", 10_000, 0),
     ("parked", STREAMED_BYTES, 0),
@@ -38,15 +39,16 @@ const OPEN: [&str; 7] = [
     "follows",
 ];
 
-/// What happens to a directory in which files are being written.
+/// A scenario that removes or replaces a directory while files in it are being written.
 struct Fate {
     directory: &'static str,
     commands: &'static [&'static str],
-    /// Where the files can be undeleted.
+    /// The directory in which the files can be undeleted.
     kept_in: &'static str,
 }
 
-/// `/unshared` has `share=off`, and the mount that writes in `/ann` has only a grant for that.
+/// The scenarios to test. `/unshared` has `share=off`, and the mount that writes in `/ann` has a grant for
+/// that directory only.
 const FATES: [Fate; 5] = [
     Fate { directory: "/removed", commands: &["rm -r /removed"], kept_in: "" },
     Fate { directory: "/a/b/purged", commands: &["rm -r /a/b", "purge /a --yes"], kept_in: "/a" },
@@ -65,7 +67,7 @@ fn cluster(folder: &Path, options: &[&str]) -> Up {
     up
 }
 
-/// Returns when the program has its files open.
+/// Starts a function of `in_use.py`, and returns once it has opened its files.
 fn begin(function: &str, arguments: [&Path; 2]) -> Process {
     let script = checkout().join("tests/system/tests/root/mount/in_use.py");
     let program = Process::spawn(function, Command::new("python3").arg(script).arg(function).args(arguments));
@@ -123,7 +125,8 @@ fn a_purge_leaves_what_programs_use_until_they_close_it() {
     up.stop();
 }
 
-/// `folder` has the originals.
+/// Writes files during a scenario, and checks that they can be undeleted. `folder` contains the original
+/// files.
 fn write_through(fate: &Fate, admin: &Ctl, user: &Ctl, folder: &Path) {
     let (_, case) = fate.directory.rsplit_once('/').unwrap();
     admin.ok(&format!("mkdir -p {}", fate.directory));
@@ -189,7 +192,8 @@ fn move_to_another_area(ctl: &Ctl, cluster: SocketAddr, folder: &Path) {
     }
 }
 
-/// Its stream is for the file's anchor, into which no path leads.
+/// Kills the writer of a hard-linked file. The writer's stream belongs to the file's anchor, which no path
+/// leads to.
 fn kill_the_writer_of_a_linked_file(ctl: &Ctl, folder: &Path) {
     ctl.run_with(["put", "-", "/linked"], b"older").ok();
     ctl.ok("ln /linked /link");
@@ -232,7 +236,8 @@ fn written_bytes_can_be_undeleted_whatever_has_happened_to_their_directory() {
     up.stop();
 }
 
-/// Returns the whole response to a request without a signature. Each of the `headers` ends its line.
+/// Sends an unsigned request and returns the whole response. Each header in `headers` must include its line
+/// ending.
 fn ask_s3(gateway: SocketAddr, request: &str, headers: &str) -> String {
     let head = format!(
         "{request} HTTP/1.1\r\nHost: {gateway}\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n"

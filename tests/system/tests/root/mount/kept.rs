@@ -1,4 +1,4 @@
-//! What a mount keeps in memory and fetches ahead, counted in its requests.
+//! Tests of what a mount caches in memory and prefetches, measured by counting its requests.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -15,7 +15,7 @@ use eggs_tests::{
 use super::names;
 
 const FILES: usize = 40;
-/// The names of series, and a part of their labels.
+/// Metric series, each given as its name and a substring of its labels.
 const FETCHED: (&str, &str) = ("eggs_client_block_read_bytes_total", "");
 const SHARD_READS: (&str, &str) = ("eggs_client_requests_total", "shard_read");
 const KERNEL_READS: (&str, &str) = ("eggs_mount_requests_total", "\"read\"");
@@ -26,7 +26,7 @@ fn contents(n: usize) -> Vec<u8> {
     bytes([100, 9000, 30_000, 100_000][n % 4] + n, n as u64)
 }
 
-/// By how much `work` raises counters of a mount.
+/// Returns how much `work` increases the given counters of a mount.
 fn count<const N: usize>(metrics: SocketAddr, series: [(&str, &str); N], work: impl FnOnce()) -> [usize; N] {
     let values = || {
         let page = get(metrics, "/metrics").body;
@@ -41,7 +41,8 @@ fn count<const N: usize>(metrics: SocketAddr, series: [(&str, &str); N], work: i
     std::array::from_fn(|n| after[n] - before[n])
 }
 
-/// Runs a test with `/d/00` and so on, and a mount. It has no holds, so that only programs cause requests.
+/// Runs a test with the files `/d/00`, `/d/01` and so on, and a mount. Delegations are disabled, so that only
+/// programs cause requests.
 fn with_mount(test: impl FnOnce(&Up, &Path, SocketAddr)) {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -75,7 +76,7 @@ fn what_was_written_is_not_fetched_back_and_an_append_reads_nothing() {
         fs::create_dir(top.join("new")).unwrap();
         for n in 0..FILES {
             let mut file = File::create(top.join(format!("new/{n:02}"))).unwrap();
-            // As tar does, which fills few pages with one write.
+            // Write like tar, which fills only a few pages per write.
             contents(n).chunks(5120).for_each(|part| file.write_all(part).unwrap());
         }
         assert_eq!(count(metrics, [FETCHED], || read_in_order(&top.join("new"))), [0]);
@@ -95,7 +96,7 @@ fn what_was_written_is_not_fetched_back_and_an_append_reads_nothing() {
                 expected[at..at + 5].copy_from_slice(b"patch");
             }
         });
-        // Each open asks for the newest version, and attributes are asked for now and then.
+        // Each open requests the newest version, and attributes are refreshed occasionally.
         assert!(fetched == 0 && reads < 200, "{fetched} bytes, {reads} requests");
         assert!(fs::read(&log).unwrap() == expected);
         assert!(up.ctl().ok("cat /new/03").stdout == expected);
@@ -116,7 +117,7 @@ fn files_are_fetched_ahead_in_order_and_the_past_is_asked_for_once() {
         let read = |n: usize| assert!(fs::read(directory.join(format!("{n:02}"))).unwrap() == contents(n));
         let at_random = || [17, 5, 33, 12, 26].into_iter().for_each(read);
         let [ahead] = count(metrics, [AHEAD], at_random);
-        // Only the pieces of the file that is being read.
+        // Only pieces of the file that is being read are prefetched.
         assert!(ahead <= [17, 5, 33, 12, 26].into_iter().map(|n| contents(n).len()).sum(), "{ahead}");
         assert_eq!(count(metrics, [KERNEL_READS], at_random), [0], "the kernel keeps the pages");
 
@@ -125,12 +126,13 @@ fn files_are_fetched_ahead_in_order_and_the_past_is_asked_for_once() {
         let all: usize = (0..FILES).map(|n| contents(n).len()).sum();
         assert!(ahead > all / 2 && used > 0, "{ahead} and {used} of {all}");
         let [fetched, reads] = count(metrics, [FETCHED, SHARD_READS], || read_in_order(&past));
-        // `.eggs` is a name of the present.
+        // A few requests remain, because `.eggs` itself is looked up in the present.
         assert!(fetched == 0 && reads < FILES / 4, "{fetched} bytes, {reads} requests");
     });
 }
 
-/// Reads `f` in an open directory, and lists that. So no path is looked up that could fail first.
+/// Reads `f` in an open directory, and lists the directory. Using the descriptor avoids path lookups that
+/// could fail first.
 fn read_and_list(directory: &File) -> [io::Result<()>; 2] {
     let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
     let listed = fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>);

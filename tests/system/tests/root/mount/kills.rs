@@ -1,7 +1,7 @@
-//! Rounds of SIGKILL under a load: for programs that write, for the process of the mount, and for every
-//! daemon. With `--whole-files`, no file is ever half there, and none is lost whose `close` was answered.
+//! Rounds of SIGKILL under load, sent to writing programs, to the mount process, and to every daemon. With
+//! `--whole-files`, no file is ever partly present, and no file is lost once its `close` has returned.
 //!
-//! A short run belongs to every test run; `EGGS_TEST_ROUNDS=50` is the long one.
+//! Every test run includes a short version. `EGGS_TEST_ROUNDS=50` selects the long one.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -19,17 +19,18 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::two_mounts;
 
-/// Copies the files `0`, `1`, … of a directory to a few others, again and again, and prints how many copies
-/// have ended well before each.
+/// Script that repeatedly copies the files `0`, `1`, … of a directory to a few target files. After each copy,
+/// it prints how many copies succeeded before that one.
 const COPY: &str = r#"
 n=0
 while cp "$1/$((n % $3))" "$2-$((n % $4))"; do
     echo $n
     n=$((n + 1))
 done"#;
-/// What is copied. The last one goes to the cluster while it is written, and most kills meet it.
+/// Sizes of the source files. The last one is streamed to the cluster while it is written, and most kills
+/// interrupt it.
 const SIZES: [usize; 5] = [3_000, 20_000, 70_000, 600_000, 18_000_000];
-/// Each program writes this many files. Each time, it copies something else to them.
+/// Number of files that each program writes. Each copy to a file uses a different source.
 const FILES: usize = 2;
 const WRITERS: usize = 3;
 const WORKING_MS_MAX: u64 = 500;
@@ -50,17 +51,17 @@ impl Sources {
         Sources { directory, contents }
     }
 
-    /// Programs that begin to copy them into a mount.
+    /// Starts programs that copy the source files into a mount.
     fn copy(&self, mount: &MountedDirectory, round: u32) -> Vec<Writer> {
         let writer = |n: usize| Writer::start(self, mount.path(), format!("round-{round}-writer-{n}"));
         (0..WRITERS).map(writer).collect()
     }
 }
 
-/// A shell that copies files, and what it says.
+/// A shell that copies files, with its output.
 struct Writer {
     process: Process,
-    /// Of its files, without their numbers.
+    /// The name of the writer's files, without their numbers.
     name: String,
 }
 
@@ -69,12 +70,12 @@ impl Writer {
         let mut shell = Command::new("sh");
         shell.args(["-c", COPY, "sh"]).arg(&sources.directory).arg(directory.join(&name));
         shell.args([sources.contents.len(), FILES].map(|count| count.to_string()));
-        // A group of its own: a signal reaches the program that copies, too.
+        // Use a separate process group, so that a signal also reaches `cp`.
         let process = Process::spawn(&name, shell.process_group(0));
         Writer { process, name }
     }
 
-    /// SIGKILL for the shell and the program that copies; returns when both are gone.
+    /// Sends SIGKILL to the shell and `cp`, and returns when both are gone.
     fn kill(&mut self) {
         assert!(self.process.is_running(), "a copy has failed: {}", self.process.said());
         let group = i32::try_from(self.process.id()).ok().and_then(Pid::from_raw).expect("a process");
@@ -84,13 +85,12 @@ impl Writer {
 
     fn wait(&mut self) {
         self.process.wait(TOO_LONG);
-        // Nobody writes to its standard output any more.
+        // Wait until no process writes to the shell's standard output any more.
         self.process.try_wait_for(TOO_LONG, |_| None::<()>);
     }
 
-    /// Looks at its files through another mount. Each must be as after the last copy that has ended well, or
-    /// after the next one, which was cut off. The result is false if that one has left a new file, which is
-    /// empty.
+    /// Checks the writer's files through another mount. Each must match either the last successful copy or
+    /// the next one, which was interrupted. Returns false if the interrupted copy has left a new, empty file.
     fn check(&self, sources: &Sources, directory: &Path) -> bool {
         let copies = self.process.said().lines().filter(|line| line.parse::<usize>().is_ok()).count();
         let mut is_settled = true;
@@ -114,7 +114,7 @@ impl Writer {
     }
 }
 
-/// Returns some time after each has copied something.
+/// Waits until each writer has copied something, and then for a random time.
 fn let_work(writers: &[Writer], random: &mut impl Rng) {
     for writer in writers {
         writer.process.wait_for("a copy", TOO_LONG, |line| line.parse::<usize>().ok());
@@ -122,11 +122,11 @@ fn let_work(writers: &[Writer], random: &mut impl Rng) {
     std::thread::sleep(Duration::from_millis(random.random_range(0..WORKING_MS_MAX)));
 }
 
-/// Kills programs, and waits until what they have left is whole.
+/// Kills the writers, and waits until they have left only complete files.
 fn kill_writers(mut writers: Vec<Writer>, sources: &Sources, other: &MountedDirectory) {
     writers.iter_mut().for_each(Writer::kill);
     until("nothing is left of new files that were cut off", TOO_LONG, || {
-        // All are looked at, each time.
+        // Check all writers on every attempt, without stopping at the first unsettled one.
         let settled = writers.iter().filter(|writer| writer.check(sources, other.path())).count();
         (settled == writers.len()).then_some(())
     });
@@ -161,7 +161,7 @@ fn the_mount_process_is_killed_while_programs_write() {
         let mut writers = sources.copy(&mount, round);
         let_work(&writers, &mut random);
         mount.process().kill();
-        // They get errors, and end.
+        // The writers get errors and exit.
         writers.iter_mut().for_each(Writer::wait);
         for writer in &writers {
             writer.check(&sources, other.path());
@@ -207,7 +207,7 @@ fn every_daemon_is_killed_while_programs_read_and_write() {
             stop.store(true, Ordering::Relaxed);
             assert!(reading.join().unwrap() > 0);
         });
-        // None of their copies has failed.
+        // This also asserts that no copy has failed.
         kill_writers(writers, &sources, &other);
         mount.stop();
         other.stop();

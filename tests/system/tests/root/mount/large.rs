@@ -1,5 +1,5 @@
-//! Large files: a change copies them, which takes no more memory than for small ones, and none is refused
-//! while the cluster has room.
+//! Tests of large files. A change copies the file, which takes no more memory than for a small file, and no
+//! file is refused while the cluster has free space.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek as _, Write as _};
@@ -11,9 +11,10 @@ use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, forget_peak, peak_bytes,
 use rustix::fs::{FallocateFlags, fallocate};
 
 const MIB: usize = 1 << 20;
-/// A version that is written, and one that is read in order, each with a program as in `limits.rs`.
+/// Memory limit for writing one version while reading another sequentially. Each part includes the program's
+/// own memory, as in `limits.rs`.
 const COPY_MIB_MAX: usize = (2 * (64 + 32) + 64) + ((32 + 8) * 3 / 2 * 2 + 64);
-/// More than that.
+/// A file size that exceeds the memory limit.
 const LARGE_MIB: usize = COPY_MIB_MAX * 5 / 4;
 
 #[test]
@@ -57,7 +58,7 @@ fn what_is_written_in_order_never_reaches_the_local_disk() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
-    // The first stage on disk makes it again.
+    // The staging directory is recreated as soon as anything is staged on disk.
     let staging = folder.path().join("m.cache/staging");
     fs::remove_dir(&staging).unwrap();
     for (size, step) in [(3 * MIB + 1, 8000), (18 * MIB, MIB)] {
@@ -77,7 +78,7 @@ fn what_is_written_in_order_never_reaches_the_local_disk() {
 
 #[test]
 fn a_third_long_copy_waits_for_one_of_the_others() {
-    /// Files that are longer go to the cluster while they are written.
+    /// Files longer than this are streamed to the cluster while they are written.
     const STREAMED_MIB: usize = 16;
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

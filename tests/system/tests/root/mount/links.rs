@@ -46,7 +46,7 @@ fn all_names_are_one_file_on_all_hosts() {
             let found = path.metadata().unwrap();
             assert_eq!((found.ino(), found.nlink()), (number, 2), "{path:?}");
         }
-        // As POSIX has it, this does nothing.
+        // POSIX requires this rename to do nothing.
         fs::rename(there.join("one/a"), there.join("other/b")).unwrap();
         fs::remove_file(here.join("one/a")).unwrap();
         assert_eq!(file.metadata().unwrap().nlink(), 1);

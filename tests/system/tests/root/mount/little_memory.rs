@@ -7,7 +7,7 @@ use std::path::Path;
 use eggs_tests::{MemoryCgroup, MountedDirectory, Readiness, TOO_LONG, Up, bytes, peak_bytes, scratch};
 
 const MIB: usize = 1 << 20;
-/// The number of programs that read each file, each another part of it.
+/// The number of programs that read each file. Each program reads a different part.
 const READERS: usize = 2;
 
 /// Returns one MiB of a file. No two files or parts are alike.

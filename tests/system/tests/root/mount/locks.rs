@@ -1,5 +1,5 @@
-//! Locks hold across mounts, and their holders read what was written under them (MT-14). The programs are in
-//! `locks.py`.
+//! Tests that locks apply across mounts, and that a lock holder reads what earlier holders wrote under the
+//! lock (MT-14). The test programs are in `locks.py`.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +13,7 @@ use eggs_tests::{
 use rand::Rng as _;
 use rustix::process::Signal;
 
-/// No lock expires while a test runs.
+/// Mount options with which no lock expires while a test runs.
 const PATIENT: &[&str] = &["--lock-ttl", "10min", "--meta-ttl", "1h"];
 const HASTY: &[&str] = &["--lock-ttl", "3s"];
 
@@ -41,7 +41,7 @@ fn passes<const N: usize>(function: &str) {
     });
 }
 
-/// The exit code of a script that runs in a mount.
+/// Runs a shell script in a mount and returns its exit code.
 fn shell(mount: &MountedDirectory, script: &str) -> Option<i32> {
     let script = format!("cd \"$0\" && {script}");
     run(Command::new("sh").args(["-c", &script]).arg(mount.path()), b"", TOO_LONG).code
@@ -68,7 +68,7 @@ fn a_holder_sees_replaced_directories_and_keeps_the_others() {
     passes::<2>("directories");
 }
 
-/// The mount hides `FUSE_HAS_EXPIRE_ONLY` from itself, because even Debian 12's kernel has it by now.
+/// The mount is made to ignore `FUSE_HAS_EXPIRE_ONLY`, because even Debian 12's kernel now supports it.
 #[test]
 fn holders_see_changes_without_the_expiry_of_names() {
     let folder = scratch();
@@ -126,7 +126,7 @@ fn waiters_are_interrupted_and_a_killed_holder_lets_go() {
         assert_eq!(shell(&apart, "flock -n f true"), Some(0));
         holder.kill();
         assert_eq!(shell(&other, "flock f grep held f"), Some(0));
-        // It still keeps the range.
+        // This mount still has the range lock cached when it stops.
         other.stop();
         assert_eq!(shell(&one, "flock f true"), Some(0));
     });
@@ -167,7 +167,8 @@ fn commits(writer: &Process) -> Vec<String> {
     writer.said().lines().filter_map(|line| Some(line.split_once("committed ")?.1.to_owned())).collect()
 }
 
-/// Two mounts commit to one database. In each round one is away until the other has gone on without it.
+/// Commits to one database from two mounts. In each round, one mount is offline until the other has made
+/// progress without it.
 fn commit_through(mut mounts: [MountedDirectory; 2], set_away: impl Fn(usize, &mut MountedDirectory, bool)) {
     let mut writers = mounts.each_ref().map(|mount| Process::spawn("sqlite", &mut python("commit", [mount])));
     let goes_on = |writer: &Process| {

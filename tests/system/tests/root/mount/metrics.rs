@@ -1,4 +1,4 @@
-//! `mount --metrics`: what a mount counts.
+//! Tests for the metrics that `mount --metrics` exports.
 
 use std::fs;
 

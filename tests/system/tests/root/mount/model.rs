@@ -1,8 +1,8 @@
-//! The same random calls in two mounts and in a directory in memory. Each call must end there as it does
-//! here, and everything must look the same in the end. The mounts take turns, so that each finds what the
-//! other has closed.
+//! Model test that makes the same random calls in two mounts and in an in-memory directory. Each call must
+//! have the same result in both, and the final trees must match. The mounts take turns, so that each sees the
+//! files that the other has closed.
 //!
-//! If something differs, as many calls as possible are left out, and the others are printed.
+//! On a mismatch, the test shrinks the sequence of calls as far as possible and prints the remaining calls.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -16,14 +16,14 @@ use rustix::fs::RenameFlags;
 
 use super::{names, rename, two_mounts};
 
-/// Each round has a tree of its own.
+/// Number of rounds. Each round uses a separate tree.
 const ROUNDS: u32 = 2;
 const CALLS: usize = 300;
-/// Few names, so that most calls meet what others have made.
+/// File names to use. There are only a few, so that most calls hit entries that other calls created.
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const FILE_BYTES_MAX: usize = 100_000;
 
-/// What a program does. Any call can be left out, and the others still mean something.
+/// A filesystem operation. A sequence of calls stays valid when any call is removed from it.
 #[derive(Debug, Clone)]
 enum Call {
     Write(PathBuf, usize),
@@ -40,14 +40,14 @@ enum Call {
     Look(PathBuf),
 }
 
-/// A call, and in which of the mounts it is made.
+/// The index of a mount, and the call to make in it.
 type Step = (usize, Call);
 
 fn path(random: &mut impl Rng) -> PathBuf {
     (0..random.random_range(1..=3)).map(|_| NAMES[random.random_range(0..NAMES.len())]).collect()
 }
 
-/// Every path that calls can have.
+/// Returns every path that a call can use.
 fn paths() -> Vec<PathBuf> {
     let below = |path: &PathBuf| NAMES.map(|name| path.join(name));
     let first = NAMES.map(PathBuf::from);
@@ -79,7 +79,7 @@ impl Call {
         }
     }
 
-    /// Makes the call below a directory. The result is what a program learns.
+    /// Makes the call under `root`, and returns the result that a program would observe.
     fn make(&self, root: &Path) -> io::Result<String> {
         match self {
             Call::Write(path, size) => fs::write(root.join(path), contents(*size))?,
@@ -113,7 +113,7 @@ fn contents(size: usize) -> Vec<u8> {
     bytes(size, size as u64)
 }
 
-/// What is at a path, and in it.
+/// Describes the type and contents of the entry at `path`.
 fn look(path: &Path) -> io::Result<String> {
     let kind = fs::symlink_metadata(path)?.file_type();
     if kind.is_symlink() {
@@ -127,14 +127,16 @@ fn look(path: &Path) -> io::Result<String> {
     Ok(format!("{} bytes, crc {:08x}", contents.len(), crc32fast::hash(&contents)))
 }
 
-/// The same with permissions, which may be a moment old if another mount has changed them.
+/// Describes an entry like `look`, and adds its permissions. These may be briefly stale if another mount has
+/// changed them.
 fn look_closely(path: &Path) -> io::Result<String> {
     let found = fs::symlink_metadata(path)?;
     let mode = if found.is_symlink() { 0 } else { found.mode() };
     Ok(format!("{mode:o}, {}", look(path)?))
 }
 
-/// Makes calls in a new directory. The error says what was different.
+/// Runs `steps` in a new directory, both in the mounts and in memory. Returns an error that describes the
+/// first difference.
 fn compare(steps: &[Step], mounts: &[MountedDirectory; 2], memory: &Path) -> Result<(), String> {
     let expected = tempfile::tempdir_in(memory).unwrap();
     let name = expected.path().file_name().unwrap();
@@ -165,7 +167,7 @@ fn random_calls_end_as_in_memory() {
     let up = Up::start(&folder.path().join("data"));
     let mut random = rng("calls");
     for _ in 0..rounds(ROUNDS) {
-        // Names are believed for no time: calls of the other mount count at once.
+        // Disable the metadata cache, so that the other mount's changes are visible immediately.
         let mounts = two_mounts(up.address(), folder.path(), &["--meta-ttl", "0"]);
         let steps: Vec<Step> =
             (0..CALLS).map(|_| (random.random_range(0..2), Call::random(&mut random))).collect();

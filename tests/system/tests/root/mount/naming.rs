@@ -1,5 +1,5 @@
-//! Names in two mounts: directories that replace empty ones, files that get their name last, and races
-//! between hosts.
+//! Namespace tests with two mounts: directories that replace empty ones, files that are written before they
+//! get a name, and races between hosts.
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write as _};
@@ -14,7 +14,8 @@ use rustix::io::Errno;
 
 use super::{names, rename, two_mounts};
 
-/// Both kernels believe names for the whole test, so that each race is lost however slow the machine is.
+/// Runs `test` with two mounts. Both kernels cache names for the whole test, so that each race is lost no
+/// matter how slow the machine is.
 fn on_two_hosts(test: impl FnOnce(&Ctl, &Path, &Path)) {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -76,7 +77,7 @@ fn of_two_hosts_that_take_a_job_by_the_same_rename_one_gets_it() {
                 "{job}"
             );
         }
-        // Other calls that meet a moved file notice nothing.
+        // Other calls on a file that the other host has moved behave normally.
         for (job, taken) in files {
             fs::metadata(other.join(taken)).unwrap();
             fs::rename(one.join(taken), one.join(job)).unwrap();
@@ -141,7 +142,8 @@ fn a_file_without_a_name_appears_whole_when_it_gets_one() {
             let before = file.metadata().unwrap();
             assert!(before.nlink() == 0 && fs::read(&by_descriptor).unwrap() == contents);
 
-            // The first publication is refused, or on a slow machine the look-up before it.
+            // The first attempt to publish the file is rejected. On a slow machine, the preceding lookup
+            // fails instead.
             fs::create_dir(one.join("d/gone")).unwrap();
             ctl.ok("rmdir /d/gone");
             assert!(matches!(link("d/gone/f"), Err(Errno::NOENT | Errno::STALE)));

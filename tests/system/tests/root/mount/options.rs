@@ -1,4 +1,4 @@
-//! Options that change what programs may do, and what a mount refuses early.
+//! Tests for mount options that change what programs may do, and for requests that a mount rejects early.
 
 use std::fs::{self, File};
 use std::process::Command;

@@ -1,5 +1,4 @@
-//! What programs meet in a mount because of others: names that were moved or removed elsewhere, and a login
-//! that may only read.
+//! Tests for names that another client has moved or removed, and for mounts with a read-only login.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -24,19 +23,21 @@ fn a_directory_that_was_moved_elsewhere_can_be_moved_on() {
         let [first, second, third] = ["in", "work", "done"].map(|parent| format!("{parent}/{n}"));
         fs::create_dir(at(&first)).unwrap();
         ctl.ok(&format!("mv /{first} /{second}"));
-        // The kernel has it under its old parent, and no program looks at it before.
+        // The kernel still caches the directory under its old parent, and no program looks it up before this
+        // rename.
         fs::rename(at(&second), at(&third)).is_ok()
     };
     let moved = (0..MOVES).filter(move_on).count();
-    // On a busy host, the kernel may try again before it has let go of an old name.
+    // On a busy host, the kernel may retry the rename before it has dropped the old name.
     assert!(moved > MOVES / 2, "{moved} of {MOVES}");
     assert_eq!(ctl.names("/done").len(), moved);
     mount.stop();
     up.stop();
 }
 
-/// While it renames, the kernel cannot take a directory away from its old parent, and it does not let go of
-/// one that is in use. `mv` looks at the directory once it has failed, and that brings it to its new place.
+/// During a rename, the kernel cannot detach a directory from its old parent, and it does not evict a
+/// directory that is in use. After failing, `mv` looks the directory up, which moves the cached entry to its
+/// new location.
 #[test]
 fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
     let folder = scratch();
@@ -73,7 +74,7 @@ fn a_reader_cannot_open_a_file_to_write_it() {
     let mount = InBackground::new(&ctl.with_login(&login), folder.path());
     let _watchdog = mount.mount();
     let file = mount.mountpoint.join("f");
-    // Neither to change it, nor to empty it, nor to make another one.
+    // Opening to modify, to truncate and to create must all fail.
     let opened = [
         OpenOptions::new().append(true).open(&file),
         File::create(&file),
@@ -96,7 +97,7 @@ fn a_close_that_has_stored_nothing_is_counted() {
     let mut file = File::create(mount.path().join("f")).unwrap();
     file.write_all(b"new").unwrap();
     ctl.ok("rm /f");
-    // This ignores the error, as many programs do.
+    // Dropping the file ignores the error from close, as many programs do.
     drop(file);
     let place = mount.path().display().to_string();
     until("an error that is counted", TOO_LONG, || {

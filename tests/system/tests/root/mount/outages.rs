@@ -1,4 +1,4 @@
-//! What programs get while the cluster or the disk of `--cache-dir` does not answer, and afterwards.
+//! Tests for what programs see during and after an outage of the cluster or of the `--cache-dir` disk.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
@@ -16,10 +16,10 @@ use rustix::io::Errno;
 use rustix::process::Signal;
 
 const STAGED: usize = 1 << 20;
-/// Longer than a writer waits for room.
+/// Duration of the outage. This is longer than a writer waits for free space.
 const OUTAGE: Duration = Duration::from_secs(7);
 
-/// The kubelet unmounts a directory after this error, but not after ETIMEDOUT.
+/// The kubelet unmounts a directory after EIO, but not after ETIMEDOUT.
 #[test]
 fn stat_fails_with_eio_while_the_cluster_is_silent() {
     let folder = scratch();
@@ -86,7 +86,7 @@ fn a_write_waits_for_the_disks_of_a_cluster_that_was_away_for_long() {
     assert!(daemons.ctl().ok("cat /f").stdout == contents);
 }
 
-/// A file system on which every change waits, until this is dropped.
+/// Guard that keeps a filesystem frozen. All changes to the filesystem block until the guard is dropped.
 pub struct Frozen<'a>(&'a Path);
 
 impl Frozen<'_> {
@@ -102,13 +102,13 @@ impl Drop for Frozen<'_> {
     }
 }
 
-/// Writes out of order, which needs a stage on disk.
+/// Writes `contents` out of order, which forces the mount to stage the file on disk.
 fn stage(file: &File, contents: &[u8]) -> std::io::Result<()> {
     file.write_all_at(&contents[1..], 1)?;
     file.write_all_at(&contents[..1], 0)
 }
 
-/// Stages a file, and reads it past the mount.
+/// Writes a staged file through the mount, and verifies its contents directly in the cluster.
 fn assert_stores(up: &Up, mount: &MountedDirectory, name: &str) {
     let contents = bytes(STAGED, 1);
     File::create(mount.path().join(name))
@@ -139,15 +139,15 @@ fn a_dead_cache_disk_is_used_again_after_it_was_frozen_read_only_or_full() {
     mount.stop();
     fs::remove_file(cache.join("filler")).unwrap();
 
-    // A write hangs for half of this, and the disk is tried again after all of it.
+    // A write blocks for half of the grace period, and the mount retries the disk after the full period.
     let mut mount = start(&["--grace", "24s"]);
-    // People clear their caches.
+    // Simulate a user who clears the cache directory.
     fs::remove_dir(cache.join("staging")).unwrap();
     let file = File::create(mount.path().join("late")).unwrap();
     stage(&file, &vec![b'a'; STAGED]).unwrap();
     assert!(cache.join("staging").exists());
     let frozen = Frozen::new(&cache);
-    // This reaches the disk only after the next write to the same place.
+    // This write reaches the disk only after the next write to the same range.
     file.write_all_at(b"bb", 1).unwrap();
     file.write_all_at(b"c", 2).unwrap();
     assert_stores(&up, &mount, "frozen");
@@ -182,7 +182,7 @@ fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
     let doomed = File::create(mount.path().join("kept")).unwrap();
     stage(&doomed, &bytes(STAGED, 2)).unwrap();
     disk.kill();
-    // The kernel may have written the other pages in time.
+    // Dirty a page, because the kernel may have flushed the other pages before the disk died.
     doomed.write_all_at(b"dirty", 0).unwrap();
     drop(run(Command::new("sync").arg("-f").arg(folder.path().join("m.cache")), b"", TOO_LONG).code(1));
     assert_eq!(Errno::from_io_error(&doomed.sync_all().unwrap_err()), Some(Errno::IO));
@@ -192,8 +192,8 @@ fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
     });
     assert!(up.ctl().ok("cat /kept").stdout == bytes(STAGED, 1));
 
-    // One program writes more files in turn than there are streams. The last one has no name, and is written
-    // backwards.
+    // One program interleaves writes to more files than there are streams. The last file is unnamed and is
+    // written backwards.
     let contents = bytes(19 * STAGED, 3);
     let parts = (0..).step_by(STAGED).zip(contents.chunks(STAGED)).collect::<Vec<_>>();
     let names = ["a", "b", "c", "d"];

@@ -1,4 +1,4 @@
-//! `.eggs`: snapshots, times that move, and a real directory of that name.
+//! Tests for `.eggs`: snapshots, relative times, and a real directory with that name.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -42,7 +42,7 @@ fn snapshots_are_listed_and_read_by_name() {
     let refused = fs::create_dir(eggs.join("snapshots/new")).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::ReadOnlyFilesystem);
 
-    // They stay with the path when another tree is published there.
+    // Snapshots stay attached to the path when another tree is published there.
     ctl.ok("mkdir /next");
     ctl.ok("publish /next /p/u");
     assert_eq!(read("snapshots/below"), "below /p/u/below");
@@ -50,7 +50,7 @@ fn snapshots_are_listed_and_read_by_name() {
     assert_eq!(names(&eggs.join("snapshots")), ["below", "gone", &twins[0], &twins[1]]);
     mount.stop();
 
-    // And with a directory that was renamed.
+    // Snapshots also follow a directory that is renamed.
     ctl.ok("mv /p/beside /renamed");
     let mount = MountedDirectory::start_of(up.address(), &folder.path().join("m"), "/renamed", &[]);
     assert!(mount.path().join(".eggs/snapshots/beside").is_dir());
@@ -67,12 +67,12 @@ fn a_time_that_is_relative_moves_on() {
     let at = mount.path().join(".eggs/at");
     for contents in ["one", "two"] {
         fs::write(&file, contents).unwrap();
-        // Each program has an instant of its own. `cp` compares the numbers of the file before and after it
-        // opens it.
+        // Each program resolves the time to its own instant. `cp` compares the file's inode number before and
+        // after opening it.
         let copy = folder.path().join("copy");
         run(Command::new("cp").arg(at.join("now/f")).arg(&copy), b"", TOO_LONG).ok();
         assert_eq!(fs::read_to_string(copy).unwrap(), contents);
-        // So does a program that keeps asking.
+        // A program that keeps polling also gets a new instant eventually.
         until(contents, TOO_LONG, || {
             fs::read_to_string(at.join("1s/f")).ok().filter(|read| read == contents)
         });
@@ -89,7 +89,7 @@ fn a_real_directory_can_be_called_eggs() {
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
     let eggs = mount.path().join(".eggs");
     for directory in [&eggs, &mount.path().join("project/.eggs"), &eggs] {
-        // As setuptools does.
+        // Create `.eggs` the way setuptools does.
         fs::create_dir_all(directory).unwrap();
         fs::write(directory.join("README.txt"), "eggs").unwrap();
         fs::create_dir(directory.join("six.egg")).unwrap();
@@ -101,7 +101,8 @@ fn a_real_directory_can_be_called_eggs() {
     assert_eq!(ctl.names("/"), ["project"]);
     assert!(eggs.join("dead/project").is_dir());
 
-    // One that is renamed there, and one that another host has made. Real names come first.
+    // Test a directory that is renamed to `.eggs`, and one that another host has created. Real names take
+    // precedence over virtual ones.
     fs::write(mount.path().join("project/f"), "f").unwrap();
     fs::rename(mount.path().join("project"), &eggs).unwrap();
     assert_eq!(ctl.names("/.eggs"), ["f"]);

@@ -1,4 +1,5 @@
-//! Programs get EDQUOT before their data is accepted, `df` shows the quota, and `rm` makes room at once.
+//! Tests that programs get EDQUOT before their data is accepted, that `df` shows the quota, and that `rm`
+//! frees quota immediately.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -16,7 +17,7 @@ fn assert_over<T: std::fmt::Debug>(result: Result<T, impl Into<io::Error>>) {
     assert_eq!(result.map_err(Into::into).unwrap_err().kind(), ErrorKind::QuotaExceeded);
 }
 
-/// All bytes, free bytes, all files and free files.
+/// Returns total bytes, free bytes, total files and free files.
 fn df(path: &Path) -> [u64; 4] {
     let space = statvfs(path).unwrap();
     [space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize, space.f_files, space.f_ffree]
@@ -33,7 +34,7 @@ fn programs_meet_a_quota(options: &[&str]) {
     assert_eq!(df(&at("q/sub")), [20 * MIB, 20 * MIB, 20, 19]);
     assert_eq!(df(&at("out"))[2..], [0, 0]);
 
-    // The last part is streamed. All that write(2) has accepted is published.
+    // The last part is streamed. Everything that write(2) has accepted gets published.
     let mut file = File::create(at("q/sub/long")).unwrap();
     let part = bytes(MIB as usize, 1);
     (0..20).for_each(|_| file.write_all(&part).unwrap());
@@ -51,7 +52,7 @@ fn programs_meet_a_quota(options: &[&str]) {
     assert_over(fs::hard_link(at("out/tree/f"), at("q/f")));
     assert_over(fs::copy(at("out/tree/f"), at("q/other")));
 
-    // Far over the quota, a file is changed in place, cut and moved.
+    // Even far over the quota, a file can be modified in place, truncated and moved.
     ctl.ok("quota set /q --bytes 2M");
     let file = OpenOptions::new().write(true).open(at("q/sub/long")).unwrap();
     file.write_all_at(b"changed", 5 * MIB).unwrap();

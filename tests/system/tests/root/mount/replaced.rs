@@ -1,4 +1,4 @@
-//! Mounts of directories that are replaced: by `publish`, or by renaming and removing.
+//! Tests for mounts of directories that get replaced, either by `publish` or by renaming and removing.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +10,7 @@ use eggs_proto::Time;
 use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, runtime, scratch, until};
 use rustix::io::Errno;
 
-/// A tree whose two files say which it is.
+/// Creates a tree with two files that both contain `which`, to identify the tree.
 fn tree(ctl: &Ctl, path: &str, which: &str) {
     ctl.ok(&format!("mkdir -p {path}/below"));
     for file in ["f", "below/f"] {
@@ -27,7 +27,7 @@ pub fn is_stale<T>(result: io::Result<T>) -> bool {
     result.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
 }
 
-/// A mount of one directory.
+/// Mounts the directory `path` of the cluster.
 fn mount_of(up: &Up, path: &str, mountpoint: &Path) -> MountedDirectory {
     MountedDirectory::start_of(up.address(), mountpoint, path, &[])
 }
@@ -46,7 +46,7 @@ fn a_mount_follows_its_path() {
         is_it("f") && is_it("below/f") && names(root).is_ok_and(|names| names == ["below", "f"])
     };
     assert!(shows("first"));
-    // When `publish` has returned, every path leads into the new tree.
+    // Once `publish` has returned, every path resolves to the new tree.
     for (staged, command) in [("/next", "publish /next /a/site"), ("/b/site", "publish /b /a")] {
         tree(&ctl, staged, command);
         assert!(at("below/f").exists());
@@ -54,7 +54,7 @@ fn a_mount_follows_its_path() {
         assert_eq!(fs::metadata(at("below/f")).unwrap().len(), command.len() as u64);
         assert!(shows(command), "{command}");
     }
-    // It goes along with its directory, until another one has its path.
+    // The mount follows its directory when that is moved, until another directory takes the original path.
     for (command, moved) in [("mv /a/site /renamed", "/renamed"), ("mv /a /above", "/above/site")] {
         ctl.ok(command);
         std::thread::sleep(super::BELIEVED);
@@ -95,7 +95,7 @@ fn a_mount_follows_its_path() {
     until("the other tree", TOO_LONG, || shows("exchanged").then_some(()));
     fs::write(at("written"), "here").unwrap();
     assert_eq!(ctl.ok("cat /a/site/written").text(), "here");
-    // It can be unmounted while its path leads nowhere.
+    // The mount can be unmounted while its path does not exist.
     ctl.ok("rm -r /a");
     assert!(is_stale(names(root)));
     ctl.run([std::ffi::OsStr::new("umount"), root.as_os_str()]).ok();
@@ -111,7 +111,7 @@ fn a_directory_of_a_replaced_tree_is_never_empty() {
     tree(&ctl, "/moved", "moved");
     tree(&ctl, "/next", "new");
     let mount = mount_of(&up, "/", &folder.path().join("m"));
-    // These paths lead to the directories as a working directory does.
+    // These paths refer to the open directories directly, like a working directory does.
     let held = ["site/below", "moved/below"].map(|path| File::open(mount.path().join(path)).unwrap());
     let [old, moved] = [0, 1].map(|n| Path::new("/proc/self/fd").join(held[n].as_raw_fd().to_string()));
     let open = fs::read_dir(&old).unwrap();
@@ -120,13 +120,13 @@ fn a_directory_of_a_replaced_tree_is_never_empty() {
     let listed: io::Result<Vec<_>> = open.map(|entry| Ok(entry?.file_name())).collect();
     assert!(listed.as_ref().is_ok_and(|names| names == &["f"]) || is_stale(listed));
     assert!(is_stale(names(&old)) && is_stale(fs::read(old.join("f"))));
-    // A directory that was only moved goes on working.
+    // A directory that was only moved keeps working.
     assert_eq!(names(&moved).unwrap(), ["f"]);
     fs::write(moved.join("g"), "").unwrap();
     assert_eq!(ctl.names("/elsewhere/below"), ["f", "g"]);
     drop(held);
 
-    // The path that `publish` has printed stays fixed.
+    // The path that `publish` printed keeps referring to the same tree.
     tree(&ctl, "/next", "newest");
     let said = ctl.ok("publish /next /site").text();
     let printed = said.split([' ', '\'']).find(|word| word.starts_with(".eggs/at/")).unwrap();
@@ -154,7 +154,7 @@ fn a_listing_of_the_root_is_of_one_tree() {
     let rest: io::Result<Vec<_>> = long.collect();
     assert!(rest.as_ref().is_ok_and(|rest| rest.len() == FILES - 1) || is_stale(rest));
 
-    // A listing that has all its names ends as usual.
+    // A listing that has already fetched all its names ends normally.
     let mut short = fs::read_dir(mount.path()).unwrap();
     assert_eq!(short.next().unwrap().unwrap().file_name(), "a");
     ctl.ok("mkdir -p /next/z");
@@ -184,20 +184,20 @@ fn the_name_of_a_replaced_tree_is_no_path_to_it() {
     let mount = mount_of(&up, "/", &folder.path().join("m"));
     let held = ["site", "site/below"].map(|path| File::open(mount.path().join(path)).unwrap());
     let inside = [0, 1].map(|n| Path::new("/proc/self/fd").join(held[n].as_raw_fd().to_string()));
-    // `publish`, halfway through the removal.
+    // Simulate a `publish` that is halfway through removing the old tree.
     let name = "next.replaced-by-publish";
     ctl.ok(&format!("mv /site /{name}"));
     begin_removal(&up, &format!("/{name}"));
     ctl.ok(&format!("rm /{name}/f /{name}/below/f"));
     for old in &inside {
         until("an error", TOO_LONG, || {
-            // As `ls -l` does.
+            // List and then stat, as `ls -l` does.
             assert_eq!(names(mount.path()).unwrap(), [name]);
             let _ = fs::metadata(mount.path().join(name).join("below")).unwrap();
             (is_stale(names(old)) && is_stale(fs::metadata(old.join("missing")))).then_some(())
         });
     }
-    // What is undeleted can be read under that name.
+    // After an undelete, the tree can be read under that name.
     ctl.ok(&format!("rm -r /{name}"));
     ctl.ok(&format!("undelete -r /{name}"));
     assert_eq!(names(&inside[1]).unwrap(), ["f"]);

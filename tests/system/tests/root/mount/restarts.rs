@@ -1,6 +1,6 @@
-//! One mount process follows another: under the supervisor, and under what systemd does for the unit. Bind
-//! mounts, working directories and copies in other namespaces live on, and what the former process had open
-//! gives errors.
+//! Tests in which a new mount process takes over from an old one, under the supervisor or under a simulated
+//! systemd. Bind mounts, working directories and copies of the mount in other namespaces keep working. Files
+//! that were open in the old process return errors.
 
 use std::fs::{self, File};
 use std::io::{IoSliceMut, Write as _};
@@ -24,7 +24,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::replaced::{begin_removal, is_stale};
 use super::{InBackground, names};
 
-/// A bind mount, as the volume of a container is.
+/// A bind mount, like the volume of a container.
 struct Bound(PathBuf);
 
 impl Bound {
@@ -45,7 +45,7 @@ fn signal(process: i32, signal: Signal) {
     kill_process(Pid::from_raw(process).unwrap(), signal).unwrap();
 }
 
-/// A field of `/proc/PID/status`, as long as the process is there.
+/// Returns a field of `/proc/PID/status`, or `None` if the process no longer exists.
 fn status(process: i32, field: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     status.lines().find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
@@ -68,7 +68,8 @@ impl InBackground {
         Watchdog::over(&self.mountpoint)
     }
 
-    /// The process that has the mount, and how many requests wait there. The cluster is not asked.
+    /// Returns the ID of the process that serves the mount, and the number of requests waiting in it. Does
+    /// not contact the cluster.
     fn here(&self) -> Option<(i32, u64)> {
         let mounts = self.ctl.ok("mounts --here --json").json();
         let mount =
@@ -80,7 +81,7 @@ impl InBackground {
         until("a mount process", TOO_LONG, || self.here()).0
     }
 
-    /// Returns when it has ended, without waiting for the next one.
+    /// Kills the mount process and waits for it to exit. Does not wait for its replacement.
     fn kill(&self) {
         let process = self.running();
         signal(process, Signal::KILL);
@@ -119,7 +120,8 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
         fs::rename(inside(&work).join("moved"), inside(&other).join("moved")).unwrap();
         assert_eq!(ctl.ok("cat /other/moved").text(), "moved");
         assert_eq!(fs::read_to_string(&written).unwrap(), "stored");
-        // The new process gives out handles and numbers, too. None of them is taken for a former one.
+        // The new process also assigns handles and inode numbers. None of them may be confused with one from
+        // the old process.
         let mut next = File::options().append(true).open(&written).unwrap();
         next.write_all(b" again").unwrap();
         assert!(writer.sync_all().is_err() && writer.write_all_at(b"more", 0).is_err());
@@ -131,7 +133,8 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
             fs::read_dir(inside(&past)).unwrap_err().raw_os_error(),
             Some(Errno::STALE.raw_os_error())
         );
-        // The file keeps its number, but who has the former version open gets no page of the next one.
+        // The file keeps its inode number, but a reader that has the old version open must not get pages of
+        // the new version.
         ctl.run_with(["put", "-", "/volume/read"], &bytes(100_000, 2)).ok();
         let again = File::open(&read).unwrap();
         assert!(fs::read(&read).unwrap() == bytes(100_000, 2) && again.metadata().unwrap().ino() == number);
@@ -165,7 +168,7 @@ fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
     });
     assert!(said.contains("undelete /a/b/volume/f.unfinished"), "{said}");
 
-    // The mount knows no path to it now.
+    // After this move, the mount does not know any path to the volume.
     ctl.ok("mv /a/b /undeleted/b");
     std::thread::sleep(super::BELIEVED);
     fs::write(volume.0.join("g"), "").unwrap();
@@ -239,12 +242,12 @@ fn no_request_waits_for_ever_while_no_process_can_answer() {
         mount.kill();
         assert_eq!(looking.join().unwrap(), aborted);
     });
-    // The next process does not reach the cluster.
+    // The replacement process cannot reach the cluster.
     assert_eq!(look(), aborted);
     up.process().signal(Signal::CONT);
     until("an answer", TOO_LONG, || fs::write(mount.mountpoint.join("g"), "g").ok());
 
-    // What is unmounted meanwhile stays so.
+    // A mount that is unmounted during the outage stays unmounted.
     up.process().hold();
     mount.kill();
     mount.ctl.ok(&format!("umount --lazy {}", mount.mountpoint.display()));
@@ -254,7 +257,7 @@ fn no_request_waits_for_ever_while_no_process_can_answer() {
     up.stop();
 }
 
-/// Linux 7.3 ends such a wait by itself, so only older kernels put MT-18 to the test here.
+/// Linux 7.3 ends such a wait by itself, so this test exercises MT-18 only on older kernels.
 #[test]
 fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
     let folder = scratch();
@@ -270,17 +273,17 @@ fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
     let process = mount.running();
     daemons.process("blockd-a").hold();
     daemons.process("blockd-b").hold();
-    // By another program: the children of this one would close the file, and wait as well.
+    // Write from a separate program. Children of the test process would close the file, and so block as well.
     let script = "import os, sys, time; os.write(os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY), os.urandom(600000)); \
                   print('ready', flush=True); time.sleep(1000)";
     let writer =
         Process::spawn("writer", Command::new("python3").args(["-c", script]).arg(directory.join("new")));
     writer.wait_for("its bytes", TOO_LONG, |line| (line == "ready").then_some(()));
     std::thread::scope(|scope| {
-        // It has the lock of the directory, and waits until the file is stored.
+        // The rename holds the directory's lock while it waits for the file to be stored.
         let renaming = scope.spawn(|| fs::rename(directory.join("new"), directory.join("renamed")));
         until("a request that waits", TOO_LONG, || mount.here().filter(|(_, waiting)| *waiting > 0));
-        // The kernel is told to forget the former name.
+        // This lookup makes the mount tell the kernel to invalidate the old name.
         fs::metadata(mount.mountpoint.join("moved")).unwrap();
         let is_blocked = |task: fs::DirEntry| {
             let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
@@ -302,7 +305,8 @@ fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
     let installed = folder.path().join("eggsctl");
     let install = || {
         let _ = fs::remove_file(&installed);
-        // By another process: a child of this one could still have the file open when it is run.
+        // Copy in a separate process. Otherwise a child of the test process could still have the file open
+        // when it is executed.
         run(Command::new("cp").arg(binary("eggsctl")).arg(&installed), b"", TOO_LONG).ok();
     };
     install();
@@ -320,7 +324,7 @@ fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
     hang.wait_for("stopped threads", TOO_LONG, |line| (line == "stopped").then_some(()));
     assert_eq!(read(), b"f");
     assert_eq!(fs::read_link(format!("/proc/{}/exe", mount.running())).unwrap(), installed);
-    // In the middle of an upgrade there may be no program.
+    // In the middle of an upgrade, the executable may be missing.
     fs::remove_file(&installed).unwrap();
     mount.kill();
     assert_eq!(read(), b"f");
@@ -348,7 +352,7 @@ fn umount_leaves_the_copies_of_a_mount() {
     assert_eq!(ctl.ok("cat /log").text(), "started");
     fs::write(copy.join("f"), "f").unwrap();
 
-    // The former process leaves the next mount at its place alone, also when it ends.
+    // The old process must not touch a new mount at the same mountpoint, even when it exits.
     let _watchdog = mount.mount();
     signal(supervisor, Signal::TERM);
     wait_for_end(supervisor);
@@ -375,8 +379,8 @@ fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
     assert!(file.sync_all().is_err());
     drop(file);
 
-    // At a shutdown, the process and its supervisor get one signal each. Then the supervisor must not send
-    // the second one.
+    // A system shutdown sends one signal each to the process and its supervisor. The supervisor must not pass
+    // its signal on as a second one.
     let mount = InBackground::new(&ctl, folder.path());
     for is_impatient in [false, true] {
         let _watchdog = mount.mount();
@@ -403,7 +407,8 @@ fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
     up.stop();
 }
 
-/// What systemd does for the unit: it listens, and passes what it was given to the next process.
+/// Simulates systemd for the mount unit. It listens for notifications, and passes stored file descriptors to
+/// the next process.
 struct Systemd {
     socket: UnixDatagram,
     folder: PathBuf,
@@ -429,7 +434,7 @@ impl Systemd {
         shell.env("LISTEN_FDS", passed.len().to_string());
         let pass =
             move || Ok(passed.iter().try_for_each(|kept| rustix::io::fcntl_setfd(kept, FdFlags::empty()))?);
-        // SAFETY: it only calls fcntl(2).
+        // SAFETY: the closure only calls fcntl(2).
         let process = Process::spawn("mount", unsafe { shell.pre_exec(pass) });
         drop(shell);
         self.wait_for("READY=1");
@@ -466,7 +471,8 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
     let _watchdog = Watchdog::over(&mount.mountpoint);
     let volume = Bound::new(&mount.mountpoint.join("volume"), folder.path().join("volume"));
 
-    // Another process would wait for the cluster as well.
+    // Watchdog pings must continue while the cluster is stalled, because a replacement process would wait for
+    // it as well.
     up.process().hold();
     std::thread::scope(|scope| {
         scope.spawn(|| fs::write(volume.0.join("waited"), "").unwrap());
@@ -474,7 +480,7 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
             systemd.wait_for("WATCHDOG=1");
             mount.here().filter(|(_, waiting)| *waiting > 0)
         });
-        // More than the socket holds.
+        // Wait for more pings than the socket can buffer.
         (0..20).for_each(|_| systemd.wait_for("WATCHDOG=1"));
         up.process().signal(Signal::CONT);
     });
@@ -484,12 +490,12 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
     let mut process = systemd.start(&up, "/");
     fs::write(volume.0.join("after a crash"), "").unwrap();
 
-    // `systemctl restart`.
+    // Simulates `systemctl restart`.
     let restart = |process: &mut Process, systemd: &mut Systemd, directory| {
         process.signal(Signal::TERM);
         systemd.wait_for("STOPPING=1");
         assert!(process.wait(TOO_LONG).success() && !is_mounted(&mount.mountpoint));
-        // A program of the host writes to the mountpoint while it is uncovered.
+        // A program on the host writes into the mountpoint directory while nothing is mounted on it.
         fs::write(mount.mountpoint.join("hidden"), "").unwrap();
         *process = systemd.start(&up, directory);
     };
@@ -498,11 +504,11 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
     let all = ["after a crash", "after a restart", "waited"];
     assert_eq!(names(&mount.mountpoint.join("volume")), all);
 
-    // A volume must not show another directory than it did.
+    // An existing volume must not switch to a different directory.
     restart(&mut process, &mut systemd, "/volume");
     assert_eq!(names(&mount.mountpoint), all);
     assert!(fs::read_dir(&volume.0).is_err());
-    // No copy keeps the connection alive now.
+    // This time, no copy of the mount keeps the connection alive.
     restart(&mut process, &mut systemd, "/volume");
     assert_eq!(names(&mount.mountpoint), all);
     up.stop();

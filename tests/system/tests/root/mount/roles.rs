@@ -67,8 +67,8 @@ fn an_expired_login_is_shown_and_a_renewed_one_is_read() {
     ctl.ok("user set ann --expires 1ms");
     let problem = until("`mounts` shows the login", TOO_LONG, || write().err().and_then(|_| rejection()));
     assert!(problem.contains("ann") && problem.contains(login.to_str().unwrap()), "{problem}");
-    // The user's own commands are rejected, too, but the mounts of this host are still listed.
-    // `mounts` waits only three seconds for the registry, and has another exit code if that is not enough.
+    // The user's own commands are rejected too, but this host's mounts are still listed. `mounts` waits only
+    // three seconds for the registry, and exits with a different code if that times out.
     let listed = until("`mounts` fails with exit code 1", TOO_LONG, || {
         let outcome = ann.run(["mounts"]);
         (outcome.code == Some(1)).then(|| outcome.text())

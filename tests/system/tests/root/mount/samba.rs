@@ -1,4 +1,4 @@
-//! Samba serves a mount with the `smb.conf` of `deploy/samba`, and its own client uses that.
+//! Tests that Samba serves a mount with the `smb.conf` from `deploy/samba`, using Samba's own client.
 
 use std::fs::{self, Permissions};
 use std::net::{SocketAddr, TcpStream};
@@ -9,14 +9,14 @@ use std::process::Command;
 use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, bytes, reserve_port, run, scratch, until};
 
 const SHIPPED: &str = include_str!("../../../../../deploy/samba/smb.conf");
-/// Every Linux has this user, and it has no privileges.
+/// An unprivileged user that exists on every Linux system.
 const USER: &str = "nobody";
 const PASSWORD: &str = "only-for-this-test";
 
 struct Samba {
     server: Process,
     address: SocketAddr,
-    /// Has its settings and state, and the local files of the client.
+    /// Directory with Samba's settings and state, and the client's local files.
     folder: PathBuf,
 }
 
@@ -54,7 +54,7 @@ impl Samba {
         Samba { server, address, folder: folder.to_owned() }
     }
 
-    /// Runs one command of `smbclient`, and returns what it has printed.
+    /// Runs one `smbclient` command and returns its output.
     fn client(&self, command: &str) -> String {
         let mut client = Command::new("smbclient");
         client.current_dir(&self.folder).env("TZ", "UTC");
@@ -100,7 +100,7 @@ fn a_share_stores_files_and_shows_snapshots_as_previous_versions() {
     ctl.ok("snapshot create daily-2026-12-01 /share");
     ctl.ok("snapshot create before-cleanup /share");
 
-    // As office programs save: under another name, which then replaces the file.
+    // Save like office programs do: write a temporary file, then rename it over the original.
     samba.put("team/~report.tmp", b"third");
     samba.client("rename team/~report.tmp team/report -f");
     samba.client("del team/deleted");
@@ -113,7 +113,7 @@ fn a_share_stores_files_and_shows_snapshots_as_previous_versions() {
     assert!(samba.get(&format!("{}/team/report", listed[1])) == first);
     assert_eq!(samba.get(&format!("{}/team/deleted", listed[1])), b"deleted");
 
-    // A stream is not a file of its own, and a copy is made by the server.
+    // An alternate data stream does not appear as a separate file, and server-side copy works.
     samba.put("team/report:Zone.Identifier", b"[ZoneTransfer]");
     assert_eq!(samba.get("team/report:Zone.Identifier"), b"[ZoneTransfer]");
     samba.client("scopy team/report team/copy");

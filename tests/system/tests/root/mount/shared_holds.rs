@@ -1,5 +1,5 @@
-//! A mount answers for a quiet tree from memory, and never from before a change: also if it was stopped, or
-//! the leader has changed.
+//! Tests that a mount serves an unchanged tree from memory and never returns stale data, even after the mount
+//! was stopped or the leader changed.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -14,8 +14,8 @@ use rustix::process::Signal;
 use super::names;
 
 const FILES: usize = 20;
-/// A mount takes a lease only after 32 reads of a shard within five seconds. Passes with pauses between them
-/// are too few.
+/// Number of back-to-back passes. A mount takes a lease only after 32 reads of a shard within five seconds,
+/// which passes with pauses between them would not reach.
 const BURST: usize = 40;
 
 fn reads(metrics: SocketAddr) -> String {
@@ -25,7 +25,8 @@ fn reads(metrics: SocketAddr) -> String {
         .collect()
 }
 
-/// Lists a directory, opens its files and misses a name, until all that costs no request.
+/// Repeatedly lists a directory, opens its files and looks up a missing name, until a whole pass sends no
+/// request.
 fn until_nothing_is_asked(directory: &Path, metrics: SocketAddr) {
     let pass = || {
         for name in names(directory) {

@@ -1,4 +1,5 @@
-//! What is left of a file when its writer is stopped or killed, also where the mount cannot see that.
+//! Tests for what remains of a file when its writer is stopped or killed, including when the mount cannot
+//! detect that.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,7 +16,7 @@ use super::writing::script;
 
 const BLIND: &str = "cannot tell who closes files";
 
-/// Runs `closers.py`, and `then` with what it has left.
+/// Runs `closers.py`, then calls `then` to inspect the files that it left.
 fn end_writers(options: &[&str], then: impl FnOnce(&Up)) {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -75,7 +76,8 @@ os.kill(os.getpid(), int(sys.argv[4]))";
             python.args([journal, synchronous, &signal.to_string()]).output().unwrap()
         };
         assert_eq!(python(COMMITS, &one).status.signal(), Some(signal));
-        // A killed program does not wait long for the cluster, and an fsync waits for what is under way.
+        // A killed program waits only briefly for the cluster, so use fsync to wait for uploads that are
+        // still in progress.
         for file in fs::read_dir(one.path()).unwrap() {
             fs::File::open(file.unwrap().path()).unwrap().sync_all().unwrap();
         }
@@ -130,7 +132,7 @@ fn a_new_file_has_no_empty_version_in_the_past() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let [one, other] = two_mounts(up.address(), folder.path(), &["--meta-ttl", "0"]);
-    // As `install` does.
+    // Remove the file and create it again, as `install` does.
     let here = one.path().join("f");
     let there = other.path().join("f");
     fs::write(&here, "first").unwrap();
@@ -169,7 +171,7 @@ fn a_new_file_stays_usable_when_its_placeholder_is_gone() {
         log.write_all(early.as_bytes()).unwrap();
         append(other.path().join(name)).write_all(b"b").unwrap();
         let read = fs::read_to_string(one.path().join(name)).unwrap();
-        // A log is published every few seconds.
+        // Files that are appended to are published every few seconds, so only the end is predictable.
         assert!(read.ends_with(meanwhile), "{read}");
         log.write_all(b"c").unwrap();
         drop(log);

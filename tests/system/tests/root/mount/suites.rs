@@ -1,5 +1,5 @@
-//! Suites that others have written: pjdfstest asks for what POSIX says of names and attributes, and fsx
-//! changes a file at random and compares it with what should be in it.
+//! Third-party test suites. pjdfstest checks POSIX semantics of names and attributes. fsx changes a file at
+//! random and compares it with the expected contents.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,11 +11,13 @@ use eggs_tests::{
 };
 use rand::Rng as _;
 
-/// The tests of pjdfstest that fail in a mount and not on ext4, each with the reason.
+/// File that lists the pjdfstest cases that fail in a mount but not on ext4, each with the reason.
 const DIFFERENCES: &str = "tests/system/tests/root/mount/differences.txt";
-/// ext4 notes parts of seconds only on file systems that are not small.
+/// Size of the reference filesystem. ext4 stores sub-second timestamps only on filesystems that are large
+/// enough.
 const EXT4_BYTES: u64 = 1 << 30;
-/// What both file systems have. Linux has two users of these names.
+/// pjdfstest configuration, with the features that both filesystems support. The two users exist on Linux
+/// systems.
 const PJDFSTEST: &str = r#"
 [features]
 posix_fallocate = {}
@@ -30,9 +32,10 @@ naptime = 0.01
 entries = [["bin", "bin"], ["daemon", "daemon"]]
 "#;
 
-/// Changes that fsx makes in one run.
+/// Number of operations in one fsx run.
 const CHANGES: &str = "4000";
-/// How often it makes which. Few of them publish the file, since that waits for the cluster.
+/// fsx configuration, with the weight of each operation. Operations that publish the file are rare, because
+/// they wait for the cluster.
 const FSX: &str = "
 flen = 300000
 
@@ -53,10 +56,10 @@ fsync = 1
 fdatasync = 1
 ";
 const NOT_MAPPED: &str = "mapread = 0\nmapwrite = 0\n";
-/// What is written to mapped memory is published each time.
+/// Weights for memory-mapped I/O. Every write to mapped memory publishes the file.
 const MAPPED: &str = "mapread = 20\nmapwrite = 3\ninvalidate = 1\n";
 
-/// So begins the reason of a test that fails in some runs only.
+/// Prefix of the reason for a test that fails only in some runs.
 const AT_TIMES: &str = "at times: ";
 
 #[test]
@@ -67,7 +70,7 @@ fn names_and_attributes_are_as_on_ext4() {
     let settings = folder.path().join("pjdfstest.toml");
     fs::write(&settings, PJDFSTEST).unwrap();
     let up = Up::start(&folder.path().join("data"));
-    // Before that, a directory does not know when it has changed.
+    // Directories track their change times only after the cluster has upgraded.
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--allow-other"]);
 
@@ -95,7 +98,7 @@ fn names_and_attributes_are_as_on_ext4() {
     up.stop();
 }
 
-/// Runs pjdfstest in a directory. Returns the tests that have failed, and what they said.
+/// Runs pjdfstest in a directory. Returns the failed tests with their output.
 fn failures(directory: &Path, settings: &Path) -> BTreeMap<String, String> {
     let mut suite = Command::new("pjdfstest");
     suite.arg("-c").arg(settings).arg("-p").arg(directory);
@@ -106,8 +109,8 @@ fn failures(directory: &Path, settings: &Path) -> BTreeMap<String, String> {
     failed(&text)
 }
 
-/// For each test there is a line with its name and how it ended. What it said is in the lines below, which
-/// begin with blanks.
+/// Parses the failed tests from pjdfstest's output. Each test has a line with its name and result, followed
+/// by indented lines with its output.
 fn failed(text: &str) -> BTreeMap<String, String> {
     let mut failed = BTreeMap::<String, String>::new();
     let mut last = None;

@@ -1,4 +1,4 @@
-//! Programs write files in a mount, and what they rely on.
+//! Tests for writing files in a mount, and for the semantics that programs rely on.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, OFlags, SeekFrom as SeekTo, fallocate, fcntl_se
 
 use super::two_mounts;
 
-/// Runs a program in a folder, without settings of this user.
+/// Runs a program in `folder`, ignoring the current user's settings.
 fn program(name: &str, folder: &Path, arguments: &[&str]) -> Outcome {
     let mut command = Command::new(name);
     for (key, value) in [("HOME", "/nonexistent"), ("GIT_CONFIG_NOSYSTEM", "1"), ("LC_ALL", "C.UTF-8")] {
@@ -25,7 +25,7 @@ fn program(name: &str, folder: &Path, arguments: &[&str]) -> Outcome {
     run(command.args(arguments).current_dir(folder), b"", TOO_LONG)
 }
 
-/// One of the scripts beside this file.
+/// Runs one of the Python scripts next to this file.
 pub(super) fn script(name: &str, arguments: &[&Path]) -> Outcome {
     let script = checkout().join("tests/system/tests/root/mount").join(name);
     run(Command::new("python3").arg(script).args(arguments), b"", TOO_LONG)
@@ -52,7 +52,7 @@ fn trees_are_copied_and_unpacked() {
     program("tar", &unpacked, &["-xpf", text(&archive)]).ok();
     assert_same_tree(&tree.root, &unpacked);
 
-    // The cluster has the same.
+    // The cluster stores the same tree.
     let back = folder.path().join("back");
     up.ctl().run(["get", "-r", "/unpacked", text(&back)]).ok();
     assert_same_tree(&tree.root, &back);
@@ -134,7 +134,8 @@ fn appending_counts_as_it_is_at_each_write() {
     up.stop();
 }
 
-/// Otherwise tar says that the file changed as it was read, and git reads it again.
+/// If the times changed after close, tar would report that the file changed while being read, and git would
+/// read it again.
 #[test]
 fn a_file_that_was_closed_keeps_its_times() {
     let folder = scratch();
@@ -149,7 +150,7 @@ fn a_file_that_was_closed_keeps_its_times() {
         for is_synced in [false, true] {
             let name = format!("{size}-{is_synced}");
             let mut file = File::create(one.path().join(&name)).unwrap();
-            // While it is open for reading, the mount answers from what it knows of its writer.
+            // While the file is open for reading, the mount reports attributes from its local writer state.
             let _reader = File::open(one.path().join(&name)).unwrap();
             file.write_all(&vec![1; size]).unwrap();
             if is_synced {
@@ -175,7 +176,7 @@ fn files_are_changed_in_every_way() {
     let at = |name: &str| mount.path().join(name);
     let all = OpenOptions::new().read(true).write(true).create(true).truncate(false).clone();
 
-    // In order, here and there, shorter, longer, at the end, and not at all.
+    // Write sequentially and at scattered offsets, then shrink, extend, append, and truncate to empty.
     let mut expected = bytes(300_000, 1);
     fs::write(at("f"), &expected).unwrap();
     let number = fs::metadata(at("f")).unwrap().ino();
@@ -202,7 +203,7 @@ fn files_are_changed_in_every_way() {
     fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 1000, 50_000).unwrap();
     expected[1000..51_000].fill(0);
     drop(file);
-    // truncate(2), of which the standard library has none.
+    // Call truncate(2) through Python, because the standard library has no wrapper for it.
     program("python3", mount.path(), &["-c", "import os; os.truncate('f', 150000)"]).ok();
     expected.truncate(150_000);
     assert!(ctl.ok("cat /f").stdout == expected && fs::read(at("f")).unwrap() == expected);
@@ -210,7 +211,7 @@ fn files_are_changed_in_every_way() {
     drop(File::create(at("f")).unwrap());
     assert!(ctl.ok("cat /f").stdout.is_empty());
 
-    // Renamed and removed while it is open.
+    // Rename and remove files while they are open.
     let mut file = File::create_new(at("a")).unwrap();
     assert_eq!(File::create_new(at("a")).unwrap_err().kind(), ErrorKind::AlreadyExists);
     file.write_all(b"one ").unwrap();
@@ -229,23 +230,23 @@ fn files_are_changed_in_every_way() {
     drop(file);
     assert!(!at("b").exists() && ctl.names("/") == ["f"]);
 
-    // Holes are found, and take no time.
+    // Holes can be found with seek, and cost no time to write.
     let file = File::create_new(at("sparse")).unwrap();
     file.write_all_at(b"x", 3 << 30).unwrap();
     drop(file);
     until("holes", TOO_LONG, || {
-        // They are known once nobody has it open for writing.
+        // Holes are reported only once the file is no longer open for writing.
         let file = File::open(at("sparse")).unwrap();
         let hole = seek(&file, SeekTo::Hole(0));
         let data = seek(&file, SeekTo::Data(0));
         (hole == Ok(0) && data.is_ok_and(|data| data > 2 << 30)).then_some(())
     });
 
-    // Who may not lend the rights of a file's owner takes them away with each change.
+    // Any change by an unprivileged user clears the setuid and setgid bits.
     fs::create_dir(at("setid")).unwrap();
     script("setid.py", &[&at("setid")]).ok();
 
-    // What waits to be published is not kept in the mount itself.
+    // The cache directory, which holds unpublished data, must not be inside a mount.
     let inside = format!("mount --log other.log --cache-dir {} other", text(&at("cache")));
     fs::create_dir(folder.path().join("other")).unwrap();
     ctl.refused(&inside, &["it is in a mount of a cluster"]);
@@ -261,13 +262,13 @@ fn two_mounts_see_what_the_other_has_closed() {
     let file = |n: usize| -> PathBuf { mounts[n % 2].path().join("f") };
     fs::write(file(0), "").unwrap();
     until("the name", TOO_LONG, || file(1).exists().then_some(()));
-    // Sizes are believed for longer than this takes, but not by those who open the file.
+    // Sizes are cached for longer than this loop takes, but opening the file refreshes them.
     for n in 0..20 {
         let contents = bytes(n * 977 % 9000, n as u64);
         fs::write(file(n), &contents).unwrap();
         assert!(fs::read(file(n + 1)).unwrap() == contents, "{n}");
     }
-    // Both keep a log open, and no line is lost.
+    // Both mounts keep a log file open for appending, and no line is lost.
     fs::write(file(0), "").unwrap();
     let logs = [0, 1].map(|n| OpenOptions::new().append(true).open(file(n)).unwrap());
     for n in 0..10 {

@@ -1,5 +1,5 @@
-//! Events in the life of a home server: a new address, a reinstalled system, and a network with IPv6. Each
-//! test runs the commands that the messages name.
+//! Home server scenarios: a new address, a reinstalled system, and an IPv6 network. Each test runs the
+//! commands that the messages suggest.
 
 use eggs_tests::{TOO_LONG, until};
 
@@ -8,7 +8,7 @@ use super::{DISKS, Machine, Site};
 const ONE_PROCESS: &str = "--replicas 1 --one-process --disk /srv/0 /srv/1 /srv/2";
 const READ: &str = "eggsctl cat /f | cksum";
 
-/// The command at the end of the first line that has `start`.
+/// Returns the command that begins with `start`, from the first line of `text` that contains it.
 fn command_in(text: &str, start: &str) -> String {
     let line = text.lines().find_map(|line| Some(&line[line.rfind(start)?..]));
     line.unwrap_or_else(|| panic!("no `{start}` in: {text}")).to_owned()
@@ -22,8 +22,8 @@ fn give_new_address(server: &Machine) {
     server.ok("ip addr del 10.77.0.1/24 dev eth0 && ip addr add 10.77.0.9/24 dev eth0");
 }
 
-/// Checks that the laptop's login works at the server's new address, and follows the advice that stores that
-/// address.
+/// Checks that the laptop's login works at the server's new address, and runs the suggested command that
+/// saves this address.
 fn follow_to_new_address(laptop: &Machine, sum: &str) {
     assert_eq!(laptop.ok("eggsctl cat /f --shuckle 10.77.0.9:5000 | cksum"), sum);
     let said = laptop.run("eggsctl ls / --timeout 1500ms").code(3).stderr;
@@ -88,12 +88,12 @@ fn up_gets_a_new_address_and_another_cluster_gets_no_login() {
     laptop.refused("eggsctl ls / --shuckle 10.77.0.9:6000", "your login is for another cluster");
 }
 
-/// Removes all that the system disk had. The user of the services gets another id, as the drives' old owner
-/// shows.
+/// Simulates a reinstall by removing everything from the system disk. The service user gets a different ID,
+/// which is simulated by changing the owner of the drives.
 fn reinstall(server: &Machine) {
     server.ok("systemctl stop eggsfs.target && chown -R 4321:4321 /srv/0 /srv/1 /srv/2");
     server.ok("rm -r /etc/eggsfs /etc/systemd/system/eggs* /var/lib/eggsfs /run/home/.config");
-    // The package makes this directory.
+    // Installing the package creates this directory.
     server.ok("install -d -m750 -o eggsfs -g eggsfs /var/lib/eggsfs");
 }
 

@@ -1,4 +1,4 @@
-//! The manual's pages about several machines, with each example on the hosts that it names.
+//! Runs the manual's pages about multi-machine setups. Each example runs on the hosts that it names.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ fn grow() {
     second.ok("systemctl start eggsfs.target");
     assert_eq!(second.ok("eggsctl mkdir /d && eggsctl cat /f | cksum"), sum);
 
-    // Services take over its disks, as after the loss of its metadata.
+    // System services take over the first host's disks, as they would after the loss of its metadata.
     third.ok("systemctl start eggsfs.target && eggsctl status --wait --timeout 60s");
     first.ok("eggsctl down");
     until("it is missed", TOO_LONG, || second.ok("eggsctl status").contains("6 disks down").then_some(()));

@@ -1,4 +1,4 @@
-//! What 0.3.0 was the first to store still has its effect: grants, hard links and shared contents.
+//! Tests that data first stored by 0.3.0 still works: grants, hard links and shared contents.
 
 use eggs_tests::{Ctl, Up, scratch, unpack_cluster, write_private};
 
@@ -36,7 +36,7 @@ fn stored_hard_links_are_one_file() {
     });
 }
 
-/// The file has pieces of a purged file and of its own earlier versions.
+/// The file references pieces of a purged file and of its own earlier versions.
 #[test]
 fn stored_shared_contents_outlive_the_files_that_lent_them() {
     with_stored(|ctl| {

@@ -1,4 +1,4 @@
-//! Nodes over the versions of files, and names that change.
+//! Tests of nodes across file versions and name changes.
 
 use std::time::Duration;
 
@@ -43,17 +43,17 @@ fn who_has_a_version_open_keeps_it() {
     let node = world.lookup(ROOT, "f");
     let (handle, _) = world.open(node).unwrap();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
-    // The kernel believes the name for a second. Its open is refused, and it looks again.
+    // The kernel caches the name for a second. Its open is refused, and it repeats the lookup.
     assert_eq!(world.open(node), Err(Errno::STALE));
     assert_eq!(world.open, [handle]);
     let next = world.lookup(ROOT, "f");
     assert_ne!(next, node);
-    // Another program opens it, and then it is saved over once more: the second open takes what the look-up
-    // found.
+    // Another program opens the file, which is then overwritten again. The retried open uses the version that
+    // the lookup found.
     world.open_as(next, Opening { thread: 7, ..Opening::default() }).unwrap();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     world.open(next).unwrap();
-    // That was the second one, so the next must get what was saved meanwhile, however soon it comes.
+    // The retry is used up, so the next open must get the newest version, however soon it comes.
     assert_eq!(world.open(next), Err(Errno::STALE));
     let Reply::Attributes(shown) = world.ask(Request::Attributes { node }).unwrap() else { panic!() };
     assert_eq!(shown.attributes.inode, first);
@@ -70,7 +70,7 @@ fn another_file_under_the_name_is_another_node() {
     assert_eq!(world.open(node), Err(Errno::STALE));
     let next = world.lookup(ROOT, "f");
     assert!(next != node && world.open(next).is_ok());
-    // Gone: the kernel finds out when it looks again.
+    // The name is removed. The kernel finds out when it repeats the lookup.
     world.cluster.names.clear();
     world.now += BELIEVED;
     assert_eq!(world.open(next), Err(Errno::STALE));
@@ -85,7 +85,7 @@ fn a_file_that_another_host_has_renamed_is_not_opened_by_its_old_name() {
     let rotated = world.cluster.names.remove(&place(InodeId::ROOT, "log")).unwrap();
     world.cluster.names.insert(place(InodeId::ROOT, "log.1"), rotated);
     world.cluster.put(InodeId::ROOT, "log", InodeType::File);
-    // This host hears of the new name first, and the kernel still believes the old one.
+    // This host sees the new name first, while the kernel still has the old one cached.
     assert_eq!(world.lookup(ROOT, "log.1"), node);
     assert_eq!(world.notices, [Notice::Forget { parent: ROOT, name: "log".into() }]);
     assert_eq!(world.open(node), Err(Errno::STALE));
@@ -107,7 +107,7 @@ fn a_directory_that_another_host_has_moved_loses_its_old_name() {
     assert_eq!(world.lookup(new_parent, "d"), node);
     assert_eq!(world.notices, [Notice::Forget { parent: old_parent, name: "d".into() }]);
 
-    // Within its parent, the kernel can always move it.
+    // The kernel can always move a directory within the same parent.
     world.cluster.names.remove(&place(new, "d"));
     world.cluster.names.insert(place(new, "e"), inode);
     assert_eq!(world.lookup(new_parent, "e"), node);
@@ -120,7 +120,7 @@ fn two_names_of_one_identity_are_two_nodes() {
     let old = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
-    // The version before comes back under another name.
+    // The previous version is restored under another name.
     world.cluster.names.insert(place(InodeId::ROOT, "old"), old);
     assert_eq!(world.lookup(ROOT, "f"), node);
     let back = world.lookup(ROOT, "old");
@@ -284,8 +284,8 @@ fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
     assert_eq!(known(&mut world), None);
 }
 
-/// After ESTALE, the kernel looks the path up again, and finds a directory that another host has made in its
-/// place.
+/// After ESTALE, the kernel looks the path up again, and finds a directory that another host has created in
+/// its place.
 #[test]
 fn something_new_in_a_directory_that_is_gone_is_tried_once_more() {
     let mut world = World::new();
@@ -308,7 +308,7 @@ fn what_is_not_known_of_something_new_is_asked_for() {
         let question = world.asked.remove(&id).unwrap();
         let Ok(Answer::Made { inode, at, .. }) = world.cluster.answer(&question.call) else { panic!() };
         if is_found_before {
-            // The program that makes it was killed, and another one does not wait for it.
+            // The creating program was killed, so another program does not wait for it.
             let node = world.lookup(ROOT, name);
             world.chmod(node, 0o700).unwrap();
         }
@@ -348,14 +348,15 @@ fn a_thread_that_opens_many_files_asks_once_for_each() {
     for _ in 0..2 {
         let (b, believed) = look(&mut world, "b");
         assert!(believed.is_zero() && !asks_to_open(&mut world, b));
-        // Another host saves it. The kernel does not believe the name, so it looks again.
+        // Another host saves the file. The kernel has not cached the name, so it repeats the lookup.
         world.cluster.put(InodeId::ROOT, "b", InodeType::File);
     }
-    // The kernel believes what another thread was told, so this open may come long after the look-up.
+    // The kernel has cached the name from another thread's lookup, so this open may come long after the
+    // lookup.
     let (c, _) = look(&mut world, "c");
     assert_eq!(world.lookup(ROOT, "c"), c);
     assert!(asks_to_open(&mut world, c));
-    // A thread that only looks is not expected to open for long.
+    // A thread that only does lookups is soon no longer expected to open them.
     look(&mut world, "a");
     assert_eq!(look(&mut world, "c").1, BELIEVED);
     assert!(world.open.is_empty());
@@ -445,7 +446,7 @@ fn extended_attributes_come_with_the_others() {
     assert_eq!(world.ask(set("system.nfs4_acl", When::Always)), Err(Errno::OPNOTSUPP));
 
     world.lookup(ROOT, "f");
-    // No call is made within the second.
+    // No call is made while the attributes are cached.
     let get = |name: &'static str, room| Request::Xattr { node, name: name.into(), room };
     let id = world.begin(get("user.a", 100));
     assert_eq!(world.replies.remove(&id), Some(Ok(Reply::Data("1".into()))));
@@ -491,8 +492,8 @@ fn the_look_ups_of_a_former_process_do_not_count_against_a_new_node() {
     world.cluster = former.cluster;
     world.names.begin_incarnation(Incarnation(1));
     assert_eq!(world.open(node), Err(Errno::STALE));
-    // The kernel checks the name, finds another generation, and looks it up. Only then does it let go of the
-    // former file.
+    // The kernel revalidates the name, finds another generation, and looks it up. Only then does it forget
+    // the old file.
     assert_eq!([world.lookup(ROOT, "f"), world.lookup(ROOT, "f")], [node; 2]);
     world.report(Event::Forgotten { node, count: 2 });
     let (handle, _) = world.open(node).unwrap();

@@ -1,4 +1,4 @@
-//! Directories, page by page, while they change.
+//! Tests of paged directory listings while the directory changes.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use eggs_proto::{Device, InodeId, InodeType, SpecialFile};
 use super::world::{BELIEVED, World, place};
 
 const ROOT: NodeId = NodeId::ROOT;
-/// Of a reply: some three entries with attributes, or a page without.
+/// Reply size in bytes: about three entries with attributes, or a page without.
 const ROOM: u32 = 500;
 
 fn world(files: usize) -> (World, HandleId) {
@@ -63,7 +63,7 @@ fn a_pipe_is_listed_as_one() {
     }
 }
 
-/// As `rm -r` does it: each part of the listing is removed before the next is read, however long that takes.
+/// Works like `rm -r`: each part of the listing is removed before the next is read, however long that takes.
 #[test]
 fn a_directory_can_be_emptied_while_it_is_read() {
     for slow in [false, true] {
@@ -74,7 +74,7 @@ fn a_directory_can_be_emptied_while_it_is_read() {
             if names.is_empty() {
                 break;
             }
-            // The program had room for one entry less, and goes on from there.
+            // The program's buffer holds one entry fewer, so it resumes from that entry.
             let taken = if names.len() > 2 { names.len() - 1 } else { names.len() };
             for (name, _) in names[..taken].iter().filter(|(name, _)| !name.starts_with('.')) {
                 let remove = Request::Remove { parent: ROOT, name: name.clone().into(), is_directory: false };
@@ -95,7 +95,7 @@ fn a_listing_that_begins_again_shows_what_is_there_now() {
     assert_eq!(all(&mut world, handle, true).len(), 4);
     world.make(ROOT, "new", New::Directory, 0o755).unwrap();
     assert_eq!(all(&mut world, handle, true).len(), 5);
-    // A directory that is read behind its end is at its end.
+    // Reading past the end of a directory returns no entries.
     assert!(world.list(handle, 1 << 40, ROOM, true).0.is_empty());
 }
 

@@ -1,5 +1,5 @@
-//! The holder of a lock file learns from `st_nlink` that the file was removed, in whatever order the answers
-//! have come (MT-14).
+//! Tests that the holder of a lock file learns from `st_nlink` that the file was removed, in whatever order
+//! the answers arrive (MT-14).
 
 use eggs_mount_core::request::{NameInDir, Opening};
 use eggs_mount_core::{Errno, NodeId, Reply, Request};
@@ -15,13 +15,13 @@ fn name() -> NameInDir {
     place(InodeId::ROOT, "lock")
 }
 
-/// Another host makes the empty file.
+/// Creates the empty lock file, as another host would.
 fn make(world: &mut World) {
     let inode = world.cluster.put(InodeId::ROOT, "lock", InodeType::File);
     world.cluster.inodes.get_mut(&inode).unwrap().attributes.size = 0;
 }
 
-/// The cluster answers a look-up. The function that is returned delivers the answer.
+/// Has the cluster answer a lookup, and returns a function that delivers the answer later.
 fn look_up_slowly(world: &mut World, thread: u32) -> impl FnOnce(&mut World) -> NodeId + use<> {
     let id = world.begin(Request::Lookup { parent: ROOT, name: name().name, thread });
     let question = world.asked.remove(&id).unwrap();
@@ -33,7 +33,7 @@ fn look_up_slowly(world: &mut World, thread: u32) -> impl FnOnce(&mut World) -> 
     }
 }
 
-/// Returns `st_nlink` after what the shell does for a grant.
+/// Returns `st_nlink` after simulating the shell's handling of a lock grant.
 fn links_under_lock(world: &mut World, node: NodeId) -> u32 {
     if world.names.open_version(node).is_some_and(|open| !world.cluster.names.contains_key(&open.place)) {
         world.names.found_nowhere(node);
@@ -46,8 +46,8 @@ fn links(world: &mut World, node: NodeId) -> u32 {
     shown.links
 }
 
-/// The first open of [`WRITES`] meets another file, so the kernel will look again, and the second open is not
-/// refused.
+/// Makes the first open with [`WRITES`] find a different file, so that the kernel repeats the lookup and the
+/// second open is not refused.
 fn refuse_first_open(world: &mut World) {
     make(world);
     let former = world.lookup(ROOT, "lock");

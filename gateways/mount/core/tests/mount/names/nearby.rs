@@ -1,4 +1,4 @@
-//! Names that are found in a page which was asked for with another one.
+//! Tests of lookups that are answered from a page prefetched for another name.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn name(n: u32) -> String {
     format!("file-{n:03}")
 }
 
-/// A directory with files, of which the first ones were looked up one after the other.
+/// Returns a directory with files, of which the first `looked_up` were looked up in order.
 fn world(looked_up: u32) -> World {
     let mut world = World::new();
     world.cluster.page = FILES as usize;
@@ -44,7 +44,7 @@ fn many_names_are_found_with_few_calls() {
         let there = world.cluster.names[&place(InodeId::ROOT, &name(n))];
         assert_eq!(inode(&mut world, &name(n)), Ok(there));
     }
-    // Few names are asked for one by one, also when that goes on for long.
+    // A small number of names is looked up one by one, even after a long time.
     let calls = world.calls;
     world.now += BELIEVED * 5;
     look_up(&mut world, 10);
@@ -61,7 +61,7 @@ fn a_page_answers_for_a_moment() {
     let entry = world.try_lookup(ROOT, &name(50)).unwrap();
     assert_eq!((entry.believed, entry.shown.believed), (BELIEVED * 9 / 10, BELIEVED * 9 / 10));
     assert_eq!(world.calls, calls);
-    // The kernel still believes the name, so it must be sure.
+    // The kernel still has the name cached, so a repeated lookup means that it needs a fresh answer.
     let saved = world.cluster.put(InodeId::ROOT, &name(50), InodeType::File);
     assert_eq!(inode(&mut world, &name(50)), Ok(saved));
     world.now += BELIEVED / 5;
@@ -79,7 +79,7 @@ fn a_page_answers_for_a_moment() {
 #[test]
 fn what_was_changed_since_is_asked_for() {
     let mut world = world(20);
-    // Through this mount.
+    // Changes made through this mount.
     let removed = name(70);
     let moved = name(71);
     world.ask(Request::Remove { parent: ROOT, name: removed.clone().into(), is_directory: false }).unwrap();
@@ -96,7 +96,7 @@ fn what_was_changed_since_is_asked_for() {
     world.chmod(node, 0o600).unwrap();
     world.forget_all();
     assert_eq!(world.try_lookup(ROOT, &name(74)).unwrap().shown.attributes.mode, 0o600);
-    // By another host: a new name is found at once, and an open finds the newest version.
+    // Changes made by another host: a new name is found immediately, and an open finds the newest version.
     let made = world.cluster.put(InodeId::ROOT, "file-0505", InodeType::File);
     assert_eq!(inode(&mut world, "file-0505"), Ok(made));
     let node = world.lookup(ROOT, &name(73));
@@ -136,11 +136,11 @@ fn names_that_are_about_to_be_made_are_asked_for_alone() {
 #[test]
 fn a_page_that_says_too_little_is_followed_by_a_look_up() {
     let mut world = world(16);
-    // Attributes of a directory are elsewhere.
+    // A subdirectory's attributes are on another shard.
     let directory = world.cluster.put(InodeId::ROOT, "directory", InodeType::Directory);
     assert_eq!(inode(&mut world, "directory"), Ok(directory));
     assert_eq!(world.calls, 16 + 2);
-    // The page is there all the same. What it does not have is asked for.
+    // The page is cached anyway. Names that it lacks are looked up in the cluster.
     world.lookup(ROOT, &name(98));
     assert_eq!(world.calls, 16 + 2);
     assert_eq!(inode(&mut world, "nothing"), Err(Errno::NOENT));

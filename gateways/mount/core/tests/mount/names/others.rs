@@ -1,4 +1,4 @@
-//! Requests about names that another host has changed while the kernel still believes them.
+//! Tests of requests about names that another host has changed while the kernel still has them cached.
 
 use eggs_mount_core::request::Renaming;
 use eggs_mount_core::{Errno, NodeId, Reply, Request};

@@ -1,5 +1,4 @@
-//! Random requests of a kernel, whose calls are answered in any order, while another host changes the same
-//! names.
+//! Random kernel requests whose calls are answered in any order, while another host changes the same names.
 
 use std::time::Duration;
 
@@ -15,11 +14,11 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 #[derive(Debug, Clone)]
 enum Action {
     Ask(Ask),
-    /// One of the calls on their way is answered.
+    /// One of the calls in flight is answered.
     Answer(usize),
     /// One of the open files is closed.
     Close(usize),
-    /// The kernel lets go of one of its nodes.
+    /// The kernel forgets one of its nodes.
     Forget(usize),
     /// Another host saves a file, or removes the name.
     Put(usize),
@@ -30,7 +29,7 @@ enum Action {
 #[derive(Debug, Clone)]
 enum Ask {
     Lookup(usize),
-    /// Often enough that names beside it are asked for.
+    /// Repeats a lookup often enough to trigger a prefetch of neighbouring names.
     LookupOften(usize),
     Open(usize),
     Stat(usize),
@@ -93,7 +92,7 @@ fn request(world: &World, ask: Ask) -> Option<Request> {
     })
 }
 
-/// Nodes that a request on its way is about: the kernel does not let go of them.
+/// Returns whether a request in flight is about the node. The kernel does not forget such nodes.
 fn is_busy(world: &World, node: NodeId) -> bool {
     world.asked.values().any(|question| match &question.request {
         Request::Open { node: busy, .. } | Request::Attributes { node: busy } => *busy == node,
@@ -119,7 +118,7 @@ fn act(world: &mut World, action: Action) {
             }
         }
         Action::Close(n) => {
-            // Those that the kernel knows.
+            // Only handles that the kernel has received can be closed.
             let opened = world.replies.values().filter_map(|reply| match reply {
                 Ok(Reply::Opened(opened)) => Some(opened.handle),
                 _ => None,
@@ -156,7 +155,7 @@ proptest! {
         while let Some(id) = world.asked.keys().next().copied() {
             world.answer(id);
         }
-        // Whatever has happened, a name leads to the version that the cluster has there, and it can be
+        // After any schedule, each name resolves to the version that the cluster has there, and can be
         // opened.
         world.now += Duration::from_secs(10);
         for name in NAMES {

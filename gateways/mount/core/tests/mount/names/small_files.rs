@@ -10,8 +10,8 @@ use super::world::World;
 
 const FILES: usize = 100;
 
-/// Makes a directory whose files have `size` bytes and are not made in the order of their names, and lists it
-/// in several pages. Returns the nodes and versions in that order.
+/// Creates a directory whose files have `size` bytes and are not created in name order, and lists it in
+/// several pages. Returns the nodes and versions in name order.
 fn listed(world: &mut World, name: &str, size: u64) -> Vec<(NodeId, InodeId)> {
     world.cluster.page = 30;
     let directory = world.cluster.put(InodeId::ROOT, name, Directory);
@@ -32,7 +32,8 @@ fn listed(world: &mut World, name: &str, size: u64) -> Vec<(NodeId, InodeId)> {
     nodes.into_iter().skip(2).zip(versions).collect()
 }
 
-/// Reads files. Returns the batches, and how many files were in one when they were read.
+/// Reads files. Returns the prefetch batches, and the number of files that were already in a batch when they
+/// were read.
 fn read(world: &mut World, files: &[(NodeId, InodeId)]) -> (Vec<Vec<InodeId>>, usize) {
     let mut batches = Vec::new();
     let mut fetched = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! `.eggs`, and mounts of the past.
+//! Tests of `.eggs` and of historical mounts.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ fn a_mount_of_the_past_is_one_view() {
     let mut world = World::with(|settings| settings.view = View::At(Time(7)));
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = world.lookup(ROOT, "f");
-    // Attributes do not change: no call is made.
+    // Historical attributes never change, so no call is made.
     let id = world.begin(Request::Attributes { node });
     assert!(matches!(world.replies.remove(&id), Some(Ok(Reply::Attributes(_)))));
     let eggs = world.lookup(ROOT, ".eggs");

@@ -14,7 +14,7 @@ fn list(world: &mut World, node: NodeId) -> Vec<NodeId> {
     names[2..].iter().map(|(_, node)| *node).collect()
 }
 
-/// Walks through the first `count` of 100 directories with one file each. Returns all of them.
+/// Creates 100 directories with one file each, and walks through the first `count`. Returns all 100.
 fn walk(world: &mut World, count: usize) -> Vec<NodeId> {
     world.cluster.page = 100;
     for n in 0..100 {

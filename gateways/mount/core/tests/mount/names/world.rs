@@ -1,4 +1,4 @@
-//! A small cluster, and a kernel that counts its look-ups.
+//! A small simulated cluster, and a simulated kernel that counts its lookups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,17 +20,17 @@ pub const USER: Owner = Owner { uid: 1000, gid: 100 };
 pub fn creator(mode: u32) -> Creator {
     Creator { mode, umask: 0, owner: USER }
 }
-/// Threads whose look-ups are those of renames.
+/// Threads whose lookups are treated as part of a rename.
 pub const RENAMERS: [u32; 2] = [901, 902];
 pub const BELIEVED: Duration = Duration::from_secs(1);
 
-/// What the cluster holds: living names, and every inode that there ever was.
+/// The cluster's state: living names, and every inode ever created.
 #[derive(Debug, Default)]
 pub struct Cluster {
     pub names: BTreeMap<NameInDir, InodeId>,
     pub inodes: BTreeMap<InodeId, InodeInfo>,
     made: u64,
-    /// Entries of a page.
+    /// Number of entries per page.
     pub page: usize,
 }
 
@@ -58,8 +58,8 @@ impl Cluster {
         InodeInfo { attributes, xattrs: Vec::new() }
     }
 
-    /// Another host makes something, or saves a file over: then the new version has the identity of the one
-    /// before.
+    /// Creates an inode or overwrites a file, as another host would. The new version of an overwritten file
+    /// keeps its identity.
     pub fn put(&mut self, directory: InodeId, name: &str, kind: InodeType) -> InodeId {
         let mut found = self.new_inode(kind);
         let inode = found.attributes.inode;
@@ -79,7 +79,8 @@ impl Cluster {
             .map(|(place, &inode)| Listed {
                 name: place.name.clone(),
                 inode,
-                // Without `plus`, only those of inodes that the directory's own shard has: here, the files.
+                // If `plus` is not set, only inodes on the directory's own shard have attributes. Here, those
+                // are the files.
                 found: self.inodes.get(&inode).filter(|found| plus || found.attributes.is_file()).cloned(),
             })
             .collect();
@@ -88,7 +89,7 @@ impl Cluster {
         Page { entries, ended }
     }
 
-    /// A directory changes now.
+    /// Updates a directory's times.
     fn touch(&mut self, directory: InodeId) {
         if let Some(found) = self.inodes.get_mut(&directory) {
             (found.attributes.mtime, found.attributes.changed_at) = (Time(self.made), Time(self.made));
@@ -210,7 +211,7 @@ impl Cluster {
             }
             Call::SetAcl { .. } => done,
             Call::Link { .. } | Call::Whiteout { .. } => return Err(Errno::PERM),
-            // What becomes of these is up to the test.
+            // The test decides the outcome of these calls.
             Call::Write { .. } | Call::Truncate { .. } | Call::GiveName { .. } | Call::Follow { .. } => done,
         })
     }
@@ -226,20 +227,20 @@ pub struct World {
     pub cluster: Cluster,
     pub names: Names,
     pub now: Duration,
-    /// Calls that were answered.
+    /// Number of calls that were answered.
     pub calls: u32,
-    /// One of them was for a page of a directory.
+    /// Whether one of the answered calls was a lookup prefetch.
     pub has_listed: bool,
-    /// Calls that are on their way.
+    /// Calls in flight.
     pub asked: BTreeMap<RequestId, Box<Question>>,
     pub replies: BTreeMap<RequestId, Result<Reply, Errno>>,
     /// Files that the shell has open.
     pub open: Vec<HandleId>,
-    /// Look-ups that the kernel has not let go of.
+    /// Lookups that the kernel has not forgotten yet.
     pub lookups: BTreeMap<NodeId, u64>,
-    /// Files that are open for writing, as the shell began with them.
+    /// Files that are open for writing, in their initial state.
     pub writable: BTreeMap<NodeId, Writable>,
-    /// Handles for writing that are closed, while what they have left is being published.
+    /// Nodes whose writable handles are closed while their changes are being published.
     pub closed: Vec<NodeId>,
     pub notices: Vec<Notice>,
     requests: u64,
@@ -299,7 +300,7 @@ impl World {
         self.deliver(id, question, answer);
     }
 
-    /// What the cluster said reaches the mount.
+    /// Delivers the cluster's answer to the mount.
     pub fn deliver(&mut self, id: RequestId, question: Box<Question>, answer: Result<Answer, Errno>) {
         match (&question.call, &answer) {
             (Call::Open { handle, .. }, Ok(_)) => self.open.push(*handle),
@@ -337,7 +338,7 @@ impl World {
         }
     }
 
-    /// The kernel counts look-ups.
+    /// Counts the lookups in a reply, as the kernel does.
     fn take(&mut self, reply: &Reply) {
         let entries: Vec<&Entry> = match reply {
             Reply::Entry(entry) | Reply::Created(entry, _) => vec![entry],
@@ -349,7 +350,7 @@ impl World {
         }
     }
 
-    /// A request with all its calls.
+    /// Runs a request to completion, answering all its calls.
     pub fn ask(&mut self, request: Request) -> Result<Reply, Errno> {
         let id = self.begin(request);
         while self.asked.contains_key(&id) {
@@ -389,7 +390,7 @@ impl World {
         }
     }
 
-    /// The shell tells how a file is now that is open for writing.
+    /// Reports the current state of a file that is open for writing, as the shell would.
     pub fn tell(&mut self, node: NodeId, found: InodeInfo, is_named: bool, must_reread: bool) {
         let first = self.writable[&node].first;
         self.report(Event::Written { node, first, found, is_named, must_reread });
@@ -400,7 +401,7 @@ impl World {
         self.perform(outputs);
     }
 
-    /// What a closed handle has left is published.
+    /// Reports that the changes of all closed handles are published.
     pub fn release(&mut self) {
         while let Some(node) = self.closed.pop() {
             self.report(Event::Released { node });
@@ -423,7 +424,7 @@ impl World {
         self.ask(Request::SetAttributes { node, changes: Changes { mode: Some(mode), ..Changes::default() } })
     }
 
-    /// Names and numbers from `offset` on, and where the listing goes on.
+    /// Returns names and numbers from `offset` on, and the offset at which the listing continues.
     pub fn list(
         &mut self,
         handle: HandleId,
@@ -438,7 +439,7 @@ impl World {
         (names.iter().map(|named| (name(&named.name), named.node)).collect(), next)
     }
 
-    /// The kernel lets go of everything; then only the root is left (MT-13).
+    /// Makes the kernel forget all nodes, so that only the root is left (MT-13).
     pub fn forget_all(&mut self) {
         for (node, count) in std::mem::take(&mut self.lookups) {
             assert!(self.names.step(Event::Forgotten { node, count }, self.now).is_empty());

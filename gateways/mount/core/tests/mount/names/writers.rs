@@ -1,4 +1,4 @@
-//! Files that programs of this host write. The test plays the task that owns such a file.
+//! Tests of files that programs on this host write. The test simulates the task that owns such a file.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn at(name: &str) -> NameInDir {
     place(InodeId::ROOT, name)
 }
 
-/// The cluster gets a new version of a file that is open for writing, and the mount hears of it.
+/// Publishes a new version of a file that is open for writing, and notifies the mount.
 fn publish(world: &mut World, node: NodeId, name: &str) -> InodeId {
     let version = world.cluster.put(InodeId::ROOT, name, InodeType::File);
     let found = world.cluster.inodes[&version].clone();
@@ -38,7 +38,7 @@ fn a_file_is_one_node_from_its_creation_on() {
     assert!(opened.flushes && entry.shown.attributes.size == 0);
     assert_eq!(world.names.written_at(&at("f")), Some(node));
 
-    // What was written is seen at once, by its path too, and without a call.
+    // Written data is visible immediately, also by path, and without a call.
     let mut found = world.writable[&node].found.clone();
     found.attributes.size = 1000;
     world.tell(node, found, true, false);
@@ -46,14 +46,14 @@ fn a_file_is_one_node_from_its_creation_on() {
     assert!(world.replies.remove(&id).is_some());
     assert_eq!(world.try_lookup(ROOT, "f").unwrap().shown.attributes.size, 1000);
 
-    // The cluster has the next version before the mount has heard of it.
+    // The cluster has the next version before the mount is notified.
     let version = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     assert_eq!(world.lookup(ROOT, "f"), node);
     let found = world.cluster.inodes[&version].clone();
     world.tell(node, found, true, false);
     assert_eq!(world.lookup(ROOT, "f"), node);
 
-    // A reader shares it, and keeps it open for writing.
+    // A reader shares the node, and keeps it in the open-for-writing state.
     let (reader, _) = world.open(node).unwrap();
     world.close(opened.handle);
     world.release();
@@ -71,7 +71,7 @@ fn a_closed_file_is_open_for_writing_until_it_is_published() {
     world.close(opened.handle);
     world.forget_all();
     assert_eq!(world.names.count(), 2, "MT-13");
-    // Whoever opens it now gets what is on its way.
+    // An open at this point gets the contents that are being published.
     assert_eq!(world.lookup(ROOT, "f"), node);
     let again = world.open_as(node, WRITES).unwrap();
     world.release();
@@ -87,7 +87,7 @@ fn of_two_that_create_a_file_one_is_told() {
     let mut world = World::new();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     assert_eq!(world.create(ROOT, "f", Opening { new: true, ..WRITES }).map(drop), Err(Errno::EXIST));
-    // The kernel looks again, and opens it.
+    // The kernel repeats the lookup, and opens the file.
     assert_eq!(world.create(ROOT, "f", WRITES).map(drop), Err(Errno::STALE));
 }
 
@@ -99,7 +99,7 @@ fn a_version_of_another_host_is_followed_by_the_next_open() {
     let writer = world.open_as(node, WRITES).unwrap();
     let newer = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let found = world.cluster.inodes[&newer].clone();
-    // The file is asked to move on, and the kernel to look at its size again.
+    // The file is asked to move to the new version, and the kernel to fetch its size again.
     let id = world.begin(Request::Open { node, how: Opening::default() });
     world.answer(id);
     world.tell(node, found, true, true);
@@ -150,7 +150,7 @@ fn what_a_killed_program_left_has_no_name() {
     assert_eq!(stat(&mut world, node).1, 0);
     world.release();
     assert_eq!(world.try_lookup(ROOT, "f").map(drop), Err(Errno::NOENT));
-    // Another one may have the name at once.
+    // Another file can take the name immediately.
     world.create(ROOT, "f", WRITES).unwrap();
 }
 
@@ -234,7 +234,7 @@ fn a_name_that_its_writer_has_lost_is_looked_up_before_an_open() {
         let found = world.writable[&node].found.clone();
         world.tell(node, found, false, false);
         assert_eq!(world.open_as(node, how).err(), Some(Errno::STALE));
-        // The kernel comes back, as it does for /proc/PID/fd/N.
+        // The kernel retries with the same node, as it does for `/proc/PID/fd/N`.
         world.open_as(node, how).unwrap();
     }
 }

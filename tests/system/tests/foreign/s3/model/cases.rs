@@ -1,5 +1,5 @@
-//! Where features meet in ways that random steps do not reach: over time, at a limit, or with a program that
-//! waits.
+//! Feature interactions that random steps do not reach, because they involve elapsed time, a limit, or a
+//! waiting program.
 
 use eggs_tests::reserve_port;
 

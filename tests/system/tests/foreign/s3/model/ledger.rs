@@ -1,5 +1,5 @@
-//! The plain model: what each path had after each step, and the versions that S3 has shown. A size stands for
-//! its contents.
+//! The reference model: the contents of each path after each step, and the versions that S3 has listed.
+//! Contents are identified by their size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +11,16 @@ pub type Tree = BTreeMap<String, u64>;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     pub path: String,
-    /// As S3 spells it, which sorts by time.
+    /// Timestamp in S3's format, which sorts chronologically.
     pub time: String,
-    /// `None`: a delete marker.
+    /// Size in bytes, or `None` for a delete marker.
     pub size: Option<u64>,
     pub id: String,
 }
 
 pub struct Moment {
     pub at: Time,
-    /// The time of the newest version then.
+    /// Time of the newest version at that moment.
     pub newest: String,
     pub tree: Tree,
 }
@@ -29,23 +29,23 @@ pub struct Moment {
 pub struct Ledger {
     pub moments: Vec<Moment>,
     pub versions: BTreeSet<Version>,
-    /// With their metadata.
+    /// Locked versions, with their metadata.
     pub locked: BTreeMap<Version, String>,
     /// Paths that have lost versions on purpose, so that S3 cannot restore them.
     pub thinned: BTreeSet<String>,
-    /// The contents that a purged path has had. They may go at all their keys.
+    /// Contents that a purged path has had. These contents may disappear from all their keys.
     pub purged: BTreeSet<u64>,
     /// The contents that each path has had.
     pub had: BTreeSet<(String, u64)>,
 }
 
-/// The texts of all elements with this name.
+/// Returns the text of every element with this name.
 pub fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
     let end = format!("</{name}>");
     xml.split(&format!("<{name}>")).skip(1).filter_map(|rest| rest.split(&end).next()).collect()
 }
 
-/// The versions in a page of a list, each with whether it is the latest.
+/// Parses a page of a listing into versions, each with a flag that says whether it is the latest.
 pub fn parse(bucket: &str, xml: &str) -> Vec<(Version, bool)> {
     let version = |xml: &str| {
         let field = |name| elements(xml, name).concat();
@@ -65,8 +65,8 @@ pub fn parse(bucket: &str, xml: &str) -> Vec<(Version, bool)> {
 }
 
 impl Ledger {
-    /// Rules 1 and 2, for the versions that are `listed` now. The step was allowed to take those that it
-    /// `ends`.
+    /// Checks rules 1 and 2 against the versions that are `listed` now. The step was allowed to remove
+    /// versions for which `ends` returns true.
     pub fn check_kept(
         &mut self,
         listed: BTreeSet<Version>,
@@ -85,7 +85,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Rule 1: a restore by the times of the versions, as rclone makes it, gives the tree of each moment.
+    /// Checks rule 1: a restore based on version times, as rclone does it, reproduces the tree of each
+    /// moment.
     pub fn check_restores(&self, is_versioned: impl Fn(&str) -> bool) -> Result<(), String> {
         for (step, Moment { newest, tree, .. }) in self.moments.iter().enumerate() {
             let paths = self.versions.iter().map(|version| &version.path).chain(tree.keys());

@@ -10,7 +10,7 @@ use super::ledger::{Moment, Tree, Version, elements, parse};
 use super::verbs::Verb;
 use super::{Action, QUOTA_BYTES, Round};
 
-/// A mount applies a `chmod` to the past within a second.
+/// Timeout for a `chmod` to apply to history. A mount applies it within a second.
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 
 type Verdict = Result<(), String>;
@@ -33,7 +33,8 @@ impl Round<'_> {
         self.ledger.check_restores(|path| !path.starts_with(&self.plain))
     }
 
-    /// After the collector has had its turn: all versions have their bytes, and short pages list the same.
+    /// Checks, after the collector has run, that all versions still have their bytes and that listing in
+    /// short pages gives the same result.
     pub(super) fn check_at_last(&mut self) -> Verdict {
         let listed = self.versions(1000)?;
         let paged = self.versions(2)?;
@@ -70,7 +71,7 @@ impl Round<'_> {
         tree
     }
 
-    /// The team's bucket is read by a user who has only a grant.
+    /// Sends a read request through S3. The team's bucket is read as a user who has only a grant.
     fn read(&self, route: &str, options: &str) -> Result<Outcome, String> {
         let user = if route.starts_with(&self.team) { "member" } else { "admin" };
         let outcome = self.shell(user, &format!("s3 '{route}' {options}"));
@@ -191,7 +192,8 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Rule 4: what another user cannot read now, that user cannot read in the past either.
+    /// Checks rule 4: a file that another user cannot read now is not readable for that user in history
+    /// either.
     fn check_revoked(&self, tree: &Tree) -> Verdict {
         let readable =
             |paths: Vec<String>| self.shell("admin", &format!("readable {}", paths.join(" "))).text();

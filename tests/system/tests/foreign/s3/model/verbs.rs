@@ -1,7 +1,7 @@
-//! What users do, as lines for a shell. `doors.sh` has their functions.
+//! User actions, as shell command lines. `doors.sh` defines the functions that they call.
 //!
-//! `$a` and `$b` are paths, `$new` is a local file with new contents, `$at` an earlier instant, and `$id` a
-//! version of `$a`.
+//! `$a` and `$b` are paths, `$new` is a local file with new contents, `$at` is an earlier instant, and `$id`
+//! is a version of `$a`.
 
 use eggs_proto::retention::Lifetime;
 use eggs_proto::settings::Setting;
@@ -28,7 +28,7 @@ pub enum Verb {
     Purge,
 }
 
-/// Each verb, with its weight and its line for each door.
+/// Each verb, with its weight and its command line for each interface.
 pub const VERBS: [(Verb, u32, &[&str]); 18] = [
     (
         Verb::Write,
@@ -94,7 +94,7 @@ impl Verb {
     }
 }
 
-/// The line that gives the buckets a setting.
+/// Returns the command line that applies a setting to the buckets.
 pub fn setting(setting: Setting) -> String {
     match setting {
         Setting::Quota => "E quota set /$TEAM --bytes $QUOTA",
@@ -104,14 +104,15 @@ pub fn setting(setting: Setting) -> String {
         Setting::Export => "with_secret export add /$TEAM $EXPORTED",
         Setting::AccessKeyRoot => "E s3 key add admin --root /$TEAM",
         Setting::Keys => "E key put /$SITE/key value",
-        // The mount of the test shows the root.
+        // The test has already mounted the root.
         Setting::Mount => "true",
         Setting::ShareLinks => "E share /$SITE",
     }
     .to_owned()
 }
 
-/// The site keeps no history, so only versioning keeps its files from the collector.
+/// Commands that set the lifetime policies. The site keeps no history, so only versioning protects its files
+/// from the collector.
 const LIFETIMES: [&str; Lifetime::ALL.len()] = [
     "E policy set --now /$SITE noncurrent=all keep=0s; E policy set /$TEAM noncurrent=1y keep=1d",
     "E policy set --now /$PLAIN expire=30d keep=0s; expire_prefix $SITE b/c/",
@@ -120,15 +121,15 @@ const LIFETIMES: [&str; Lifetime::ALL.len()] = [
 
 macro_rules! operations {
     ({ $($name:ident $asker:ident $purpose:ident $full:ident $module:ident::$function:ident $arguments:tt;)* } $own:tt $steps:tt) => {
-        /// What clients can ask a shard to change.
+        /// The write operations that clients can request from a shard.
         enum Op { $($name),* }
         const OPERATIONS: &[Op] = &[$(Op::$name),*];
     };
 }
 eggs_proto::shard_writes!(operations);
 
-/// Every door ends in these operations, so a new one does not compile until it has a verb here, or is known
-/// to need none.
+/// Returns the verb that exercises an operation. Every interface ends up using these operations, so a new
+/// operation does not compile until it is given a verb here, or is marked as needing none.
 fn verb_of(op: &Op) -> Option<Verb> {
     match op {
         Op::PutSmall | Op::LinkEden | Op::LocalMkdir => Some(Verb::Write),

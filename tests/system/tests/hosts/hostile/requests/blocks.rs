@@ -7,7 +7,7 @@ use rand::Rng as _;
 use super::Requests;
 
 impl Requests {
-    /// The messages of a call of the block services; `services` exist.
+    /// Returns the messages of one block service call. `services` lists the ids of existing block services.
     pub fn block(&mut self, path: &str, services: &[u64]) -> Vec<Vec<u8>> {
         let header = self.header();
         let message = match path.rsplit('/').next().expect("a name") {

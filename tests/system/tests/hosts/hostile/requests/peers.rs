@@ -1,4 +1,4 @@
-//! Streams as stores send them to each other.
+//! Generates streams like the ones that stores send to each other.
 
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb;
@@ -8,7 +8,8 @@ use rand::Rng as _;
 use super::Requests;
 
 impl Requests {
-    /// A stream from somebody who says to be a store, its magic included: frames, most of them whole.
+    /// Returns a stream from a peer that claims to be a store: the magic, followed by frames that are mostly
+    /// intact.
     pub fn peer(&mut self) -> Vec<u8> {
         use pb::peer_message::Body;
         let mut stream = b"eggspeer".to_vec();
@@ -50,7 +51,8 @@ impl Requests {
             let batch = pb::PeerBatch { heartbeat, messages };
             stream.extend(self.frame(batch.encode_to_vec()));
         }
-        // A port waits ten seconds for the rest of a magic. `access/slow.rs` tries that.
+        // Never truncate the magic, because the server would wait ten seconds for the rest. `access/slow.rs`
+        // tests that case.
         if self.rng.random_bool(0.2) {
             stream.truncate(self.rng.random_range(8..=stream.len()));
         }

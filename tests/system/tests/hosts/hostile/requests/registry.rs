@@ -6,7 +6,7 @@ use rand::Rng as _;
 use super::Requests;
 
 impl Requests {
-    /// Also of a snapshot.
+    /// Returns a random user name. Also used for snapshot names.
     fn user(&mut self) -> String {
         match self.rng.random_range(0..4) {
             0 => String::from_utf8_lossy(&self.name()).into_owned(),

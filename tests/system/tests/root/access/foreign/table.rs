@@ -1,4 +1,4 @@
-//! The operations that name inodes, for any tree.
+//! Tables of the operations that name inodes, built for a given tree.
 
 use bytes::Bytes;
 use eggs_proto::pb;
@@ -8,7 +8,7 @@ use eggs_proto::pb::write_op::Op;
 
 use super::{SECRET, Tree, lock_of};
 
-/// Reads of a tree at an instant. `lease` has the lock of its file.
+/// Returns the read operations on `tree` at instant `at`. `lease` holds the lock on the tree's file.
 pub(super) fn reads(tree: &Tree, lease: u64, at: u64) -> Vec<Read> {
     let Tree { top, below, file, link, dead, ref name, .. } = *tree;
     let walk = |start, components: &[&Bytes]| {
@@ -50,7 +50,8 @@ pub(super) fn reads(tree: &Tree, lease: u64, at: u64) -> Vec<Read> {
     reads
 }
 
-/// Changes of a tree. Where an operation has two places, `other` is the second one.
+/// Returns the write operations on `tree`. Operations that involve two locations use `other` as the second
+/// one.
 pub(super) fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
     let Tree { top: directory, file, dead, died_at, .. } = *tree;
     let name = || tree.name.clone();
@@ -168,7 +169,7 @@ pub(super) fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
         Op::SetLock(pb::SetLock { lease, sequence: 9, action: 1, lock: lock_of(file) }),
         Op::PutKey(pb::PutKey { directory, name: new(), ..Default::default() }),
         Op::RemoveKey(pb::RemoveKey { directory, name: format!("{SECRET}-key").into(), expected: None }),
-        // These are refused in an own area, too.
+        // These operations are refused even in the user's own area.
         Op::SetQuota(pb::SetQuota {
             quota: Some(pb::Quota { directory: other.top, ..Default::default() }),
             ..Default::default()
