@@ -27,9 +27,9 @@ use crate::steps::root;
 
 const LISTING: &str = "client/api.txt";
 const RELEASES: &str = "tests/compat";
-/// The libraries that the manual offers to programs.
+/// The libraries that the manual documents as public API.
 pub const OFFERED: [&str; 3] = ["eggs-client", "eggs-trees", "eggs-report"];
-/// The crates whose types these expose.
+/// The crates whose types appear in the API of those libraries.
 const EXPOSED: [&str; 7] = [
     "eggs-proto",
     "eggs-client-core",
@@ -40,7 +40,7 @@ const EXPOSED: [&str; 7] = [
     "eggs-shuckle-core",
 ];
 
-/// Writes today's listing, and fails if it breaks a promise.
+/// Writes the current listing, and fails if it is incompatible with a release.
 pub fn write() -> Result<()> {
     let today = today()?;
     fs::write(root().join(LISTING), &today.beyond_semver_checks).context(LISTING)?;

@@ -15,7 +15,7 @@ use crate::package;
 use crate::steps::{Steps, builds_have_lints, cargo, cargo_has, run};
 use crate::test::{Profile, Test};
 
-/// What `cargo deny` can check without a network: the advisories need a clone of a database.
+/// Arguments for the `cargo deny` checks that work offline. Checking advisories requires cloning a database.
 const DENY_OFFLINE: &[&str] = &["deny", "--locked", "check", "bans", "licenses", "sources"];
 const DENY: &[&str] = &["deny", "--locked", "check"];
 
@@ -23,7 +23,7 @@ const DENY: &[&str] = &["deny", "--locked", "check"];
 pub struct Ci {
     #[command(flatten)]
     profile: Profile,
-    /// Leave a step out; repeatable
+    /// Skip a step; repeatable
     #[arg(long, value_name = "STEP")]
     skip: Vec<Stage>,
     /// Run only this step; repeatable
@@ -34,7 +34,7 @@ pub struct Ci {
     advisories: bool,
 }
 
-/// In the order in which they run: the cheap ones first.
+/// The steps of CI in the order in which they run, cheapest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Stage {
     Fmt,

@@ -1,4 +1,4 @@
-//! `cargo xtask dev`: a cluster of the development build, in a directory that is thrown away.
+//! `cargo xtask dev`: runs a cluster from the development build in a temporary directory.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -10,10 +10,10 @@ use crate::steps::{cargo, run};
 
 #[derive(Debug, Args)]
 pub struct Dev {
-    /// Keep the cluster here instead of in a directory that is removed at the end
+    /// Keep the cluster's data here instead of in a temporary directory
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Further arguments of `eggsctl up`, after `--`
+    /// Extra arguments for `eggsctl up`, after `--`
     #[arg(last = true)]
     arguments: Vec<String>,
 }
@@ -36,7 +36,8 @@ impl Dev {
             let mut cluster = tokio::process::Command::new(eggsctl);
             cluster.arg("up").arg("--data").arg(&data).args(&self.arguments).stdin(Stdio::null());
             let mut cluster = cluster.spawn().context("cannot run eggsctl")?;
-            // An interrupt reaches the cluster too, which drains and ends; only then may the directory go.
+            // Ctrl-C also reaches the cluster, which drains and exits. Wait for that before removing the
+            // directory.
             loop {
                 tokio::select! {
                     status = cluster.wait() => return anyhow::Ok(status?),

@@ -1,5 +1,5 @@
-//! What people download: a tarball, the Debian package, the image and the chart, with checksums. The scripts
-//! in deploy/dist/ make them, because the work is that of `tar`, `gzip` and `cargo deb`.
+//! Builds the release artifacts: a tarball, the Debian package, the image and the chart, with checksums. The
+//! scripts in `deploy/dist/` do the work, because it consists of running `tar`, `gzip` and `cargo deb`.
 
 use std::process::Command;
 
@@ -38,7 +38,7 @@ mod tests {
         output(Command::new("sh").args(["-ec", line]).current_dir(folder)).unwrap()
     }
 
-    /// Makes the image and the chart of stand-ins for the programs and the base, in `out`.
+    /// Builds the image and the chart in `out`, using stubs for the executables and the base image.
     fn make_in(folder: &Path) {
         shell(folder, "mkdir -p bin base/etc; echo root:x:0:0:::| tee base/etc/passwd base/etc/group");
         for program in PROGRAMS {

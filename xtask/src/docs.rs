@@ -1,8 +1,8 @@
-//! `cargo xtask docs`: the invariants stand in the crates that keep them, and are gathered in
-//! docs/internals/invariants.md.
+//! `cargo xtask docs`: collects the invariants from the crates that maintain them into
+//! `docs/internals/invariants.md`.
 //!
 //! A crate lists its invariants at the top of its `lib.rs`, one item each: `- **SH-1** what always holds`.
-//! The gathered list lies between two marks; `ci` refuses a list that is not what the crates say.
+//! The generated list is placed between two markers, and `ci` fails if it does not match the crates.
 
 use std::fmt::Write as _;
 
@@ -15,10 +15,11 @@ const DOCUMENT: &str = "docs/internals/invariants.md";
 const BEGIN: &str = "<!-- invariants: cargo xtask docs -->\n";
 const END: &str = "<!-- end of invariants -->\n";
 
-/// Pages, and the examples that stand in them: those are compiled with everything else.
+/// Documentation pages, each with the example file that it embeds. The examples are compiled with the rest of
+/// the workspace.
 const EXAMPLES: &[(&str, &str)] = &[("docs/use/libraries.md", "client/examples/first.rs")];
 
-/// In reading order.
+/// The crates to collect invariants from, in reading order.
 const CRATES: &[&str] = &[
     "base/consensus/machine",
     "base/consensus/core",
@@ -50,7 +51,7 @@ const CRATES: &[&str] = &[
 
 #[derive(Debug, Args)]
 pub struct Docs {
-    /// Only say whether the document is up to date
+    /// Only check whether the document is up to date
     #[arg(long)]
     check: bool,
 }
@@ -84,7 +85,7 @@ fn write() -> Result<()> {
     Ok(())
 }
 
-/// The document as it is and as it should be.
+/// Returns the current and the expected contents of the document.
 fn documents() -> Result<(String, String)> {
     let old = std::fs::read_to_string(root().join(DOCUMENT)).context(DOCUMENT)?;
     let (before, rest) = old.split_once(BEGIN).with_context(|| format!("{DOCUMENT}: no {BEGIN}"))?;
@@ -103,14 +104,14 @@ fn section(list: &mut String, name: &str, invariants: &[String]) {
     if invariants.is_empty() {
         return;
     }
-    // Links lead from docs/internals/ to the file.
+    // Links are relative to `docs/internals/`.
     let _ = writeln!(list, "\n**[{name}](../../{name}/src/lib.rs)**\n");
     for invariant in invariants {
         let _ = writeln!(list, "- {invariant}");
     }
 }
 
-/// The items of a file's top comment that begin with a bold label such as `**SH-1**`.
+/// Returns the list items in a file's top comment that begin with a bold label such as `**SH-1**`.
 fn invariants(source: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let mut open = false;
@@ -139,12 +140,12 @@ fn is_label(item: &str) -> bool {
     })
 }
 
-/// Links to Rust items mean nothing in a document: [`Host::turn`] becomes `Host::turn`.
+/// Strips links to Rust items, which do not work in Markdown documents: [`Host::turn`] becomes `Host::turn`.
 fn plain(text: &str) -> String {
     text.trim().replace("[`", "`").replace("`]", "`")
 }
 
-/// Crates with invariants that are not in the list.
+/// Returns the crates that have invariants but are missing from `CRATES`.
 #[cfg(test)]
 fn unlisted(root: &std::path::Path) -> Result<Vec<String>> {
     let mut unlisted = Vec::new();

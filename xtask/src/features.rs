@@ -1,6 +1,6 @@
-//! What one build compiled serves the next: a library is compiled again for each other set of features, and
-//! everything above it with it. So the programs alone, the quick tests and the whole workspace take each
-//! library with the same ones.
+//! Checks that builds can reuse each other's artifacts. Cargo recompiles a library, and everything that
+//! depends on it, for each distinct set of features. The executables alone, the quick tests and the whole
+//! workspace must therefore enable the same features in each library.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,9 @@ use crate::programs::{BENCH, FIRST};
 use crate::steps::cargo;
 use crate::test::quick;
 
-/// Without what is built for the tests only.
+/// `cargo tree` arguments that exclude test-only dependencies.
 const PROGRAMS: &[&str] = &["--edges", "normal,build"];
-/// The default members with their tests.
+/// `cargo tree` arguments for the default members and their tests.
 const QUICK: &[&str] = &["--edges", "normal,build,dev"];
 const EVERYTHING: &[&str] = &["--edges", "normal,build,dev", "--workspace"];
 
@@ -44,7 +44,7 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-/// `arguments`, and then `option` for each package.
+/// Returns `arguments`, followed by `option` and the name of each package.
 fn with_each<'a>(arguments: &[&'a str], option: &'a str, packages: &[&'a str]) -> Vec<&'a str> {
     let more = packages.iter().flat_map(|package| [option, package]);
     arguments.iter().copied().chain(more).collect()
@@ -55,7 +55,7 @@ fn features(of: &[&str]) -> Result<Features> {
     let output = crate::steps::output(&mut cargo(&[&format, of].concat()))?;
     let mut found = Features::new();
     for line in output.lines() {
-        // What was listed before is marked.
+        // `cargo tree` marks packages that it has already listed.
         let line = line.strip_suffix(" (*)").unwrap_or(line);
         if let Some((package, features)) = line.split_once('|') {
             found.entry(package.to_owned()).or_default().insert(features.to_owned());
@@ -64,7 +64,7 @@ fn features(of: &[&str]) -> Result<Features> {
     Ok(found)
 }
 
-/// What is built in another way alone than with everything.
+/// Describes each package that has different features in a partial build than in the whole workspace.
 fn others(alone: &Features, everything: &Features) -> Vec<String> {
     let mut others = Vec::new();
     for (package, sets) in alone {

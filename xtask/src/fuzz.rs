@@ -1,7 +1,7 @@
-//! `cargo xtask fuzz`: runs the targets of tests/fuzz/ under libFuzzer, one after the other.
+//! `cargo xtask fuzz`: runs the targets in `tests/fuzz/` under libFuzzer, one after the other.
 //!
-//! Stable Rust can count the branches that an input takes, so this needs neither cargo-fuzz nor a nightly
-//! compiler. It has no sanitizer.
+//! Stable Rust supports coverage instrumentation, so this needs neither cargo-fuzz nor a nightly compiler. No
+//! sanitizer is used.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,18 +19,18 @@ const INSTRUMENTATION: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-cov
                                -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
                                -Cllvm-args=-sanitizer-coverage-pc-table \
                                -Cllvm-args=-sanitizer-coverage-trace-compares";
-/// The bound in tests/fuzz/src/memory.rs depends on the length. An input takes milliseconds, so one that
-/// times out hangs.
+/// Options for libFuzzer. The memory bound in `tests/fuzz/src/memory.rs` depends on the maximum length. An
+/// input normally takes milliseconds, so a timeout indicates a hang.
 const OPTIONS: [&str; 4] = ["-max_len=8192", "-timeout=60", "-verbosity=0", "-print_final_stats=1"];
 
 #[derive(Debug, Args)]
 pub struct Fuzz {
-    /// Only this target; an unknown name lists all
+    /// Run only this target; an unknown name lists all targets
     target: Option<String>,
     /// How long each target runs
     #[arg(long, default_value_t = SECONDS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Run only this input, which a failure has saved
+    /// Run only this input, saved by an earlier failure
     #[arg(long, value_name = "FILE", requires = "target", conflicts_with = "seconds")]
     replay: Option<PathBuf>,
 }
@@ -63,8 +63,8 @@ impl Fuzz {
         Ok(())
     }
 
-    /// The corpus stays in the target directory, so that the next run continues it. Inputs that fail are
-    /// saved beside it.
+    /// Returns the command that fuzzes `target`. The corpus is kept in the target directory, so that the next
+    /// run continues from it. Failing inputs are saved next to it.
     fn fuzzer(&self, program: &Path, target: &str) -> Result<Command> {
         let corpus = binary("fuzz", target)?;
         fs::create_dir_all(&corpus)?;
@@ -81,8 +81,8 @@ impl Fuzz {
 
 /// Builds the program with overflow checks, and returns its path.
 fn build() -> Result<PathBuf> {
-    // With `--target`, build scripts and macros are not instrumented, and the simulation's build stays as it
-    // is.
+    // Passing `--target` keeps build scripts and macros uninstrumented, and leaves the simulation's build
+    // untouched.
     let host = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
     let mut build = cargo(&["build", "--locked", "--package", PROGRAM, "--features", "libfuzzer"]);
     build.args(["--profile", SEARCH, "--target", &host]).env("RUSTFLAGS", INSTRUMENTATION);

@@ -1,5 +1,5 @@
-//! `cargo xtask lab`: the chart on three Kubernetes nodes in namespaces. This builds the programs; the
-//! scripts in `deploy/kubernetes/lab/` do the rest.
+//! `cargo xtask lab`: runs the chart on three Kubernetes nodes in namespaces. This module builds the
+//! executables, and the scripts in `deploy/kubernetes/lab/` do the rest.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::programs::binary;
 use crate::steps::{cargo, root, run};
 use crate::test::Profile;
 
-/// What the image has.
+/// The executables in the image.
 const PROGRAMS: [&str; 4] = ["eggs-host", "eggs-s3", "eggsctl", "eggs-csi"];
 
 #[derive(Debug, Args)]
@@ -21,13 +21,13 @@ pub struct Lab {
     /// The acts to run, by their names in deploy/kubernetes/lab/acts/, or `none` [default: all]
     #[arg(value_name = "ACT")]
     acts: Vec<String>,
-    /// Take the programs from this directory, and build nothing
+    /// Use the programs in this directory instead of building them
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Let the act `upgrade` begin with the programs and the chart of this release
+    /// Start the `upgrade` act from the programs and the chart of this release
     #[arg(long, value_name = "RELEASE")]
     from: Option<String>,
-    /// Where downloads, nodes and logs are kept [default: lab in the target directory]
+    /// Directory for downloads, nodes and logs [default: lab in the target directory]
     #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
     /// Leave the lab up for the next run
@@ -36,7 +36,7 @@ pub struct Lab {
     /// Open a shell with kubectl and helm in a lab that was kept
     #[arg(long, conflicts_with_all = ["acts", "keep", "down"])]
     shell: bool,
-    /// End a lab that was kept
+    /// Shut down a lab that was kept
     #[arg(long, conflicts_with_all = ["acts", "keep"])]
     down: bool,
 }
@@ -56,7 +56,8 @@ impl Lab {
             self.build(built, &mut script)?;
             script.args(self.keep.then_some("--keep")).args(&self.acts);
         }
-        // The script takes this process's place, so that it gets every signal and the lab ends with it.
+        // Replace this process with the script, so that the script receives every signal and the lab stops
+        // when it exits.
         let error = script.exec();
         bail!("cannot run lab.sh: {error}");
     }

@@ -1,5 +1,5 @@
-//! Imports go one way: the rule of docs/internals/architecture.md, checked on what Cargo says. `modules`
-//! checks it within crates.
+//! Checks the layering rule of `docs/internals/architecture.md` against Cargo's metadata: imports go in one
+//! direction only. `modules` checks the same rule within crates.
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
@@ -24,7 +24,7 @@ const RANKS: &[&[&str]] = &[
         "eggs-wire-core",
     ],
     &["eggs-report-core"],
-    // These come before every shell, so they can run only cores.
+    // These crates rank below every I/O shell, so they can run only cores.
     &["eggs-simulation", "eggs-crossdir-model", "eggs-fuzz", "eggs-report-fixture"],
     &["eggs-wire", "eggs-cloud", "eggs-mount-point"],
     &["eggs-client", "eggs-daemon", "eggs-chaos"],
@@ -42,31 +42,32 @@ const RANKS: &[&[&str]] = &[
 
 /// Crates that only the named ones may import, whatever the ranks allow.
 const ONLY_FOR: &[(&str, &[&str])] = &[
-    // A service knows another only by its messages.
+    // Services interact only through messages.
     ("eggs-shard-core", &["eggs-shard", "eggs-simulation"]),
     ("eggs-crossdir-core", &["eggs-crossdir", "eggs-simulation"]),
     ("eggs-blockd-core", &["eggs-blockd", "eggs-fuzz", "eggs-simulation", "eggs-tests"]),
     // The mount of a cluster never injects faults.
     ("eggs-chaos-core", &["eggs-chaos"]),
     ("eggs-chaos", &["eggsctl"]),
-    // The first build of the README does not pay for Kubernetes.
+    // The first build in the README must not have to compile the Kubernetes dependencies.
     ("eggs-csi", &[]),
-    // Planted bugs and made-up clusters stay outside the product.
+    // Injected bugs and simulated clusters must stay out of the product.
     ("eggs-simulation", &[]),
     ("eggs-crossdir-model", &[]),
     ("eggs-fuzz", &[]),
     ("eggs-report-fixture", &[]),
 ];
 
-/// Crates, each with those that must not import it, whatever the ranks allow.
+/// Pairs of a crate and the crates that must not import it, whatever the ranks allow.
 const NOT_FOR: &[(&str, &[&str])] = &[
-    // A library for programs contains no server.
+    // Client libraries must not contain a server.
     ("eggs-daemon", &["eggs-trees", "eggs-report"]),
-    // What stores the data does not depend on its own client.
+    // The services that store data must not depend on their own client.
     ("eggs-client", &["eggs-consensus", "eggs-replica", "eggs-shard", "eggs-crossdir", "eggs-blockd"]),
 ];
 
-/// What brings clocks, chance, threads or devices. Behind a feature it may come: the shells ask for it.
+/// Dependencies that bring in clocks, randomness, threads or devices. Pure crates may use them only behind a
+/// feature, which the shells enable.
 const IMPURE: &[&str] = &[
     "axum",
     "fuser",
@@ -103,7 +104,7 @@ struct Package {
 #[derive(Deserialize)]
 struct Dependency {
     name: String,
-    /// None: an ordinary one; tests may import what they like.
+    /// `None` for a normal dependency. Only those are checked, because tests may import anything.
     kind: Option<String>,
     optional: bool,
 }
@@ -129,11 +130,11 @@ fn rank(name: &str) -> Option<usize> {
 fn may_import(name: &str, import: &str) -> bool {
     let is_reserved = ONLY_FOR.iter().any(|(library, users)| *library == import && !users.contains(&name));
     let is_banned = NOT_FOR.iter().any(|(library, users)| *library == import && users.contains(&name));
-    // A crate from outside has no rank, and `None` is the lowest.
+    // An external crate has no rank, and `None` sorts lowest.
     rank(import) < rank(name) && !is_reserved && !is_banned
 }
 
-/// Whether a crate only decides: the same input gives the same output on every machine.
+/// Returns whether a crate must be pure, meaning that the same input gives the same output on every machine.
 fn is_pure(name: &str) -> bool {
     name.ends_with("-core")
         || ["eggs-proto", "eggs-rules", "eggs-machine", "eggs-crossdir-model"].contains(&name)

@@ -1,9 +1,10 @@
-//! What developers run daily: `cargo xtask ci | test | soak | sim | fuzz | dev | dist | bench | docs | api |
+//! Everyday development tasks: `cargo xtask ci | test | soak | sim | fuzz | dev | dist | bench | docs | api |
 //! proto | old | lab`.
 //!
-//! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`,
-//! `ci` and what it checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `fuzz`, `dev`,
-//! `proto`, `old`, `lab`, and `programs`: those behind `sim` (tests/simulation/) and `bench` (tests/bench/).
+//! Suggested reading order: this file (the command line), `steps` (runs cargo in named, timed steps), then
+//! `test`, `ci` and its built-in checks (`layers`, `features`, `docs`, `api`, `package`), `soak`, `fuzz`,
+//! `dev`, `proto`, `old`, `lab`, and `programs`, which runs the programs behind `sim` (`tests/simulation/`)
+//! and `bench` (`tests/bench/`).
 
 mod api;
 mod ci;
@@ -37,34 +38,35 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Everything that must be green before a change goes in: formatting, lints, licences, tests
+    /// Run all checks that a change must pass: formatting, lints, licences, tests
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
-    /// The long runs: long and ignored tests, full sizes, upgrades from each release, more seeds, fuzzing and
-    /// the API check
+    /// Run the slow checks: long and ignored tests, full sizes, upgrades from each release, more seeds,
+    /// fuzzing and the API check
     Soak(soak::Soak),
-    /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
+    /// Run the simulation: --seed N replays a run, --seeds A..B searches for failures, --bug NAME injects a
+    /// bug
     Sim(programs::Sim),
     /// Feed generated input to our own parsers, guided by coverage (needs a C++ compiler)
     Fuzz(fuzz::Fuzz),
-    /// Build eggsctl and run a cluster in a directory that is thrown away
+    /// Build eggsctl and run a cluster in a temporary directory
     Dev(dev::Dev),
-    /// Make what people download: a tarball, the Debian package, the image and the chart, with checksums
+    /// Build the release artifacts: a tarball, the Debian package, the image and the chart, with checksums
     Dist(programs::Rest),
     /// Gather the crates' invariants in docs/internals/invariants.md
     Docs(docs::Docs),
-    /// List the public Rust API in client/api.txt, and check that it keeps what releases have promised
+    /// List the public Rust API in client/api.txt, and check that it is compatible with earlier releases
     Api,
     /// Compare the public Rust API with one release, or with all releases (needs cargo-semver-checks)
     Semver(semver::Semver),
-    /// Write the Rust code of the messages after a change in proto/proto/
+    /// Regenerate the Rust code for the messages after a change in proto/proto/
     Proto,
-    /// Measure a release build of a cluster and print the figures
+    /// Benchmark a release build of a cluster and print the results
     Bench(programs::Rest),
-    /// Build the programs of an earlier version beside today's, and print the folder they are in
+    /// Build the programs of an earlier version next to the current ones, and print their folder
     Old(old::Old),
-    /// Run the chart on three Kubernetes nodes in namespaces, through what operators do to it (needs root)
+    /// Run the chart on three Kubernetes nodes in namespaces and test operator scenarios (needs root)
     Lab(lab::Lab),
 }
 

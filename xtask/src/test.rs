@@ -41,7 +41,7 @@ pub struct Test {
     /// Only the tests with this in their names. They fail if this machine lacks what they need
     #[arg(group = "selection")]
     name: Option<String>,
-    /// Also the ignored system tests, which otherwise run only in the soak
+    /// Include the ignored system tests, which otherwise run only in the soak
     #[arg(long, requires = "name")]
     ignored: bool,
     /// Options for cargo-nextest, such as --no-capture

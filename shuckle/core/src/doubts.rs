@@ -1,5 +1,5 @@
-//! Finds the doubts that heartbeats show, and logs what ends them (RG-43, ADR 0085). [`eggs_rules::doubt`]
-//! says what waits meanwhile.
+//! Detects doubts from heartbeats, and logs the commands that resolve them (RG-43, ADR 0085).
+//! [`eggs_rules::doubt`] defines which work is suspended in the meantime.
 
 use std::time::Duration;
 

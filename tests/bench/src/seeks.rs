@@ -1,5 +1,5 @@
-//! Suite `seeks`: the requests that reach six disks of the class HDD, which are ext4 on loop devices. The
-//! metadata is elsewhere.
+//! Suite `seeks`: counts the I/O requests that reach six HDD-class disks, which are ext4 on loop devices. The
+//! metadata is stored elsewhere.
 
 use std::fs::File;
 use std::path::Path;
@@ -15,7 +15,8 @@ use crate::cluster::Cluster;
 use crate::report::Report;
 
 const DISKS: usize = 6;
-/// The name of each set of files, their size in KiB, their number, and by how much the counts are divided.
+/// For each set of files: its name, the file size in KiB, the number of files, and the divisor for the
+/// counts.
 const SETS: [(&str, u32, u32, u32); 3] =
     [("128kib", 128, 400, 400), ("3mib", 3 << 10, 60, 60), ("each_mib", 512 << 10, 1, 512)];
 
@@ -30,7 +31,7 @@ pub fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let at = folder.join("mount");
     std::fs::create_dir(&at)?;
     let requests = || [0, 1, 2].map(|kind| disks.iter().map(|disk| disk.requests()[kind]).sum::<u64>());
-    // Each script gets a new mount, and nothing from a cache.
+    // Each script runs with a new mount and cold caches.
     let count = |script: String| -> Result<[f64; 3]> {
         let mut mount = measured_program(&setup.eggsctl);
         mount
@@ -68,7 +69,7 @@ pub fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Takes the blocks of a disk out of the page cache.
+/// Evicts a disk's blocks from the page cache.
 fn forget(disk: &Path) -> Result<()> {
     for segment in disk.join("segments").read_dir()? {
         fadvise(File::open(segment?.path())?, 0, None, Advice::DontNeed)?;

@@ -1,4 +1,4 @@
-//! Suite `start`: from nothing to ready, and what a cluster costs while nobody asks anything of it.
+//! Suite `start`: the time until a cluster is ready, and its resource usage while idle.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,13 +13,13 @@ use super::load::{new_directory, put_many};
 use super::report::{Report, Sample};
 use super::{Setup, data, measure, million, restore};
 
-/// After the start, before rest is measured: connections and first heartbeats are not rest.
+/// Delay before idle usage is measured, to exclude the initial connections and heartbeats.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// How long rest is watched.
+/// Duration of the idle measurement.
 const REST: Duration = Duration::from_secs(10);
 
-/// What the existing directory holds: directories × files, and one large file.
+/// Size of the existing cluster: `DIRECTORIES` directories of `FILES` files each, and one large file.
 const DIRECTORIES: u32 = 16;
 const FILES: u32 = 250;
 const LARGE_BYTES: u64 = 64 << 20;
@@ -62,7 +62,7 @@ async fn used(setup: &Setup, report: &mut Report) -> Result<()> {
         let (percent, mib) = rest(setup, &cluster).await?;
         cpu.push(percent.into());
         memory.push(mib.into());
-        // One turn for all that follows, so that the starts of each build come after the same work.
+        // Do all of the following in one turn, so that each build's starts follow the same work.
         setup.turn.pass().await;
         fill(&cluster).await?;
         cluster.stop();
@@ -78,7 +78,7 @@ async fn used(setup: &Setup, report: &mut Report) -> Result<()> {
 }
 
 fn start_and_end(setup: &Setup, directory: &Path, end: impl Fn(Cluster)) -> Result<Sample> {
-    // The fsyncs of a start would wait for what was written before.
+    // Flush earlier writes, or the fsyncs during startup would have to wait for them.
     rustix::fs::sync();
     let cluster = Cluster::start(&setup.eggsctl, directory)?;
     let took = cluster.took().as_secs_f64();
@@ -86,7 +86,8 @@ fn start_and_end(setup: &Setup, directory: &Path, end: impl Fn(Cluster)) -> Resu
     Ok(took.into())
 }
 
-/// Percent of one core, and MiB, at rest. The clusters of all builds rest at the same time.
+/// Returns the idle CPU usage in percent of one core, and the resident memory in MiB. The clusters of all
+/// builds idle at the same time.
 pub async fn rest(setup: &Setup, cluster: &Cluster) -> Result<(f64, f64)> {
     let Some(pid) = cluster.pid() else { anyhow::bail!("not our cluster") };
     let process = pid.to_string();
@@ -101,7 +102,7 @@ pub async fn rest(setup: &Setup, cluster: &Cluster) -> Result<(f64, f64)> {
     Ok((100.0 * used / began.elapsed().as_secs_f64(), measure::resident_mib(pid)?))
 }
 
-/// An existing directory is one that was used.
+/// Writes some files, so that the data directory is not empty when it is restarted.
 async fn fill(cluster: &Cluster) -> Result<()> {
     let client = cluster.client().await?;
     for directory in 0..DIRECTORIES {

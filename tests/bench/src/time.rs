@@ -1,7 +1,7 @@
-//! Suite `time`: what the past costs. Reads of it are held against the same reads of now.
+//! Suite `time`: the cost of history. Historical reads are compared with the same reads of the current state.
 //!
-//! Clusters of earlier versions have no past that can be read and collected. They only say how fast they make
-//! new files.
+//! Clusters of earlier versions have no history that can be read and collected, so only their file creation
+//! rate is measured.
 
 mod totals;
 
@@ -20,23 +20,23 @@ use super::cluster::{Cluster, secret};
 use super::load::{new_directory, put_many, sample};
 use super::report::{Report, Sample};
 
-/// Files given to the library at once.
+/// Number of files passed to the library in one call.
 const CALL: u32 = 1000;
-/// Of the directory that is listed.
+/// Number of entries in the directory that is listed.
 const LISTED: u32 = 10_000;
-/// What is removed and brought back, and what a snapshot is made of.
+/// Size of the tree that is snapshotted, removed and restored.
 const DIRECTORIES: u32 = 500;
 const FILES_IN_EACH: u32 = 40;
-/// What is collected in one run.
+/// Number of entries collected in one run.
 const COLLECTED: u32 = 20_000;
-/// How often the collector and its pause take turns in one run. A disk is slow for a while after much was
-/// written to it, and that must not count for only one of them.
+/// How many times one run alternates between a running and a paused collector. A disk is slow for a while
+/// after heavy writes, and that must affect both cases alike.
 const TURNS: u32 = 3;
-/// Longer than the grace of the cluster that collects.
+/// A wait that exceeds the grace period of the collecting cluster.
 const GRACE: Duration = Duration::from_secs(2);
-/// For how long the cluster is watched to see whether the collector works.
+/// How long the cluster is observed to see whether the collector is running.
 const WATCHED: Duration = Duration::from_secs(1);
-/// The collector must have paused or begun by then.
+/// Time limit for the collector to pause or resume.
 const OBEYS_MAX: Duration = Duration::from_secs(30);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
@@ -75,7 +75,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Writes the files `file-0`…; again, if they are there.
+/// Writes the files `file-0`…, replacing any that exist.
 async fn put(directory: &Directory, files: u32, contents: &Bytes) -> Result<()> {
     for first in (0..files).step_by(CALL as usize) {
         let file = |n| SmallFile {
@@ -89,7 +89,7 @@ async fn put(directory: &Directory, files: u32, contents: &Bytes) -> Result<()> 
     Ok(())
 }
 
-/// How many new files one client makes in a second, though their past is kept.
+/// Measures how many files one client creates per second while history is retained.
 async fn create(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     let directory = new_directory(client, "/created").await?;
     let mut rates = Vec::new();
@@ -102,7 +102,7 @@ async fn create(setup: &Setup, report: &mut Report, client: &Client) -> Result<(
     Ok(())
 }
 
-/// An instant after all that was done, and before all that will be.
+/// Returns an instant after all completed operations and before all future ones.
 async fn now(client: &Client) -> Result<Time> {
     client.resolve("/").await?;
     Ok(client.now())
@@ -110,7 +110,7 @@ async fn now(client: &Client) -> Result<Time> {
 
 // ---- reading ----
 
-// Each has the rate of now, that of the past, and their ratio.
+// Each array names the rows for the current rate, the historical rate, and their ratio.
 const LISTED_ROWS: [&str; 3] = ["list_now", "list_at", "list_at_ratio"];
 const ABOVE_ROWS: [&str; 3] = ["list_above_million_now", "list_above_million", "list_above_million_ratio"];
 const MILLION_ROWS: [&str; 3] = ["list_million_now", "list_at_million", "list_at_million_ratio"];
@@ -134,7 +134,7 @@ async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()>
     Ok(())
 }
 
-/// A thousand names have a thousand versions each, the first of which are asked for.
+/// Measures reading the oldest versions of a thousand names that have a thousand versions each.
 async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     let empty = Bytes::new();
     let versions = new_directory(client, "/versions").await?;
@@ -163,7 +163,7 @@ async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> R
     now_and_then(setup, report, ABOVE_ROWS, "entries/s", then, |at| list(setup, &directory, at, CALL)).await
 }
 
-/// The rate of a read at the present and at `then`, and their ratio.
+/// Measures a read of the current state and at `then`, and reports both rates and their ratio.
 async fn now_and_then<Rate: Future<Output = Result<f64>>>(
     setup: &Setup,
     report: &mut Report,
@@ -186,7 +186,7 @@ async fn now_and_then<Rate: Future<Output = Result<f64>>>(
     Ok(())
 }
 
-/// Entries in a second.
+/// Returns the number of entries listed per second.
 async fn list(setup: &Setup, directory: &Directory, at: Time, expected: u32) -> Result<f64> {
     let began = Instant::now();
     let mut entries = 0;
@@ -202,7 +202,7 @@ async fn list(setup: &Setup, directory: &Directory, at: Time, expected: u32) -> 
     Ok(entries as f64 / began.elapsed().as_secs_f64())
 }
 
-/// How often in a second the attributes of a file with a thousand versions are read, by path.
+/// Returns the rate of `stat` calls by path on a file with a thousand versions.
 async fn stats(setup: &Setup, client: &Client, at: Time) -> Result<f64> {
     let began = Instant::now();
     let view = client.at(at);
@@ -214,7 +214,7 @@ async fn stats(setup: &Setup, client: &Client, at: Time) -> Result<f64> {
     Ok(f64::from(done) / began.elapsed().as_secs_f64())
 }
 
-// ---- bringing back ----
+// ---- restoring ----
 
 async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     client.make("/tree").directory().await?;
@@ -245,8 +245,8 @@ async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, clien
 
 // ---- collecting ----
 
-/// In the longest steps, as the collector works when it is late or disks are nearly full. And in its usual
-/// short steps, but without its pauses.
+/// Measures collection in two modes: with the largest steps, which the collector uses when it is behind or
+/// disks are nearly full, and with its usual small steps but without its pauses.
 async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     let upkeep = Upkeep::new(client);
     for (row, bytes, effort) in [
@@ -317,8 +317,8 @@ async fn collect_all(
     Ok(gone)
 }
 
-/// How long one client waits for a new file while the collector works at its own pace, beside a time when it
-/// does not.
+/// Compares one client's file creation latency while the collector runs at its normal pace and while it is
+/// paused.
 async fn beside_creates(
     setup: &Setup,
     report: &mut Report,
@@ -326,7 +326,7 @@ async fn beside_creates(
     client: &Client,
 ) -> Result<()> {
     let dead = new_directory(client, "/dead").await?;
-    // More than it takes while this is measured.
+    // Create more dead entries than the collector can remove during the measurement.
     for _ in 0..10 {
         put(&dead, COLLECTED, &Bytes::from_static(b"1")).await?;
         remove(&dead).await?;
@@ -365,7 +365,7 @@ async fn beside_creates(
     Ok(())
 }
 
-/// Waits until the collector works, or until it does not.
+/// Waits until the collector is running (if `works` is set) or paused.
 async fn until_collector(cluster: &Cluster, works: bool) -> Result<()> {
     let began = Instant::now();
     while is_collecting(cluster).await? != works {
@@ -378,7 +378,8 @@ async fn until_collector(cluster: &Cluster, works: bool) -> Result<()> {
     Ok(())
 }
 
-/// Whether the cluster changes its metadata by itself. At rest, it does that once in a few seconds.
+/// Returns whether the cluster is changing its metadata on its own. An idle cluster only does so once every
+/// few seconds.
 async fn is_collecting(cluster: &Cluster) -> Result<bool> {
     let commands = || cluster.counter("eggs_consensus_commands_total");
     let before = commands()?;
@@ -386,7 +387,7 @@ async fn is_collecting(cluster: &Cluster) -> Result<bool> {
     Ok(commands()? - before > 5.0)
 }
 
-/// Makes new files for the time of a run, one after the other. Returns how long each took.
+/// Creates files sequentially for the duration of a run. Returns the latency of each.
 async fn creates(setup: &Setup, directory: &Directory, prefix: &str) -> Result<Vec<Duration>> {
     let began = Instant::now();
     let mut took = Vec::new();

@@ -1,7 +1,8 @@
-//! Builds that run at the same time, of which only one is loaded at any moment.
+//! Alternates the load between builds that run at the same time, so that only one is loaded at any moment.
 //!
-//! The speed of a shared machine changes within seconds, often by more than two builds differ. So their
-//! clusters run side by side, and the load passes from one to the next several times a second.
+//! The speed of a shared machine changes within seconds, often by more than the difference between two
+//! builds. Their clusters therefore run side by side, and the load switches between them several times a
+//! second.
 
 use std::io;
 use std::sync::Arc;
@@ -10,36 +11,36 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// How long a build is loaded at a time, at most. Most operations take a hundredth of it or less.
+/// Maximum length of one turn. Most operations take a hundredth of this or less.
 const SLICE: Duration = Duration::from_millis(250);
 
 /// One build's right to load the machine. Dropping it lets the others continue.
 #[derive(Debug)]
 pub struct Turn {
-    /// Builds get it in the order in which they ask.
+    /// The lock on the machine. Builds acquire it in FIFO order.
     machine: Arc<Mutex<()>>,
     held: Mutex<Option<OwnedMutexGuard<()>>>,
     is_shared: bool,
 }
 
 impl Turn {
-    /// One for each of the builds that run at the same time.
+    /// Creates one `Turn` for each of the builds that run at the same time.
     pub fn among(builds: usize) -> Vec<Turn> {
         let machine = Arc::<Mutex<()>>::default();
         let turn = |_| Turn { machine: Arc::clone(&machine), held: Mutex::default(), is_shared: builds > 1 };
         (0..builds).map(turn).collect()
     }
 
-    /// Lets each build that waits have its turn, and waits for the next one of this build.
+    /// Yields to all waiting builds, and returns when it is this build's turn again.
     pub async fn pass(&self) {
         let mut held = self.held.lock().await;
         drop(held.take());
         *held = Some(Arc::clone(&self.machine).lock_owned().await);
     }
 
-    /// As [`Turn::pass`], and the process of this build stands still meanwhile. Otherwise the work that it
-    /// has put off would cost the others time, and itself none. The others must pass within a second, or its
-    /// time limits may expire.
+    /// Like [`Turn::pass`], but suspends this build's process in the meantime. Otherwise its deferred work
+    /// would slow down the other builds and cost this one nothing. The other builds must pass within a
+    /// second, or the suspended process's timeouts may expire.
     pub async fn pass_frozen(&self, process: Option<u32>) -> io::Result<()> {
         let process = process.filter(|_| self.is_shared).and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let send = |signal| process.map_or(Ok(()), |pid| kill_process(pid, signal));

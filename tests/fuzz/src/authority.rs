@@ -8,8 +8,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{Target, at_once, csi_authority};
 
-/// The input is a byte for the size of the pieces, and the frames of HTTP/2. It also describes the fields of
-/// one valid request.
+/// The input is one byte that sets the read size, followed by HTTP/2 frames. It is also interpreted as a
+/// description of the fields of one valid request.
 pub const AUTHORITY: Target = Target { name: "csi-authority", check, seeds };
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -17,7 +17,7 @@ const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const REPLACEMENT: &[u8] = b"\x01x";
-/// So that the valid request fits a frame.
+/// Limits the fields so that the valid request fits in one frame.
 const FIELDS_MAX: usize = 16;
 
 #[derive(Debug, PartialEq)]
@@ -52,8 +52,8 @@ fn has_one_replacement(before: &[u8], after: &[u8]) -> bool {
     after.len() <= before.len() && (0..after.len()).any(is_at)
 }
 
-/// Encodes a field for every three bytes, by RFC 7541. Exactly the first authority must be replaced, unless
-/// it is empty.
+/// Encodes one RFC 7541 header field for every three input bytes, and checks that only the first authority is
+/// replaced, unless it is empty.
 fn check_request(flags: u8, description: &[u8]) {
     let mut sent = Vec::new();
     let mut expected = Vec::new();
@@ -88,7 +88,7 @@ fn integer(pattern: u8, bits: u32, value: usize) -> Vec<u8> {
     bytes
 }
 
-/// The padding and the priority look like authorities.
+/// Builds a HEADERS frame whose padding and priority bytes look like authority fields.
 fn headers(flags: u8, fields: &[u8]) -> Vec<u8> {
     let if_set = |flag: u8, bytes: &'static [u8]| if flags & flag != 0 { bytes } else { &[] };
     let length = if_set(PADDED, b"\x04");
@@ -100,7 +100,7 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
 }
 
-/// The whole frames at the beginning of the bytes.
+/// Returns the complete frames at the start of `bytes`.
 fn frames(mut bytes: &[u8]) -> Vec<Frame<'_>> {
     let mut frames = Vec::new();
     while let Some((head, rest)) = bytes.split_first_chunk::<9>() {
@@ -112,7 +112,7 @@ fn frames(mut bytes: &[u8]) -> Vec<Frame<'_>> {
     frames
 }
 
-/// What the server gets after the preface.
+/// Runs the filter and returns what the server receives after the preface.
 fn filter(frames: &[u8], piece_bytes: usize) -> Vec<u8> {
     let mut passed = Vec::new();
     let socket = Socket { unread: &[PREFACE, frames].concat(), piece_bytes };

@@ -1,5 +1,5 @@
-//! The files of a backup: manifests, and runs of records. The targets put a valid header and hash round their
-//! inputs.
+//! Fuzz targets for backup files: manifests, and runs of records. The targets wrap their inputs in a valid
+//! header and hash.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use crate::{Target, at_once};
 
 /// The input is the body of a manifest. It is also read as a whole file, and as a name.
 pub const MANIFEST: Target = Target { name: "backup-manifest", check: check_manifest, seeds: manifests };
-/// The input is a byte for the size of the files, and the bytes of a run.
+/// The input is one byte that sets the file size, followed by the bytes of a run.
 pub const RUN: Target = Target { name: "backup-run", check: check_run, seeds: runs };
 
 const NUMBER: u64 = 7;
 const ID: u64 = 0xabc;
-/// An input names fewer runs, and a folder has fewer files. More requests come from a count that was
-/// believed.
+/// Exceeds both the number of runs an input can name and the number of files in a folder. More requests than
+/// this mean that the code trusted a count in the input.
 const READS_MAX: usize = 16 << 10;
 
 #[derive(Default)]
@@ -97,7 +97,7 @@ fn manifests() -> Vec<Vec<u8>> {
         rival_cut: 4,
         ..Default::default()
     };
-    // A scrub once listed the names of all these files in memory.
+    // Regression seed: scrub used to list the names of all these files in memory.
     let endless =
         pb::BackupManifest { log: vec![pb::BackupRun { files: u32::MAX, ..run }], ..manifest.clone() };
     vec![manifest.encode_to_vec(), endless.encode_to_vec()]
@@ -106,14 +106,14 @@ fn manifests() -> Vec<Vec<u8>> {
 fn check_run(input: &[u8]) -> bool {
     let Some((&file_bytes, bytes)) = input.split_first() else { return false };
     let (records, is_whole) = read_run(bytes, usize::MAX);
-    // Each file costs two hashes, so a long run gets longer ones.
+    // Each file costs two hashes, so use larger files for a long run.
     let file_bytes = 1 + usize::from(file_bytes) + bytes.len() / 32;
     assert_eq!(read_run(bytes, file_bytes), (records.clone(), is_whole));
     assert_eq!(read_run(&encode(&records), usize::MAX), (records, true));
     is_whole
 }
 
-/// The records before the first damage, and whether there is none.
+/// Returns the records before the first corruption, and whether the whole run is intact.
 fn read_run(bytes: &[u8], file_bytes: usize) -> (Vec<pb::BackupRecord>, bool) {
     let mut folder = Folder::default();
     let mut run = pb::BackupRun { number: NUMBER, id: ID, ..Default::default() };

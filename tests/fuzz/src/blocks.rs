@@ -1,4 +1,4 @@
-//! What a disk holds: the records of a segment, and the journal.
+//! Fuzz targets for a disk's contents: the records of a segment, and the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,7 @@ fn with_hashes(input: &[u8]) -> Vec<u8> {
     segment
 }
 
-/// The simplest walk: it tries every place that is not within a record.
+/// A naive reference walk that tries every offset that is not inside a record.
 fn simple_walk(segment: &[u8]) -> Walk {
     let mut walk = Walk::default();
     for (offset, header) in (0u32..).step_by(RECORD_HEADER_BYTES).zip(segment.as_chunks().0) {
@@ -139,7 +139,8 @@ fn check_journal(input: &[u8]) -> bool {
     valid_bytes == bytes.len()
 }
 
-/// The index must agree with a plain map, and each place must lead only to bytes of its own record.
+/// Checks that the index agrees with a plain map, and that each location refers only to bytes of its own
+/// record.
 fn check_recovery(entries: &[Entry]) {
     let mut recovery = Recovery::default();
     let mut model = BTreeMap::new();

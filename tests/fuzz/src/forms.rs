@@ -7,21 +7,21 @@ use serde_json::Value;
 
 use crate::Target;
 
-/// The input is a byte for the size of the pieces, a line with the `Content-Type`, and the body.
+/// The input is one byte that sets the chunk size, a line with the `Content-Type`, and the body.
 pub const FORM: Target = Target { name: "form", check: check_form, seeds: forms };
 /// The input is the JSON.
 pub const POLICY: Target = Target { name: "form-policy", check: check_policy, seeds: policies };
 
-/// This byte stands for a long text, so that short inputs reach the limits. UTF-8 never has it.
+/// This byte expands to a long text, so that short inputs can reach the limits. It never occurs in UTF-8.
 const LONG: u8 = 0xfe;
 const LONG_BYTES: usize = FIELDS_BYTES_MAX / 2;
 const LONGS_MAX: usize = 3;
-/// A long body arrives in longer pieces, to keep the target fast.
+/// Limits the number of chunks of a long body, to keep the target fast.
 const PIECES_MAX: usize = 512;
 const CONTENT_TYPE: &str = "multipart/form-data; boundary=b";
 const DELIMITER: &[u8] = b"\r\n--b";
 
-/// The fields and the file, or the code of the refusal.
+/// The fields and the file, or the error code.
 type Outcome = Result<(Form, Vec<u8>), &'static str>;
 
 fn check_form(input: &[u8]) -> bool {
@@ -84,7 +84,7 @@ fn check_fields(form: &Form) {
     }
 }
 
-/// A body as browsers send it.
+/// Encodes a body as browsers send it.
 fn encode(fields: &[(&str, &str)], file: &[u8]) -> Vec<u8> {
     let begin = |name: &str| format!("--b\r\nContent-Disposition: form-data; name=\"{name}\"");
     let fields =
@@ -125,8 +125,8 @@ fn check_policy(json: &[u8]) -> bool {
             "S3-1: a field has no condition"
         );
     }
-    // The rewriting of what S3 takes beyond JSON must not change JSON. serde_json does not read every float
-    // back exactly.
+    // Rewriting S3's extensions to JSON must leave plain JSON unchanged. Skip values that do not round-trip,
+    // because serde_json does not read every float back exactly.
     if serde_json::from_str::<Value>(&plain).is_ok_and(|again| again == value) {
         assert_eq!(format!("{policy:?}"), format!("{:?}", Policy::parse(plain.as_bytes()).unwrap()));
     }

@@ -28,7 +28,7 @@ mod sizes;
 #[path = "../../../client/trees/src/times/durations.rs"]
 mod times;
 
-/// Stands in for the neighbour of `leaf`, which only stores this type.
+/// A stub for the sibling module of `leaf`, which only stores values of this type.
 mod page_files {
     pub(crate) type PageLocation = ();
 }
@@ -58,7 +58,7 @@ pub const TARGETS: &[Target] = &[
     policies::STORED,
 ];
 
-/// The result of a future that reads and writes only memory.
+/// Polls a future once and returns its result. The future must only read and write memory.
 fn at_once<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,

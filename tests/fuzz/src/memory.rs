@@ -1,7 +1,8 @@
-//! Ends the process when a parser asks for too much memory at once, as after believing a length in its input.
+//! Aborts the process when a parser requests too large an allocation, for example after trusting a length in
+//! its input.
 //!
-//! libFuzzer's own limit needs a sanitizer, which stable Rust lacks. Its limit of resident memory misses
-//! pages that are never touched.
+//! libFuzzer's own allocation limit needs a sanitizer, which stable Rust lacks. Its limit on resident memory
+//! misses pages that are never touched.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
@@ -17,16 +18,16 @@ struct Bounded;
 // pointer.
 unsafe impl GlobalAlloc for Bounded {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // Printing the symbols of a backtrace needs more.
+        // Allow large allocations while panicking, because symbolising a backtrace needs them.
         if layout.size() > ALLOCATION_BYTES_MAX && !std::thread::panicking() {
             return std::ptr::null_mut();
         }
-        // SAFETY: The caller keeps the same contract.
+        // SAFETY: The caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: `alloc` has got the pointer from `System`, with this layout.
+        // SAFETY: `alloc` obtained the pointer from `System`, with this layout.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

@@ -1,12 +1,12 @@
-//! The packed rows of a group's state. Their CRC is checked before they are parsed, so the target begins
-//! behind it.
+//! Fuzz target for the packed rows of a group's state. Their CRC is checked before they are parsed, so the
+//! target starts after that check.
 
 use std::collections::BTreeMap;
 
 use crate::Target;
 use crate::leaf::{Leaf, LeafLayout, PackedRows};
 
-/// The input is read as a page, and as rows that are not compressed.
+/// The input is parsed both as a page and as uncompressed rows.
 pub const PAGE: Target = Target { name: "page", check, seeds };
 
 fn check(input: &[u8]) -> bool {
@@ -26,7 +26,8 @@ fn check_rows(rows: PackedRows) {
     assert_eq!(again.count(), rows.count());
     assert_eq!(PackedRows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
 
-    // A leaf is in order. It must behave like a map, also for keys that it lacks: the values serve as those.
+    // A leaf is sorted and must behave like a map, including for missing keys. The row values serve as
+    // missing keys.
     let mut model = rows.iter().collect::<BTreeMap<_, _>>();
     let mut leaf = Leaf { layout: LeafLayout::default(), rows: PackedRows::default() };
     model.iter().for_each(|(key, value)| leaf.rows.push(key, value));

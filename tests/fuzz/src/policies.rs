@@ -1,5 +1,5 @@
-//! The policies of directories, as they are typed and as they are stored. What `policy get` prints must set
-//! the same policy again.
+//! Fuzz targets for directory policies, in text and stored form. The output of `policy get` must parse back
+//! to the same policy.
 
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_FLASH, CLASS_HDD};
 use eggs_proto::pb::{self, Policies, VersioningChange};
@@ -12,7 +12,7 @@ use crate::policy_text::{self as text, KINDS, Parsed};
 
 /// The input is one word of `policy set`.
 pub const TEXT: Target = Target { name: "policy-text", check: check_text, seeds: texts };
-/// The input is a message `Policies`.
+/// The input is an encoded `Policies` message.
 pub const STORED: Target = Target { name: "policy-stored", check: check_stored, seeds: stored };
 
 fn check_text(input: &[u8]) -> bool {
@@ -98,13 +98,14 @@ fn check_printed(policies: &Policies) {
     }
 }
 
-/// All sizes that no block exceeds mean the same.
+/// Returns the block rules with their sizes capped, because all limits that no block can exceed are
+/// equivalent.
 fn block_rules(policies: &Policies) -> Vec<(u32, u32)> {
     let rules = policies.block.iter().flat_map(|block| &block.rules);
     rules.map(|rule| (rule.max_size.min(BLOCK_BYTES_MAX), rule.storage_class)).collect()
 }
 
-/// Those of three flash drives and six hard disks.
+/// Returns the layouts for three flash drives and six hard disks.
 fn layouts() -> pb::Layouts {
     let layout = |class: u8, data| Some(pb::SpanLayout { storage_class: class.into(), data, parity: 2 });
     let flash = pb::UsualLayouts { small: layout(CLASS_FLASH, 1), large: layout(CLASS_FLASH, 1), disks: 3 };

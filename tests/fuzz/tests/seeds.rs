@@ -1,9 +1,9 @@
-//! Runs every target on its seeds and on damaged copies of them, so that the targets keep working between two
-//! soaks.
+//! Runs every target on its seeds and on corrupted copies of them, so that the targets keep working between
+//! long fuzzing runs.
 
 use eggs_fuzz::TARGETS;
 
-/// The first bytes of a seed that are damaged, one at a time.
+/// Number of leading bytes of a seed that are corrupted, one at a time.
 const DAMAGED_BYTES_MAX: usize = 100;
 
 #[test]

@@ -10,10 +10,10 @@ use ruzstd::decoding::StreamingDecoder;
 /// A tar archive consists of blocks of this size.
 const BLOCK: usize = 512;
 
-/// Unpacks what is below `folder` in the archive into `into`.
+/// Unpacks the contents of `folder` in the archive into `into`.
 ///
 /// # Panics
-/// When the archive is not whole.
+/// If the archive is incomplete.
 pub fn unpack(archive: &Path, folder: &str, into: &Path) {
     let file = File::open(archive).unwrap_or_else(|error| panic!("{}: {error}", archive.display()));
     let mut tar = StreamingDecoder::new(file).expect("a zstd frame");

@@ -1,4 +1,4 @@
-//! Backups: asking for one, trying one out, damaging one, and restoring from one.
+//! Helpers to request, verify, corrupt and restore backups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,29 +9,29 @@ use serde_json::Value;
 use crate::{Ctl, Outcome, TOO_LONG, Up, files_below, remove_folder, run, scratch};
 
 impl Ctl {
-    /// Runs `backup now`. Returns the places.
+    /// Runs `backup now` and returns the backup locations.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the command fails.
     pub fn back_up(&self) -> Vec<Value> {
         // A backup that takes long reports its progress.
         let backups = self.run(["backup", "now", "--json"]).code(0).json();
         backups["places"].as_array().expect("places").clone()
     }
 
-    /// The places in `backup status`. There are none while the registry does not answer.
+    /// Returns the locations in `backup status`. The list is empty while the registry does not respond.
     pub fn backup_places(&self) -> Vec<Value> {
         let said = self.run(["backup", "status", "--json", "--timeout", "5s"]).stdout;
         let backups: Value = serde_json::from_slice(&said).unwrap_or_default();
         backups["places"].as_array().cloned().unwrap_or_default()
     }
 
-    /// `places` are disks and buckets, and `options` words separated by blanks.
+    /// Runs `eggsctl restore`. `places` are disks and buckets, and `options` is a space-separated list.
     pub fn restore(&self, places: &[impl AsRef<Path>], data: &Path, options: &str) -> Outcome {
         run(&mut self.restore_command(places, data, options), b"", TOO_LONG)
     }
 
-    /// What runs [`Ctl::restore`].
+    /// Returns the command that [`Ctl::restore`] runs.
     pub fn restore_command(&self, places: &[impl AsRef<Path>], data: &Path, options: &str) -> Command {
         let mut command = self.command(["restore", "--data"]);
         command.arg(data).args(options.split_whitespace()).args(places.iter().map(AsRef::as_ref));
@@ -40,11 +40,11 @@ impl Ctl {
 }
 
 impl Up {
-    /// The newest backup passes fsck, and the cluster has all blocks that it names (BK-2). This makes no new
-    /// backup.
+    /// Asserts that the newest backup passes fsck, and that the cluster has all blocks it references (BK-2).
+    /// Does not make a new backup.
     ///
     /// # Panics
-    /// When it does not, or names no block.
+    /// If the check fails, or the backup references no blocks.
     pub fn assert_backup_is_whole(&self) {
         let folder = scratch();
         let ctl = self.ctl().with_secret(self.data().join("secret")).in_folder(folder.path());
@@ -84,8 +84,7 @@ pub fn has_backup(disk: &Path) -> bool {
     disk.join("backup").read_dir().is_ok_and(|mut files| files.next().is_some())
 }
 
-/// The files of the backups on a disk whose names begin with `kind`: `run` or `manifest`. The newest is the
-/// last.
+/// Returns the backup files on a disk whose names begin with `kind` (`run` or `manifest`), oldest first.
 pub fn backup_files(disk: &Path, kind: &str) -> Vec<PathBuf> {
     let has_kind =
         |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(kind));

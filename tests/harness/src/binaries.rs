@@ -18,13 +18,14 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// Returns the folder with the programs of a release: those that xtask has built in this test's profile, or
-/// else their release build.
+/// Returns the folder with the programs of a release, as built by xtask in this test's profile, or else in
+/// the release profile.
 ///
-/// A test that calls this is in `upgrade`, or its name ends like `_with_0_2_0`. xtask finds it by that.
+/// A test that calls this must be in `upgrade`, or have a name that ends like `_with_0_2_0`, so that xtask
+/// can find it.
 ///
 /// # Panics
-/// When they are not built.
+/// If the programs are not built.
 pub fn old_programs(release: &str) -> PathBuf {
     let today = profile_folder();
     let builds = today.with_file_name("old").join(release);
@@ -34,14 +35,14 @@ pub fn old_programs(release: &str) -> PathBuf {
     folder
 }
 
-/// `TARGET/PROFILE`. This program is `TARGET/PROFILE/deps/quick-0123456789abcdef`.
+/// Returns `TARGET/PROFILE`, given that this program is `TARGET/PROFILE/deps/quick-0123456789abcdef`.
 fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().expect("path of this program");
     test.parent().and_then(Path::parent).expect("tests are in TARGET/PROFILE/deps").to_owned()
 }
 
-/// The top of the checkout. The runner of the tests says where it is: a target folder used by several
-/// checkouts may hold tests another one built.
+/// Returns the root of the checkout. The path from the test runner takes precedence, because a target folder
+/// shared by several checkouts may contain tests that another checkout built.
 pub fn checkout() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());

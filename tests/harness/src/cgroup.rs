@@ -46,8 +46,8 @@ impl MemoryCgroup {
     pub fn confine<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         let members = self.path.join(CHILD).join("cgroup.procs");
         let mut members = File::options().write(true).open(members).expect("the members of a cgroup");
-        // SAFETY: the closure only calls write(2), which is safe between fork and exec. The process 0 is the
-        // caller.
+        // SAFETY: the closure only calls write(2), which is safe between fork and exec. Process id 0 means
+        // the caller.
         unsafe { command.pre_exec(move || members.write_all(b"0")) }
     }
 }
@@ -68,8 +68,8 @@ fn own_cgroup(controller: &str) -> Option<PathBuf> {
     Some(Path::new(ROOT).join(controller).join(own))
 }
 
-/// In version 2, a cgroup with processes cannot give controllers to its children. So this returns the nearest
-/// ancestor that does.
+/// Returns the nearest ancestor that delegates the memory controller. In cgroup version 2, a cgroup with
+/// processes cannot delegate controllers to its children.
 fn parent_in_version_2() -> PathBuf {
     let delegates_memory = |cgroup: &&Path| {
         let controllers = fs::read_to_string(cgroup.join("cgroup.subtree_control")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Programs that run to their end, `eggsctl` above all.
+//! Runs programs to completion, in particular `eggsctl`.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
@@ -10,26 +10,26 @@ use std::time::{Duration, Instant};
 use crate::other_user::become_user;
 use crate::{Home, OtherUser, binary};
 
-/// No single step of a test takes this long on any machine.
+/// A timeout that no single step of a test reaches on any machine.
 pub const TOO_LONG: Duration = Duration::from_secs(120);
-/// The variable by which block services report at most 8 GiB. So health does not depend on how full the
-/// machine's disk is.
+/// The environment variable that caps the capacity block services report at 8 GiB, so that cluster health
+/// does not depend on how full the machine's disk is.
 pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
-/// The variable by which a new cluster keeps deleted files for less than an hour.
+/// The environment variable that makes a new cluster keep deleted files for less than an hour.
 pub(crate) const GRACE_SECONDS: &str = "EGGS_TEST_GRACE_SECONDS";
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// Between two looks of [`until`].
+/// Bounds of the pause between two polls in [`until`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// The same after a long wait.
+/// Maximum pause between polls after a long wait.
 const LATE_PAUSE_MAX: Duration = Duration::from_millis(600);
 
 /// Why programs are started, which decides their environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// As by [`program`].
+    /// The environment that [`program`] sets up.
     Test,
-    /// As by [`measured_program`].
+    /// The environment that [`measured_program`] sets up.
     Benchmark,
 }
 
@@ -59,7 +59,7 @@ pub fn program(name: &str) -> Command {
     program_in(None, name)
 }
 
-/// As [`program`]; with a folder, the program of that name there.
+/// Like [`program`], but takes the program from `folder` if one is given.
 pub(crate) fn program_in(folder: Option<&Path>, name: &str) -> Command {
     let mut command = Command::new(program_path(folder, name));
     for (name, _) in std::env::vars_os() {
@@ -78,16 +78,16 @@ pub(crate) fn program_in(folder: Option<&Path>, name: &str) -> Command {
 #[derive(Debug, Clone)]
 pub struct Outcome {
     pub command: String,
-    /// None: a signal.
+    /// The exit code, or `None` if a signal killed the program.
     pub code: Option<i32>,
     pub stdout: Vec<u8>,
     pub stderr: String,
 }
 
-/// Runs a program to its end; its standard input is `input`.
+/// Runs a program to completion with `input` as its standard input.
 ///
 /// # Panics
-/// When it cannot be run, or takes longer than `limit`.
+/// If it cannot be run, or takes longer than `limit`.
 pub fn run(command: &mut Command, input: &[u8], limit: Duration) -> Outcome {
     let shown = format!("{command:?}");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -127,8 +127,10 @@ fn reader(mut stream: impl Read + Send + 'static) -> std::thread::JoinHandle<Vec
 }
 
 impl Outcome {
+    /// Asserts the exit code.
+    ///
     /// # Panics
-    /// When the exit code is another one.
+    /// If the exit code differs.
     #[must_use]
     pub fn code(self, code: i32) -> Outcome {
         assert_eq!(
@@ -142,9 +144,9 @@ impl Outcome {
         self
     }
 
-    /// What was said on standard error, but for progress and the word that there is no answer yet: clusters
-    /// that are busy, start or elect may take that long. The warning about [`DISK_BYTES`] is left out, too,
-    /// since [`program`] causes it.
+    /// Returns the lines on standard error, except progress reports and notices that the cluster has not
+    /// responded yet, which can happen while it is busy, starting or electing. The warning about
+    /// [`DISK_BYTES`] is also omitted, since [`program`] causes it.
     pub fn complaints(&self) -> Vec<&str> {
         self.stderr
             .lines()
@@ -154,30 +156,30 @@ impl Outcome {
             .collect()
     }
 
-    /// Exit code 0, and nothing on standard error.
+    /// Asserts exit code 0 and nothing on standard error.
     ///
     /// # Panics
-    /// When not.
+    /// If the assertion fails.
     pub fn ok(self) -> Outcome {
         let this = self.code(0);
         assert_eq!(this.complaints(), [""; 0], "{}", this.command);
         this
     }
 
-    /// Exit code 1 and exactly one line on standard error, with all of `words` in it.
+    /// Asserts exit code 1 and exactly one line on standard error, containing all of `words`.
     ///
     /// # Panics
-    /// When not.
+    /// If the assertion fails.
     pub fn refused(self, words: &[&str]) -> Outcome {
         let this = self.code(1);
         this.says(words);
         this
     }
 
-    /// One line on standard error, with all of `words` in it.
+    /// Asserts that standard error has exactly one line, containing all of `words`.
     ///
     /// # Panics
-    /// When not.
+    /// If the assertion fails.
     pub fn says(&self, words: &[&str]) {
         assert_eq!(self.complaints().len(), 1, "{}: {}", self.command, self.stderr);
         for word in words {
@@ -189,8 +191,10 @@ impl Outcome {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
+    /// Parses standard output as JSON.
+    ///
     /// # Panics
-    /// When the output is no JSON.
+    /// If the output is not JSON.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.stdout)
             .unwrap_or_else(|error| panic!("{}: {error} in: {}", self.command, self.text()))
@@ -201,14 +205,14 @@ impl Outcome {
 #[derive(Debug, Clone)]
 pub struct Ctl {
     address: String,
-    /// That of the test, also if another thread runs the command.
+    /// The test's home directory, which applies even if another thread runs the command.
     home: Home,
     folder: PathBuf,
     secret: Option<PathBuf>,
     login: Option<PathBuf>,
     /// The folder with the `eggsctl` of an earlier version.
     programs: Option<PathBuf>,
-    /// The folder of another user who runs it.
+    /// The home directory of another user to run as.
     user: Option<PathBuf>,
     variables: Vec<(&'static str, String)>,
 }
@@ -227,38 +231,38 @@ impl Ctl {
         }
     }
 
-    /// The same, for commands that need the cluster's secret.
+    /// Returns a copy that uses the cluster secret in `file`.
     #[must_use]
     pub fn with_secret(&self, file: impl Into<PathBuf>) -> Ctl {
         Ctl { secret: Some(file.into()), ..self.clone() }
     }
 
-    /// The same, with the login in a file.
+    /// Returns a copy that uses the login in `file`.
     #[must_use]
     pub fn with_login(&self, file: impl Into<PathBuf>) -> Ctl {
         Ctl { login: Some(file.into()), ..self.clone() }
     }
 
-    /// The same, run by another user, who has neither a secret nor a login.
+    /// Returns a copy that runs as another user, who has neither a secret nor a login.
     #[must_use]
     pub fn run_by(&self, user: &OtherUser) -> Ctl {
         let home = user.home().to_owned();
         Ctl { programs: Some(home.clone()), user: Some(home), ..Ctl::new(&self.address) }
     }
 
-    /// The same, with the `eggsctl` in a folder.
+    /// Returns a copy that uses the `eggsctl` in `folder`.
     #[must_use]
     pub fn with_programs(&self, folder: impl Into<PathBuf>) -> Ctl {
         Ctl { programs: Some(folder.into()), ..self.clone() }
     }
 
-    /// The same, with more variables in its environment.
+    /// Returns a copy with additional environment variables.
     #[must_use]
     pub fn with_variables(&self, more: &[(&'static str, String)]) -> Ctl {
         Ctl { variables: [&self.variables, more].concat(), ..self.clone() }
     }
 
-    /// The same, with another working directory.
+    /// Returns a copy with another working directory.
     #[must_use]
     pub fn in_folder(&self, folder: impl Into<PathBuf>) -> Ctl {
         Ctl { folder: folder.into(), ..self.clone() }
@@ -268,12 +272,12 @@ impl Ctl {
         self.run_with(arguments, b"")
     }
 
-    /// With bytes on its standard input.
+    /// Runs `eggsctl` with `input` as its standard input.
     pub fn run_with(&self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>, input: &[u8]) -> Outcome {
         run(&mut self.command(arguments), input, TOO_LONG)
     }
 
-    /// What runs it.
+    /// Builds the `eggsctl` command without running it.
     pub fn command(&self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = program_in(self.programs.as_deref(), "eggsctl");
         self.home.give_to(&mut command);
@@ -304,17 +308,17 @@ impl Ctl {
         login.to_owned()
     }
 
-    /// Words separated by blanks; exit code 0.
+    /// Runs `eggsctl` with space-separated arguments and asserts exit code 0.
     pub fn ok(&self, words: &str) -> Outcome {
         self.run(words.split_whitespace()).ok()
     }
 
-    /// Words separated by blanks; exit code 1.
+    /// Runs `eggsctl` with space-separated arguments and asserts exit code 1.
     pub fn refused(&self, words: &str, reasons: &[&str]) -> Outcome {
         self.run(words.split_whitespace()).refused(reasons)
     }
 
-    /// A command with operands that are any bytes.
+    /// Runs `eggsctl` with additional operands that may contain arbitrary bytes.
     pub fn with(&self, words: &str, operands: &[&OsStr]) -> Outcome {
         let words = words.split_whitespace().map(OsString::from);
         self.run(words.chain(operands.iter().map(OsString::from)))
@@ -325,8 +329,10 @@ impl Ctl {
         self.run(["ls", directory]).ok().text().lines().map(str::to_owned).collect()
     }
 
+    /// Runs fsck and returns its report.
+    ///
     /// # Panics
-    /// When the check finds something.
+    /// If fsck finds a problem.
     pub fn assert_clean(&self) -> serde_json::Value {
         let report = self.ok("fsck --json").json();
         assert_eq!(report["clean"], true, "{report}");
@@ -335,10 +341,10 @@ impl Ctl {
     }
 }
 
-/// Looks until `look` has an answer.
+/// Polls `look` until it returns a value.
 ///
 /// # Panics
-/// When it has none within `limit`.
+/// If it returns none within `limit`.
 pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let first = Instant::now();
     let deadline = first + limit;
@@ -348,7 +354,7 @@ pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>
             return found;
         }
         assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
-        // Many looks run a program. A test that waits must leave the processors to those that work.
+        // Back off, because many polls run a program, and a waiting test must leave the CPUs to other tests.
         let pause_max = (first.elapsed() / 8).clamp(PAUSE_MAX, LATE_PAUSE_MAX);
         std::thread::sleep((10 * began.elapsed()).clamp(PAUSE_MIN, pause_max));
     }

@@ -12,23 +12,23 @@ use crate::{Ctl, Hosts, HostsConfig, Layout, Process, TOO_LONG, json, problems, 
 /// The only host.
 const HOST: usize = 0;
 
-/// Shuckle, shard, crossdir and two block services, without replication. Methods without a comment are those
-/// of [`Hosts`].
+/// Shuckle, shard, crossdir and two block services, without replication. Undocumented methods delegate to
+/// [`Hosts`].
 #[derive(Debug)]
 pub struct Daemons(Hosts);
 
 impl Daemons {
-    /// Starts all of them in directories of `root`, and waits until the cluster is healthy.
+    /// Starts all daemons in directories under `root`, and waits until the cluster is healthy.
     pub fn start(root: &Path) -> Daemons {
         Daemons::start_with(root, HostsConfig::new(1))
     }
 
-    /// The same for a cluster that is closed from the beginning.
+    /// Like `start`, for a cluster that is closed from the beginning.
     pub fn start_closed(root: &Path) -> Daemons {
         Daemons::start_with(root, HostsConfig { closed: true, ..HostsConfig::new(1) })
     }
 
-    /// The same for a cluster that keeps everything for some seconds, and not for an hour.
+    /// Like `start`, but with a garbage collection grace period of `seconds` instead of an hour.
     pub fn start_to_collect_after(root: &Path, seconds: u64) -> Daemons {
         Daemons::start_with(root, HostsConfig { grace_seconds: Some(seconds), ..HostsConfig::new(1) })
     }
@@ -52,7 +52,7 @@ impl Daemons {
         self.address("shuckle")
     }
 
-    /// Commands that have neither the secret nor a login.
+    /// Returns a `Ctl` that has neither the secret nor a login.
     pub fn ctl(&self) -> Ctl {
         Ctl::new(self.shuckle())
     }
@@ -107,10 +107,10 @@ impl Daemons {
         self.0.command(HOST, name)
     }
 
-    /// All shards served, a coordinator, all disks writable.
+    /// Waits until all shards are served, a coordinator is running, and all disks are writable.
     ///
     /// # Panics
-    /// When it does not become so.
+    /// If this times out.
     pub fn wait_until_healthy(&self) {
         until("a healthy cluster", TOO_LONG, || {
             let status = json(self.shuckle(), "/api/v1/status");

@@ -1,4 +1,4 @@
-//! HTTP/2 by hand: what well-behaved libraries cannot send.
+//! A hand-written HTTP/2 client, for traffic that well-behaved libraries cannot send.
 
 use std::collections::VecDeque;
 use std::io::{Read as _, Write as _};
@@ -17,7 +17,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// The setting that says how much of a stream may be sent before it is read, and what it is when nobody says.
+/// The id of the setting for a stream's initial flow-control window, and (below) its default value.
 const INITIAL_WINDOW: [u8; 2] = [0, 4];
 const WINDOW_BYTES: usize = 65_535;
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -42,24 +42,26 @@ impl Frame {
     }
 }
 
-/// A connection that speaks HTTP/2, up to the first request.
+/// An HTTP/2 connection that has completed its handshake.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
     next: u32,
-    /// Of a new stream.
+    /// Initial flow-control window of a new stream.
     window: usize,
-    /// Frames that came while a request was being sent.
+    /// Frames that arrived while a request was being sent.
     early: VecDeque<Frame>,
 }
 
 impl Connection {
+    /// Connects and performs the handshake.
+    ///
     /// # Panics
-    /// When nobody who speaks HTTP/2 listens.
+    /// If no HTTP/2 server listens at `address`.
     pub fn open(address: SocketAddr) -> Connection {
         let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(20)).expect("connect");
         let _ = stream.set_nodelay(true);
-        // Room for any answer: initial windows of 1 GiB.
+        // Use initial windows of 1 GiB, so that any response fits.
         let settings = [&[0, 4][..], &(1u32 << 30).to_be_bytes()].concat();
         let mut hello = PREFACE.to_vec();
         hello.extend(Frame { kind: SETTINGS, flags: 0, stream: 0, payload: settings }.bytes());
@@ -67,7 +69,7 @@ impl Connection {
         hello.extend(Frame { kind: WINDOW_UPDATE, flags: 0, stream: 0, payload: window }.bytes());
         stream.write_all(&hello).expect("send");
         let mut connection = Connection { stream, next: 1, window: WINDOW_BYTES, early: VecDeque::new() };
-        // Its windows hold from the acknowledgement on.
+        // Wait for the server's settings. Its window sizes apply once they are acknowledged.
         let deadline = Instant::now() + PATIENCE;
         let settings = loop {
             let frame = connection.frame(deadline).expect("settings");
@@ -83,14 +85,14 @@ impl Connection {
         connection
     }
 
-    /// Sends anything; false when the other side has closed.
+    /// Sends arbitrary bytes. Returns false if the peer has closed the connection.
     pub fn send(&mut self, bytes: &[u8]) -> bool {
         self.stream.set_write_timeout(Some(Duration::from_secs(20))).expect("timeout");
         self.stream.write_all(bytes).is_ok()
     }
 
-    /// Sends a request with this body, as fast as it is read or until it is answered; the number of its
-    /// stream.
+    /// Sends a request and returns its stream id. The body is sent as fast as the server reads it, and
+    /// sending stops early if the server responds.
     pub fn post(&mut self, path: &str, body: &[u8]) -> Option<u32> {
         let stream = self.begin(path)?;
         let pieces: Vec<&[u8]> = body.chunks(FRAME_BYTES_MAX).collect();
@@ -100,7 +102,7 @@ impl Connection {
                 let frame = self.frame(Instant::now() + PATIENCE)?;
                 match frame.kind {
                     WINDOW_UPDATE if frame.stream == stream => window += number(&frame.payload),
-                    // An answer before the end, or a farewell.
+                    // The server has responded early, or is closing the stream or connection.
                     HEADERS | DATA | RST_STREAM | GOAWAY => {
                         self.early.push_back(frame);
                         return Some(stream);
@@ -157,7 +159,8 @@ impl Connection {
         }
     }
 
-    /// Reads until the stream ends: the bytes of its data. `None`: reset, closed or nothing in time.
+    /// Reads until the stream ends and returns its data. Returns `None` on a reset, a closed connection or a
+    /// timeout.
     pub fn answer(&mut self, stream: u32, patience: Duration) -> Option<Vec<u8>> {
         let deadline = Instant::now() + patience;
         let mut data = Vec::new();
@@ -224,10 +227,10 @@ fn headers_frame(method: &str, path: &str, more: &[(&str, &str)], stream: u32) -
     Frame { kind: HEADERS, flags: END_HEADERS, stream, payload: headers }
 }
 
-/// All that a client sends for one request if it waits for no answer.
+/// Returns all bytes that a client sends for one request if it does not wait for any response.
 ///
 /// # Panics
-/// When the body does not fit into a frame.
+/// If the body does not fit into a frame.
 pub fn request_bytes(path: &str, body: &[u8]) -> Vec<u8> {
     assert!(body.len() <= FRAME_BYTES_MAX, "{} bytes", body.len());
     let settings = Frame { kind: SETTINGS, flags: 0, stream: 0, payload: Vec::new() };
@@ -235,18 +238,18 @@ pub fn request_bytes(path: &str, body: &[u8]) -> Vec<u8> {
     [PREFACE, &settings.bytes(), &request_headers(path, 1).bytes(), &data.bytes()].concat()
 }
 
-/// Four bytes of a frame.
+/// Decodes a four-byte big-endian number.
 fn number(bytes: &[u8]) -> usize {
     bytes.iter().take(4).fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// A message as gRPC frames it.
+/// Wraps a message in gRPC framing.
 pub fn grpc_message(message: &[u8]) -> Vec<u8> {
     let length = u32::try_from(message.len()).expect("length");
     [&[0][..], &length.to_be_bytes(), message].concat()
 }
 
-/// The message of an answer; `None` when it has none (the call failed).
+/// Extracts the message from a gRPC response. Returns `None` if there is none, because the call failed.
 pub fn answer_bytes(data: &[u8]) -> Option<&[u8]> {
     let length = u32::from_be_bytes(data.get(1..5)?.try_into().ok()?) as usize;
     data.get(5..5 + length)

@@ -1,10 +1,11 @@
-//! A cluster of separate daemons: each host runs shuckle, shard, crossdir and blockd, as its [`Layout`] says.
+//! A cluster of separate daemons. Each host runs shuckle, shard, crossdir and blockd, as described by its
+//! [`Layout`].
 //!
-//! Hosts are addresses of the loopback (127.0.0.1, .2, .3), or namespaces of a [`Network`]. All of a host is
-//! in one folder, which may be deleted while it is down: the machine with its disks is lost then.
+//! Hosts are loopback addresses (127.0.0.1, .2, .3), or namespaces of a [`Network`]. All of a host's files
+//! are in one folder. Deleting it while the host is down simulates losing the machine with its disks.
 //!
-//! All hosts of an open cluster have the secret from the beginning. The first host of a closed one founds it
-//! alone, and invites the others ([`HostsConfig::closed`]).
+//! All hosts of an open cluster have the secret from the beginning. The first host of a closed cluster
+//! creates it alone and invites the others ([`HostsConfig::closed`]).
 
 mod layout;
 mod whole;
@@ -28,20 +29,20 @@ const SECRET: &str = "5e55104e5e55104e5e55104e5e55104e5e55104e5e55104e5e55104e5e
 #[derive(Debug, Clone)]
 pub struct HostsConfig {
     pub hosts: usize,
-    /// Of every group: those on hosts beyond them are spare.
+    /// Number of replicas of every group. Any further hosts are spares.
     pub replicas: usize,
-    /// `None`: on the loopback.
+    /// The network of the hosts, or `None` for loopback addresses.
     pub network: Option<Arc<Network>>,
-    /// Further flags of shuckle.
+    /// Additional flags for shuckle.
     pub shuckle: Vec<String>,
-    /// Further flags of shard and crossdir.
+    /// Additional flags for shard and crossdir.
     pub replica: Vec<String>,
-    /// The folder with the programs that the hosts have at first; `None`: those under test.
+    /// The folder with the hosts' initial programs, or `None` for the programs under test.
     pub programs: Option<PathBuf>,
     /// Whether the cluster is closed from the beginning. Then the other hosts must be invited, so use
     /// [`Hosts::prepare`].
     pub closed: bool,
-    /// How long everything is kept after its death; `None`: an hour.
+    /// How long deleted data is kept, or `None` for an hour.
     pub grace_seconds: Option<u64>,
     pub layout: Layout,
     pub purpose: Purpose,
@@ -71,7 +72,7 @@ pub struct Hosts {
     config: HostsConfig,
     /// The first port of each host.
     first: Vec<SocketAddr>,
-    /// The addresses of parts that were launched beyond those of the layout.
+    /// Addresses of daemons that were launched in addition to the layout.
     added: BTreeMap<(usize, String), SocketAddr>,
     /// Where each host has its programs, as in [`HostsConfig::programs`].
     programs: Vec<Option<PathBuf>>,
@@ -79,10 +80,10 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Starts all hosts in folders of `root`, and waits until the cluster is whole.
+    /// Starts all hosts in folders under `root`, and waits until the cluster is fully healthy.
     ///
     /// # Panics
-    /// When it does not become so.
+    /// If this times out.
     pub fn start(root: &Path, config: HostsConfig) -> Hosts {
         let mut hosts = Hosts::prepare(root, config);
         for host in 0..hosts.count() {
@@ -92,10 +93,10 @@ impl Hosts {
         hosts
     }
 
-    /// All but the processes.
+    /// Prepares the folders and addresses without starting any process.
     ///
     /// # Panics
-    /// When its folder cannot be written.
+    /// If the folder cannot be written.
     pub fn prepare(root: &Path, config: HostsConfig) -> Hosts {
         let first = (0..config.hosts).map(|host| match &config.network {
             Some(network) => SocketAddr::new(network.address(host).into(), 5000),
@@ -124,7 +125,7 @@ impl Hosts {
         self.config.hosts
     }
 
-    /// As it is called in the cluster.
+    /// Returns a host's name in the cluster.
     pub fn name(&self, host: usize) -> String {
         match self.config.layout {
             Layout::Replicated => format!("host-{}", host + 1),
@@ -153,17 +154,17 @@ impl Hosts {
         self.root.join("login")
     }
 
-    /// The id of a store: of what is in a data directory now.
+    /// Returns the id of the store that is currently in a daemon's data directory.
     ///
     /// # Panics
-    /// When there is none.
+    /// If the directory has no store.
     pub fn store(&self, host: usize, part: &str) -> String {
         let format = std::fs::read_to_string(self.data(host, part).join("FORMAT")).expect("FORMAT");
         let store = format.lines().find_map(|line| line.strip_prefix("store "));
         store.unwrap_or_else(|| panic!("no store in: {format}")).to_owned()
     }
 
-    /// All that a host has.
+    /// Returns the folder with all of a host's files.
     pub fn folder(&self, host: usize) -> PathBuf {
         match self.config.layout {
             Layout::Replicated => self.root.join(self.name(host)),
@@ -189,15 +190,15 @@ impl Hosts {
         Some(SocketAddr::new(first.ip(), first.port() + u16::try_from(number).expect("few parts")))
     }
 
-    /// Gives a host on the loopback other ports: what it runs from now on is at other addresses.
+    /// Assigns new ports to a loopback host. Daemons started from now on listen at the new addresses.
     ///
     /// # Panics
-    /// When there are no free ones.
+    /// If there are no free ports.
     pub fn renumber(&mut self, host: usize) {
         self.first[host] = reserve_ports(loopback(host), self.config.layout.parts().len() as u16);
     }
 
-    /// Gives a host other programs, as in [`HostsConfig::programs`]: what it runs from now on is of another
+    /// Changes a host's programs, as in [`HostsConfig::programs`]. Daemons started from now on run the new
     /// version.
     pub fn install(&mut self, host: usize, programs: Option<&Path>) {
         self.programs[host] = programs.map(Path::to_owned);
@@ -213,8 +214,10 @@ impl Hosts {
         if self.config.closed { ctl.with_login(self.login()) } else { ctl }
     }
 
+    /// Connects a client.
+    ///
     /// # Panics
-    /// When the cluster is not to be reached.
+    /// If the cluster is unreachable.
     pub async fn client(&self) -> Client {
         let secret = self.client_secret();
         let options = Options { shuckle: self.shuckles(), secret, ..Options::default() };
@@ -235,7 +238,7 @@ impl Hosts {
         self.running.contains_key(&(host, part))
     }
 
-    /// SIGKILL for all processes of a host.
+    /// Kills all processes of a host with SIGKILL.
     pub fn kill_host(&mut self, host: usize) {
         for &part in self.config.layout.parts() {
             if let Some(process) = self.running.get_mut(&(host, part)) {
@@ -247,25 +250,25 @@ impl Hosts {
         }
     }
 
-    /// SIGKILL.
+    /// Kills a daemon with SIGKILL.
     pub fn kill(&mut self, host: usize, part: &'static str) {
         if let Some(mut process) = self.running.remove(&(host, part)) {
             process.kill();
         }
     }
 
-    /// SIGTERM; it ends with 0.
+    /// Stops a daemon with SIGTERM.
     ///
     /// # Panics
-    /// When it does not.
+    /// If it does not exit with code 0.
     pub fn stop(&mut self, host: usize, part: &'static str) {
         self.running.remove(&(host, part)).expect("a running daemon").stop();
     }
 
-    /// SIGTERM for all of a host, at once; each ends with 0.
+    /// Stops all daemons of a host concurrently with SIGTERM.
     ///
     /// # Panics
-    /// When one does not.
+    /// If any of them does not exit with code 0.
     pub fn stop_host(&mut self, host: usize) {
         let mut stopping = Vec::new();
         for &part in self.config.layout.parts() {
@@ -279,7 +282,7 @@ impl Hosts {
         }
     }
 
-    /// SIGKILL for the rest of them, at once.
+    /// Kills all remaining daemons concurrently with SIGKILL.
     pub fn kill_all(&mut self) {
         for process in self.running.values_mut() {
             process.send_kill();
@@ -287,10 +290,10 @@ impl Hosts {
         self.running.clear();
     }
 
-    /// Starts all of a host that does not run yet; does not wait for anything.
+    /// Starts the daemons of a host that are not running yet, without waiting for them.
     ///
     /// # Panics
-    /// When its folder cannot be made.
+    /// If the host's folder cannot be created.
     pub fn spawn_host(&mut self, host: usize) {
         std::fs::create_dir_all(self.folder(host)).expect("a folder");
         for &part in self.config.layout.parts() {
@@ -301,10 +304,10 @@ impl Hosts {
         }
     }
 
-    /// Starts all of a host; returns when all of it listens.
+    /// Starts all daemons of a host, and waits until they are listening.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If one fails to start.
     pub fn launch_host(&mut self, host: usize) {
         std::fs::create_dir_all(self.folder(host)).expect("a folder");
         let waiting: Vec<_> =
@@ -314,19 +317,19 @@ impl Hosts {
         }
     }
 
-    /// Starts a part of a host; returns when it listens.
+    /// Starts one daemon of a host, and waits until it is listening.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it fails to start.
     pub fn launch(&mut self, host: usize, part: &'static str) {
         self.launch_with(host, part, &[]);
     }
 
-    /// The same with more options. On the loopback, the part may also be a further `janitor-NAME`, or with
-    /// [`Layout::Single`] a `blockd-NAME`. It keeps its address when it is launched again.
+    /// Like `launch`, with additional options. On loopback, `part` may also be an additional `janitor-NAME`
+    /// or, with [`Layout::Single`], a `blockd-NAME`. It keeps its address when it is launched again.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it fails to start.
     pub fn launch_with(&mut self, host: usize, part: &'static str, more: &[&str]) {
         if self.find_address(host, part).is_none() {
             self.added.insert((host, part.to_owned()), reserve_ports(loopback(host), 1));
@@ -340,7 +343,7 @@ impl Hosts {
         self.running.insert((host, part), process);
     }
 
-    /// A part of a host as another process; nobody waits for it.
+    /// Spawns a daemon of a host, without tracking it or waiting for it.
     pub fn spawn(&self, host: usize, part: &str, more: &[&str]) -> Process {
         let mut command = self.command(host, part);
         command.args(more);
@@ -348,14 +351,14 @@ impl Hosts {
         self.on_host(host, || Process::spawn(&name, &mut command))
     }
 
-    /// Runs a part of a host to its end.
+    /// Runs a daemon of a host to completion.
     pub fn run(&self, host: usize, part: &str, more: &[&str]) -> Outcome {
         let mut command = self.command(host, part);
         command.args(["--log", "off"]).args(more);
         self.on_host(host, || run(&mut command, b"", TOO_LONG))
     }
 
-    /// Runs it in the host's network.
+    /// Calls `run` in the host's network.
     pub fn on_host<T: Send>(&self, host: usize, run: impl FnOnce() -> T + Send) -> T {
         match &self.config.network {
             Some(network) => network.on_host(host, run),
@@ -363,7 +366,7 @@ impl Hosts {
         }
     }
 
-    /// Runs it in the clients' network.
+    /// Calls `run` in the clients' network.
     pub fn on_client<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
         match &self.config.network {
             Some(network) => network.on_client(run),
@@ -372,7 +375,7 @@ impl Hosts {
     }
 }
 
-/// The address in the line with which a daemon reports where it listens.
+/// Parses the address from the log line in which a daemon reports where it listens.
 pub fn listening_address(line: &str) -> Option<SocketAddr> {
     let rest = line.split_once("address=")?.1;
     rest.split_whitespace().next()?.parse().ok()

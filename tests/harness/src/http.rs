@@ -1,4 +1,4 @@
-//! Pages over HTTP/1.1, and raw bytes.
+//! Helpers to fetch pages over HTTP/1.1 and to send raw bytes.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Page {
     pub status: u16,
@@ -14,8 +14,10 @@ pub struct Page {
     pub body: String,
 }
 
+/// Sends a GET request.
+///
 /// # Panics
-/// When nothing like HTTP is answered.
+/// If the response is not HTTP.
 pub fn get(address: SocketAddr, path: &str) -> Page {
     let mut stream = TcpStream::connect_timeout(&address, PATIENCE).expect("connect");
     stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
@@ -44,8 +46,10 @@ fn unchunked(mut body: &str) -> String {
     whole
 }
 
+/// Fetches a JSON page.
+///
 /// # Panics
-/// When the answer is not 200 with JSON.
+/// If the response is not a 200 with JSON.
 pub fn json(address: SocketAddr, path: &str) -> serde_json::Value {
     let page = get(address, path);
     assert_eq!(page.status, 200, "{path}: {}", page.body);
@@ -53,10 +57,10 @@ pub fn json(address: SocketAddr, path: &str) -> serde_json::Value {
     serde_json::from_str(&page.body).unwrap_or_else(|error| panic!("{path}: {error} in {}", page.body))
 }
 
-/// The sum of the series of a metric that have `label` in their text. An empty one is in all.
+/// Returns the sum of a metric's series whose text contains `label`. An empty `label` matches all series.
 ///
 /// # Panics
-/// When a value is no number.
+/// If a value is not a number.
 pub fn metric(address: SocketAddr, name: &str, label: &str) -> f64 {
     let page = get(address, "/metrics").body;
     let series =
@@ -64,23 +68,23 @@ pub fn metric(address: SocketAddr, name: &str, label: &str) -> f64 {
     series.map(|line| line.rsplit(' ').next().unwrap_or_default().parse::<f64>().expect("a number")).sum()
 }
 
-/// What is wrong by what shuckle's `/api/v1/status` says.
+/// Returns the problems listed in a response from shuckle's `/api/v1/status`.
 ///
 /// # Panics
-/// When it is no such status.
+/// If `status` is not such a response.
 pub fn problems(status: &serde_json::Value) -> Vec<String> {
     let reasons = status["health"]["reasons"].as_array().unwrap_or_else(|| panic!("no reasons: {status}"));
     reasons.iter().map(|reason| reason["text"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
-/// Sends bytes on a connection of their own, says that no more will come, and reads what is answered
-/// until the other side closes or `patience` passes.
+/// Sends bytes on a new connection, shuts down the write side, and reads the response until the peer closes
+/// the connection or `patience` elapses.
 pub fn send_raw(address: SocketAddr, bytes: &[u8], patience: Duration) -> Vec<u8> {
     let mut answer = Vec::new();
     let Ok(mut stream) = TcpStream::connect_timeout(&address, PATIENCE) else { return answer };
     let _ = stream.set_read_timeout(Some(patience));
     let _ = stream.set_write_timeout(Some(patience));
-    // The other side may close in the middle: that is an answer too.
+    // The peer may close the connection midway, which is also a valid outcome.
     if stream.write_all(bytes).is_ok() {
         let _ = stream.shutdown(std::net::Shutdown::Write);
     }

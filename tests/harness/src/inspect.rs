@@ -1,4 +1,4 @@
-//! Questions to a running cluster, and waits for its background work, that tests of several tiers share.
+//! Helpers shared by several test tiers, to query a running cluster and wait for its background work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{Ctl, TOO_LONG, Up, runtime, stored_blocks, until};
 
-/// After all that was done, and before all that will be.
+/// Returns an instant after all completed operations and before all future ones.
 pub fn now(up: &Up) -> u64 {
     runtime().block_on(async {
         let client = up.client().await;
@@ -42,7 +42,7 @@ pub async fn until_propagated(client: &Client) {
     tokio::time::timeout(TOO_LONG, told).await.expect("the janitor tells all totals");
 }
 
-/// `du` of every directory equals what listings add up to.
+/// Asserts that `du` of every directory equals the sum computed from listings.
 pub fn assert_totals_are_right(ctl: &Ctl) {
     let by_path = |command: &str| {
         let Value::Array(rows) = ctl.ok(command).json() else { panic!("no array") };

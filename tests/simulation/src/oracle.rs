@@ -1,8 +1,8 @@
-//! What consensus must never do, seen from outside while it runs: two leaders of one term, two entries in one
-//! place, a membership that nobody agreed on.
+//! Checks the safety of consensus from the outside during a run. It detects two leaders in one term, two
+//! different entries at one position, and disagreement about a membership.
 //!
-//! Leaders are known by what they send, entries by what is in the logs: nothing is asked of the code under
-//! test but its bytes.
+//! Leaders are identified by the messages that they send, and entries by the contents of the logs. The oracle
+//! relies only on the bytes that the code under test produces.
 
 use std::collections::BTreeMap;
 
@@ -12,43 +12,43 @@ use eggs_proto::{StoreId, Time};
 
 use crate::violation::{Check, Violation};
 
-/// Failures kept; one is enough to fail a run.
+/// Maximum number of failures to record. One is enough to fail a run.
 const FAILURES_MAX: usize = 20;
 
 /// An entry as it was first seen at its index and term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Seen {
     crc: u32,
-    /// Of the entry before it, when that was seen with it.
+    /// Term of the preceding entry, if the two were observed together.
     term_before: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
-    /// Who led a group in a term.
+    /// The leader of each group in each term.
     leaders: BTreeMap<(GroupId, u64), StoreId>,
     newest: Option<StoreId>,
     entries: BTreeMap<(GroupId, u64, u64), Seen>,
-    /// Term of the committed entry at an index, and who was first seen to have it so.
+    /// Term of the committed entry at each index, and the store on which it was first seen committed.
     committed: BTreeMap<(GroupId, u64), (u64, StoreId)>,
     memberships: BTreeMap<(GroupId, u64), (Vec<StoreId>, Vec<StoreId>)>,
-    /// How far each store's log was looked at: committed index, last index and term.
+    /// How far each store's log has been inspected: committed index, last index and last term.
     looked: BTreeMap<(StoreId, GroupId), (u64, u64, u64)>,
     /// The highest clock that any replica of a group had, from each virtual time on.
     clocks: BTreeMap<(GroupId, u64), Time>,
     pub failures: Vec<Violation>,
-    /// Messages between stores.
+    /// Number of messages between stores.
     pub messages: u64,
     pub snapshots_sent: u64,
     pub reads_waited: u64,
     pub reads_leased: u64,
     /// Logs that were opened although files between others were missing.
     pub logs_with_gaps: u64,
-    /// What has happened to shared holds, by kind.
+    /// Counts of read delegation events, by kind.
     pub shared_holds: BTreeMap<&'static str, u64>,
 }
 
-/// What a store's log of a group is like now.
+/// The current bounds of a group's log on one store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEnds {
     pub first: u64,
@@ -67,17 +67,17 @@ impl Oracle {
         *self.shared_holds.entry(kind).or_default() += count as u64;
     }
 
-    /// Terms somebody led, of all groups.
+    /// Returns the number of terms that had a leader, across all groups.
     pub fn elections(&self) -> usize {
         self.leaders.len()
     }
 
-    /// Memberships that came after the founding one.
+    /// Returns the number of memberships after the founding ones.
     pub fn membership_changes(&self) -> usize {
         self.memberships.keys().filter(|(_, index)| *index > 0).count()
     }
 
-    /// Whoever was last seen to lead anything anew.
+    /// Returns the store that was most recently seen to become leader of any group.
     pub fn newest_leader(&self) -> Option<StoreId> {
         self.newest
     }
@@ -92,7 +92,7 @@ impl Oracle {
         }
     }
 
-    /// What a store sends.
+    /// Observes a batch that a store sends.
     pub fn sends(&mut self, from: StoreId, batch: &PeerBatch) {
         self.messages += batch.messages.len() as u64;
         for (group, message) in &batch.messages {
@@ -113,7 +113,7 @@ impl Oracle {
         }
     }
 
-    /// Whether it is new.
+    /// Observes a store's membership of a group. Returns whether this membership is seen for the first time.
     pub fn member(&mut self, group: GroupId, store: StoreId, membership: &Membership) -> bool {
         let now = (membership.voters.clone(), membership.learners.clone());
         let count = self.memberships.len();
@@ -126,17 +126,18 @@ impl Oracle {
         self.memberships.len() > count
     }
 
-    /// From which index on entries of a store's log are to be shown to [`Oracle::log`]; `None`: nothing new.
+    /// Returns the index from which a store's log entries should be passed to [`Oracle::log`], or `None` if
+    /// nothing has changed.
     pub fn look_from(&self, store: StoreId, group: GroupId, ends: LogEnds, last_term: u64) -> Option<u64> {
         let looked = self.looked.get(&(store, group)).copied().unwrap_or_default();
         if looked == (ends.committed, ends.last, last_term) {
             return None;
         }
-        // The entry before the first new one is shown too: what follows what is part of it.
+        // Include the entry before the first new one, because the check also covers each entry's predecessor.
         Some(looked.0.min(ends.committed).max(ends.first))
     }
 
-    /// Entries of a store's log, without gaps (log matching, state machine safety).
+    /// Checks consecutive entries of a store's log for log matching and state machine safety.
     pub fn log(&mut self, store: StoreId, group: GroupId, entries: &[Entry], ends: LogEnds) {
         let mut before = None;
         for entry in entries {
@@ -168,24 +169,24 @@ impl Oracle {
         self.looked.insert((store, group), (ends.committed, ends.last, last_term));
     }
 
-    /// The last entry of the group that is known to be committed anywhere.
+    /// Returns the index of the group's last entry that is known to be committed on any store.
     pub fn committed(&self, group: GroupId) -> u64 {
         self.committed.range((group, 0)..=(group, u64::MAX)).next_back().map_or(0, |(&(_, index), _)| index)
     }
 
-    /// A replica has applied entries, and has this clock since.
+    /// Records a replica's clock after it has applied entries.
     pub fn applied(&mut self, group: GroupId, now: u64, clock: Time) {
         if clock > self.clock_before(group, u64::MAX) {
             self.clocks.insert((group, now), clock);
         }
     }
 
-    /// How far the clock of the group had got before a virtual time.
+    /// Returns the highest clock that the group had reached before virtual time `at`.
     pub fn clock_before(&self, group: GroupId, at: u64) -> Time {
         self.clocks.range((group, 0)..(group, at)).next_back().map_or(Time::ZERO, |(_, &clock)| clock)
     }
 
-    /// A restore has replaced all groups.
+    /// Forgets all groups, after a restore has replaced them.
     pub fn forget_groups(&mut self) {
         self.leaders.clear();
         self.entries.clear();
@@ -195,7 +196,7 @@ impl Oracle {
         self.clocks.clear();
     }
 
-    /// The store's log is another one now (a crash).
+    /// Forgets how far a store's log was inspected, because a crash may have changed the log.
     pub fn forget(&mut self, store: StoreId) {
         self.looked.retain(|(of, _), _| *of != store);
     }

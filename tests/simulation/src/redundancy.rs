@@ -1,8 +1,9 @@
-//! How many blocks every span can still lose: faults destroy no more than the code bears.
+//! Tracks how many more blocks each span can lose, so that faults never destroy more than the erasure code
+//! tolerates.
 //!
-//! Seen from outside: the rows of every shard's leader, when they are all that is committed, and what is on
-//! the disks. Of a span whose blocks are being replaced the old block and its copy both count, whichever is
-//! worse: which of them is the span's is decided while nobody looks.
+//! The count is taken from the outside, using the contents of the disks and the rows of each shard's leader
+//! once it has applied everything that is committed. While a span's block is being replaced, the worse state
+//! of the old block and its copy counts, because the span may switch between them unobserved.
 
 use std::collections::BTreeMap;
 
@@ -16,25 +17,26 @@ use crate::world::{Node, World};
 /// A block service and a block.
 type BlockOnDisk = (u64, u64);
 
-/// What every span can bear.
+/// The losses that each span can still tolerate.
 #[derive(Debug, Default)]
 pub(crate) struct Redundancy {
     spans: Vec<SpanNow>,
-    /// Where a block is in which span.
+    /// The spans that contain each block, and the block's index in them.
     of_block: BTreeMap<BlockOnDisk, Vec<(usize, usize)>>,
 }
 
 #[derive(Debug)]
 struct SpanNow {
-    /// Blocks it can lose; below zero: a copy that is bad counts for a block that is well, which must stay
-    /// so.
+    /// Number of blocks that the span can still lose. It is negative when a bad copy is counted against a
+    /// healthy block, which must then stay healthy.
     left: isize,
-    /// By index.
+    /// Whether each block is bad, by index.
     bad: Vec<bool>,
 }
 
 impl Redundancy {
-    /// `None`: what is committed, or what is on a disk, is not known now.
+    /// Computes the current redundancy. Returns `None` if the committed state or the contents of a disk are
+    /// not known right now.
     pub fn of(world: &World) -> Option<Redundancy> {
         let is_down = |(node, up): (&Node, &bool)| matches!(node, Node::Blocks(_)) && !up;
         if world.nodes.iter().zip(&world.up).any(is_down) || world.disasters.spares_disks() {
@@ -58,12 +60,13 @@ impl Redundancy {
         let is_right = |block: &pb::Block| {
             disks.get(&block.block_service).is_some_and(|disk| disk.has(BlockId(block.block), block.crc))
         };
-        // What is not written yet is not lost.
+        // A block that has not been written yet does not count as lost.
         let may_come = |block: &pb::Block| {
             let disk = disks.get(&block.block_service).filter(|disk| !disk.lost);
             let to_come = |disk: &Disk| {
                 let block = BlockId(block.block);
-                // What was written and is damaged may be found to be none when its disk starts again.
+                // A block that was written and then damaged may be missing from the index after its disk
+                // restarts.
                 !disk.holds(block) && !disk.damaged.contains(&block)
             };
             disk.is_some_and(|disk| to_come(disk) || is_right(block))
@@ -89,7 +92,7 @@ impl Redundancy {
         }
         for row in edens.values().filter(|row| !row.expired) {
             if let Some(pb::ReservedLayout { data, parity, .. }) = row.reserved {
-                // Their CRCs are not known yet.
+                // The CRCs of reserved blocks are not known yet.
                 let is_well = |block: &pb::Block| {
                     let disk = disks.get(&block.block_service);
                     disk.is_some_and(|disk| !disk.lost && !disk.damaged.contains(&BlockId(block.block)))
@@ -136,7 +139,7 @@ impl Redundancy {
         }
     }
 
-    /// Whether these blocks may go at once; then they are counted as gone.
+    /// Returns whether all of these blocks can be lost together, and if so counts them as lost.
     fn take(&mut self, at: Vec<(usize, usize)>) -> bool {
         let mut needed: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for (span, index) in at {
@@ -154,18 +157,19 @@ impl Redundancy {
         true
     }
 
-    /// Blocks of spans that are, or may soon be, on a disk.
+    /// Returns the blocks of spans that are on a disk, or may be soon.
     pub fn blocks_on(&self, service: u64) -> impl Iterator<Item = BlockId> {
         self.of_block.range((service, 0)..=(service, u64::MAX)).map(|(&(_, block), _)| BlockId(block))
     }
 
-    /// Whether every span bears the loss of a block.
+    /// Returns whether every span tolerates the loss of this block, and if so counts it as lost.
     pub fn take_block(&mut self, service: u64, block: BlockId) -> bool {
         let at = self.of_block.get(&(service, block.0)).cloned().unwrap_or_default();
         self.take(at)
     }
 
-    /// Whether every span bears the loss of all that is, or may soon be, on a disk.
+    /// Returns whether every span tolerates the loss of all blocks that are on a disk, or may be soon. If so,
+    /// counts them as lost.
     pub fn take_disk(&mut self, service: u64) -> bool {
         let blocks = self.of_block.range((service, 0)..=(service, u64::MAX));
         let at = blocks.flat_map(|(_, at)| at).copied().collect();
@@ -192,7 +196,7 @@ mod tests {
         };
         redundancy.add_span(&span(1), |_| true);
         redundancy.add_span(&span(2), |block| block.block_service != 4);
-        // A copy of the first block of the first span is on its way to disk 9.
+        // A copy of the first span's first block is being written to disk 9.
         redundancy.add_block(0, 0, &block(9), true);
         assert!(!redundancy.take_disk(2), "the second span has lost its parity");
         assert!(redundancy.take_disk(4), "what is on it is lost already");
@@ -200,8 +204,8 @@ mod tests {
         assert!(redundancy.take_disk(1), "it is the same block");
         assert!(!redundancy.take_disk(3));
         assert!(redundancy.take_disk(77), "nothing is on it");
-        // A block that is well, and whose copy is lost: it may be the last that is left of what the parity
-        // bears.
+        // A healthy block whose copy is lost must be spared, because the span may have no redundancy left
+        // without it.
         let mut redundancy = Redundancy::default();
         redundancy.add_span(&span(1), |block| block.block_service != 2);
         redundancy.add_block(0, 0, &block(9), false);

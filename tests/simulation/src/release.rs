@@ -1,8 +1,9 @@
-//! The versions that a store of shards can run.
+//! The releases that a shard store can run.
 //!
-//! The simulation has only today's cores, so a release is today's code with the differences that are named
-//! here and in `bug::as_old_program`. Registries, coordinators, block services and clients always run today's
-//! version. The tests in `tests/system/tests/upgrade` run the real programs of each release.
+//! The simulation contains only the current core crates, so an old release is the current code with the
+//! differences listed here and in `bug::as_old_program`. Registries, coordinators, block services and clients
+//! always run the current version. The tests in `tests/system/tests/upgrade` run the real programs of each
+//! release.
 
 use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS};
 
@@ -19,7 +20,8 @@ pub(crate) enum Release {
 }
 
 impl Release {
-    /// What its stores can apply, and the level of a cluster that it founds.
+    /// Returns the highest level that stores of this release can apply, which is also the level of a cluster
+    /// that it founds.
     pub fn level(self) -> u32 {
         match self {
             Release::V0_1 => 0,
@@ -36,7 +38,7 @@ impl Release {
         matches!(self, Release::V0_5 | Release::Today)
     }
 
-    /// Whether it keeps purged files of the log for reuse.
+    /// Whether this release keeps purged log files for reuse.
     pub fn recycles_log(self) -> bool {
         self == Release::V0_1
     }

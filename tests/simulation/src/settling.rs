@@ -1,4 +1,4 @@
-//! The end of a run: no more faults, and the cluster comes to rest; or why it does not.
+//! The end of a run: stops all faults and waits for the cluster to settle, or reports why it does not.
 
 use eggs_consensus_core::GroupId;
 use eggs_proto::limits::LEVEL;
@@ -8,11 +8,12 @@ use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World, with_store};
 
-/// A cluster that is not at rest by then never is.
+/// A cluster that has not settled after this long is considered stuck.
 const QUIET_MAX: u64 = 900 * SECOND;
 
 impl World {
-    /// No more faults; everything is up and what is on its way arrives, every group is as it is to be.
+    /// Stops all faults, starts every daemon, and runs until messages in flight have arrived and every group
+    /// is in its target state.
     pub fn quiet(&mut self) -> Result<(), Violation> {
         self.chaos = false;
         self.common.janitor_rests.set(true);
@@ -25,7 +26,7 @@ impl World {
         self.kernel.slow_disks.clear();
         self.kernel.note(format_args!("quiet"));
         self.common.bucket.iter().for_each(|bucket| bucket.borrow_mut().is_away = false);
-        // Clocks that jumped were set right; those that are far off stay so.
+        // Undo clock jumps. Clocks with a permanent skew keep it.
         for machine in 0..self.clocks.len() {
             self.set_skew(machine, self.skews[machine]);
         }
@@ -33,11 +34,11 @@ impl World {
             let id = NodeId(at);
             self.set_almost_full(id, false);
             self.set_full(id, false);
-            // Damage that nobody has noticed yet is noticed now.
+            // Restart damaged stores, so that any undetected damage is found now.
             if self.nodes[at].is_spoiled() {
                 self.crash(id);
             }
-            // Who has not been upgraded yet is now.
+            // Upgrade the stores that still run an old release.
             let is_old = matches!(&self.nodes[at], Node::Shards(host) if host.is_old());
             if is_old {
                 self.crash(id);
@@ -51,11 +52,11 @@ impl World {
                 self.start(id)?;
             }
         }
-        // As many as are needed stay.
+        // Undrain machines until enough remain for all replicas.
         while self.clocks.len() - self.drained.len() < self.cluster.replicas as usize {
             self.drained.pop_first();
         }
-        // Longer than any message takes and any map is believed.
+        // Wait longer than any message can be delayed or any cluster map is trusted.
         let earliest = self.kernel.now + if self.faults { 8 * SECOND } else { SECOND };
         let latest = self.kernel.now + QUIET_MAX;
         let mut look_at = earliest;
@@ -89,7 +90,8 @@ impl World {
         }
     }
 
-    /// Disks have room: whatever was on them before, what was logged does not stay for good.
+    /// Reports replicas whose logs are longer than necessary. With free space on the disks, logs must
+    /// eventually be truncated, even if the disks were full earlier.
     fn long_logs(&mut self) -> Option<String> {
         let kernel = &mut self.kernel;
         let long = self.nodes.iter_mut().zip(&self.up).filter(|(_, up)| **up).map(|(node, _)| {
@@ -99,7 +101,7 @@ impl World {
         (long > 0).then(|| format!("{long} replicas have longer logs than they need"))
     }
 
-    /// How every replica of every group is, for those who look for what went wrong.
+    /// Writes the status of every replica of every group to the trace, for debugging.
     fn note_groups(&mut self) {
         let Some(map) = self.map() else { return };
         for group in map.groups.iter().filter_map(|place| u16::try_from(place.group).ok()).map(GroupId) {
@@ -119,7 +121,7 @@ impl World {
         }
     }
 
-    /// Asks again for what was lost of what was asked for about drained hosts.
+    /// Resends drain and undrain requests that were lost.
     fn drain_right(&mut self) {
         let Some(map) = self.map() else { return };
         for machine in 0..self.clocks.len() {
@@ -131,7 +133,7 @@ impl World {
         }
     }
 
-    /// Why the cluster is not at rest; `None`: it is.
+    /// Returns why the cluster has not settled yet, or `None` if it has.
     fn unsettled(&self) -> Option<String> {
         let Some(coordinator) = self.coordinator() else { return Some("no coordinator leads".to_owned()) };
         if !coordinator.is_idle() {

@@ -36,7 +36,7 @@ use space::Space;
 type MemoryReplicas<M> = Replicas<M, MemoryLog, MemoryState, MemorySnapshots>;
 type MachineOf<M> = Arc<dyn Fn(GroupId) -> Option<M> + Send + Sync>;
 
-/// What the shell's consensus thread is in a daemon.
+/// The simulated equivalent of a daemon's consensus thread.
 pub(crate) struct Store<M: Machine> {
     machine_of: MachineOf<M>,
     pub id: StoreId,
@@ -45,36 +45,38 @@ pub(crate) struct Store<M: Machine> {
     replicas: Option<MemoryReplicas<M>>,
     stores: Option<(MemoryLog, MemoryState, MemorySnapshots)>,
     earlier: Option<MemoryState>,
-    /// Whether this run of the host checks rows and applies long runs beside its turns.
+    /// Whether, since its last start, the host uses workers to check rows and apply long runs of entries
+    /// outside its turns.
     has_workers: bool,
     jobs: Vec<ApplyJob<M, MemoryTable>>,
     pub clock: HybridClock,
     waiting: BTreeMap<ProposalId, Waiter>,
     log_readers: BTreeMap<ReadTicket, Waiter>,
-    /// Where the other stores are: as a daemon keeps it, also over a restart.
+    /// Addresses of the other stores. They survive a restart, as in a real daemon.
     pub addresses: BTreeMap<StoreId, NodeId>,
     turn_due: bool,
     ticks: Ticks,
-    /// The instant of the timer that counts; others are of rests broken off.
+    /// Time of the current tick timer. Other timers belong to interrupted idle periods and are ignored.
     timer_at: Option<Duration>,
-    /// Heartbeats alone wait for the next tick.
+    /// Batches that contain only a heartbeat. They are processed on the next tick.
     heartbeats: Vec<(StoreId, PeerBatch, Now)>,
-    /// A turn is due after a tick, whatever there is to do: heartbeats go out with it.
+    /// Whether a tick has happened since the last turn. A turn is then due even without other work, to send
+    /// heartbeats.
     ticked: bool,
-    /// Until this instant it leaves out most ticks, as a shell does that is short of CPU.
+    /// Time until which the store skips most ticks, like a shell that is short of CPU.
     pub starved_until: u64,
-    /// Its program keeps purged files of the log for reuse, as 0.1.0 did.
+    /// Whether the store keeps purged log files for reuse, as 0.1.0 did.
     pub recycles_log: bool,
-    /// Bits of its log were flipped, or a file of it is lost.
+    /// Whether the log has flipped bits or has lost a file.
     pub spoiled: bool,
-    /// It has given up its ballast, and refuses what adds data.
+    /// Whether the store has released its ballast and refuses writes that add data.
     pub is_almost_full: bool,
     space: Space,
-    /// How many damaged stores it has put aside before this one.
+    /// Number of damaged stores that this host has discarded before the current one.
     pub put_aside: usize,
 }
 
-/// Who asked, and where the answer goes.
+/// A caller that is waiting for an answer, and where to send it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Waiter {
     pub from: NodeId,
@@ -96,27 +98,27 @@ impl Waiter {
 
 /// The outcome of an offered write.
 pub(crate) enum Offered {
-    /// Its answer comes with a turn.
+    /// The write was proposed, and will be answered in a later turn.
     Proposed,
-    /// A repetition: the first answer.
+    /// The write is a retry. Holds the answer to the first attempt.
     Repeated(Bytes),
-    /// `prepare` refused it; nothing was logged.
+    /// `prepare` refused the write, and nothing was logged.
     Refused(pb::Error),
     NotLeader,
     Busy,
 }
 
-/// What a turn came to.
+/// The output of one half of a turn.
 pub(crate) struct Turned<E> {
     pub answers: Vec<(Option<Waiter>, Answer<E>)>,
-    /// Who asked for what may or may not happen.
+    /// Callers whose proposals were dropped, and may or may not take effect.
     pub dropped: Vec<Waiter>,
     pub confirmed: Vec<ReadTicket>,
     pub lost: Vec<ReadTicket>,
     pub roles: Vec<(GroupId, Role)>,
 }
 
-/// What was told before a turn's write, and what came of the rest.
+/// The output of a turn before its log write, and the result of the rest of the turn.
 pub(crate) type Halves<E> = (Turned<E>, Result<Turned<E>, String>);
 
 impl<M: Machine + Clone + 'static> Store<M> {
@@ -153,19 +155,19 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
     }
 
-    /// Founds one group with this store alone: the first registry.
+    /// Founds a group with this store as its only member. Used for the first registry.
     pub fn found_alone(&mut self, group: GroupId) -> Result<(), String> {
         let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         replicas.found(&[(group, vec![self.id])]).map_err(|error| error.to_string())
     }
 
-    // ---- looking ----
+    // ---- accessors ----
 
     pub fn replicas(&self) -> Option<&MemoryReplicas<M>> {
         self.replicas.as_ref()
     }
 
-    /// The state of a group led here.
+    /// Returns the state of a group, if this store leads it.
     pub fn view(&self, group: GroupId) -> Option<&MemoryTable> {
         self.replicas.as_ref()?.view(group)
     }
@@ -182,13 +184,13 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.replicas.as_ref().is_some_and(MemoryReplicas::has_entries)
     }
 
-    /// Groups led here.
+    /// Returns the groups that this store leads.
     pub fn led(&self) -> Vec<GroupId> {
         let Some(replicas) = &self.replicas else { return Vec::new() };
         replicas.groups().filter(|group| replicas.view(*group).is_some()).collect()
     }
 
-    /// Where a group is led, as far as known here.
+    /// Returns the node of the leader that this store follows in a group, if known.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         match self.replicas.as_ref()?.role(group) {
             Role::Follower { leader: Some(leader) } => self.addresses.get(&leader).copied(),
@@ -196,12 +198,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
     }
 
-    /// The address of who leads, for those who came to the wrong one.
+    /// Returns the leader's address, to redirect callers that contacted the wrong store.
     pub fn hint(&self, group: GroupId) -> String {
         self.leader_of(group).map(crate::nodes::address).unwrap_or_default()
     }
 
-    /// What the registry is told of the groups led here.
+    /// Returns the status of the groups that this store leads, for the registry.
     pub fn led_groups(&self) -> Vec<pb::LedGroup> {
         let Some(replicas) = &self.replicas else { return Vec::new() };
         let led = |group| {
@@ -221,7 +223,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         replicas.groups().filter_map(led).collect()
     }
 
-    /// What it reports each second. Its program and its directory are of the new version.
+    /// Returns the report that the store sends every second. It states the current level for both the program
+    /// and its directory.
     pub fn register(&self, me: &Me, kind: pb::StoreKind) -> pb::RegisterStore {
         pb::RegisterStore {
             id: self.id.0,
@@ -240,7 +243,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     // ---- work ----
 
-    /// What was asked of the host may need a turn, and time.
+    /// Schedules a turn and the next tick, if the replicas need them.
     pub fn go_on(&mut self, kernel: &mut Kernel, me: &Me) {
         let Some(replicas) = &self.replicas else { return };
         if (replicas.has_work() || self.ticked || self.workers_are_busy()) && !self.turn_due {
@@ -260,7 +263,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
     }
 
-    /// What has gone by of a rest, and the heartbeats that came in it.
+    /// Accounts for the ticks that passed while the store was idle, and processes the heartbeats that arrived
+    /// meanwhile.
     fn rest(&mut self, now: Now) -> Result<(), String> {
         let Some(replicas) = &mut self.replicas else { return Ok(()) };
         replicas.pass(self.ticks.gone_by(now.monotonic));
@@ -270,12 +274,13 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// A tick has passed, or at rest several. Now and then the logs are looked into.
+    /// Handles a tick timer, which covers several ticks if the store was idle. Also shows the logs to the
+    /// oracle.
     pub fn tick(&mut self, kernel: &mut Kernel, me: &Me, at: Duration) -> Result<(), String> {
         if self.timer_at != Some(at) {
             return Ok(());
         }
-        // Its clock may be a nanosecond behind the timer.
+        // The node's clock may be a nanosecond behind the timer.
         let now = Now { monotonic: me.now(kernel).monotonic.max(at), ..me.now(kernel) };
         self.rest(now)?;
         if let Some(replicas) = &mut self.replicas {
@@ -292,7 +297,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// Another store has something to say.
+    /// Handles a batch of messages from another store.
     pub fn receive(&mut self, kernel: &mut Kernel, me: &Me, envelope: PeerEnvelope) -> Result<(), String> {
         if envelope.to_store != self.id {
             return Ok(());
@@ -310,7 +315,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// As the shell follows the cluster map: addresses, what is to be founded, what is wanted.
+    /// Applies the cluster map as the shell does: updates addresses, founds new groups and sets the wanted
+    /// members.
     pub fn follow(&mut self, kernel: &mut Kernel, me: &Me, map: &pb::ClusterMapReply) -> Result<(), String> {
         for store in &map.stores {
             if let Some(node) = node_at(&store.address) {
@@ -345,7 +351,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// As `eggs-consensus` takes in a write: repetitions, `prepare` on the state as it is, proposal.
+    /// Handles a write as `eggs-consensus` does: detects retries, runs `prepare` on the current state, and
+    /// proposes the command.
     pub fn write(
         &mut self,
         id: GroupId,
@@ -386,7 +393,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
     }
 
-    /// Logs what the store has decided by itself, if it leads. No caller waits for the answer.
+    /// Proposes a command that the store issued on its own, if it is the leader. No caller waits for the
+    /// answer.
     pub fn propose(
         &mut self,
         kernel: &mut Kernel,
@@ -399,7 +407,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// Asks to read a group that is led here; `None`: it is not.
+    /// Requests permission to read a group. Returns `None` if this store does not lead it.
     pub fn read(&mut self, kernel: &mut Kernel, me: &Me, id: GroupId) -> Option<Grant> {
         let grant = self.replicas.as_mut()?.read(id, me.now(kernel)).ok()?;
         match grant {
@@ -410,7 +418,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Some(grant)
     }
 
-    /// An instant not before anything that was applied to a group here.
+    /// Returns an instant no earlier than any entry that this store has applied to the group.
     pub fn read_time(&mut self, id: GroupId, wall: Time) -> Result<Time, String> {
         if let Some(view) = self.local_view(id) {
             let applied = group::clock(view).map_err(|error| error.to_string())?;
@@ -419,8 +427,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(self.clock.now(wall))
     }
 
-    /// Both halves of a turn: what was told before its write, and what came of the rest. What it says to
-    /// others is sent, answers come with who waits for them.
+    /// Runs both halves of a turn, and returns the output from before the log write and the result of the
+    /// rest. Messages to other stores are sent, and answers are paired with their waiters.
     pub fn turn(&mut self, kernel: &mut Kernel, me: &Me) -> Result<Halves<M::Effect>, String> {
         (self.turn_due, self.ticked) = (false, false);
         self.rest(me.now(kernel))?;
@@ -444,9 +452,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
             let what = format!("{} has deleted or restored {restored} rows in one turn (CO-14)", me.id);
             kernel.oracle.failures.push(Check::TurnSize.violated(what));
         }
-        // What was sent before the disk failed is sent.
+        // Messages produced before a disk failure are still sent.
         unsent.extend(self.send(kernel, me, mail));
-        // Between the halves of a turn raft is told nothing.
+        // Report unreachable stores only now, because Raft must not be called between the halves of a turn.
         for store in unsent {
             if let Some(replicas) = &mut self.replicas {
                 replicas.unreachable(store);
@@ -457,7 +465,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok((early, rest))
     }
 
-    /// Answers to whom it could not be sent.
+    /// Sends the batches, and returns the stores that could not be reached.
     fn send(&self, kernel: &mut Kernel, me: &Me, mail: Vec<(StoreId, PeerBatch)>) -> Vec<StoreId> {
         let mut unsent = Vec::new();
         for (to, batch) in mail {
@@ -482,7 +490,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             if let Role::Leader { term } = role {
                 kernel.oracle.leads(group, term, self.id);
                 if let Some(view) = replicas.local_view(group) {
-                    // No instant it gives is before one that was given.
+                    // A new leader must not issue an instant earlier than one already issued.
                     self.clock.observe(group::clock(view).map_err(|error| error.to_string())?, Time::MAX);
                 }
             }
@@ -495,7 +503,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
         for answer in turn.answers.iter().filter(|answer| answer.proposal.is_some()) {
             if let Some(view) = replicas.local_view(answer.group) {
-                // Commands of one turn have instants after another.
+                // Commands in the same turn get consecutive instants, so catch up with the group's clock.
                 self.clock.observe(group::clock(view).map_err(|error| error.to_string())?, Time::MAX);
             }
         }
@@ -511,7 +519,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(Turned { answers, dropped, confirmed, lost, roles })
     }
 
-    /// A snapshot of one of its groups, soon.
+    /// Requests a snapshot of a random group.
     pub fn request_snapshot(&mut self, kernel: &mut Kernel, me: &Me) {
         let groups = self.groups();
         if groups.is_empty() {
@@ -527,7 +535,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.go_on(kernel, me);
     }
 
-    /// How many groups have logs that could be much shorter. They are cut now.
+    /// Starts truncating the logs that could be much shorter, and returns how many there are.
     pub fn shorten_logs(&mut self, kernel: &mut Kernel, me: &Me) -> u64 {
         let long = self.replicas.as_mut().map_or(0, Replicas::renew_snapshots);
         self.go_on(kernel, me);

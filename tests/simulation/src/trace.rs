@@ -1,4 +1,4 @@
-//! What happened, as a hash of everything and the last lines in words.
+//! The trace of a run: a hash of all events, and the most recent events as text.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ struct Inner {
     print: bool,
 }
 
-/// Shared by all parts of one run; outlives a panic inside it.
+/// The trace, shared by all parts of one run. It survives a panic in the run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trace(Rc<RefCell<Inner>>);
 
@@ -25,7 +25,8 @@ impl Trace {
         Trace(Rc::new(RefCell::new(Inner { hash: 0xcbf2_9ce4_8422_2325, print, ..Inner::default() })))
     }
 
-    /// Takes one event into the hash; two runs with one hash did the same in the same order.
+    /// Records an event and adds it to the hash. Two runs with the same hash had the same events in the same
+    /// order.
     pub fn event(&self, now: u64, line: fmt::Arguments<'_>, payload: &[u8]) {
         let mut inner = self.0.borrow_mut();
         let text = format!("{:>12.6} {line}", now as f64 / 1e9);
@@ -48,7 +49,7 @@ impl Trace {
         self.0.borrow().print
     }
 
-    /// More of what the last event was, for people: no part of the hash.
+    /// Prints human-readable details of the last event. They are not included in the hash.
     pub fn more(&self, text: &str) {
         println!("{:>12} {text}", "");
     }
@@ -61,7 +62,7 @@ impl Trace {
         self.0.borrow().events
     }
 
-    /// The last `count` lines.
+    /// Returns the last `count` lines.
     pub fn tail(&self, count: usize) -> Vec<String> {
         let inner = self.0.borrow();
         inner.lines.iter().skip(inner.lines.len().saturating_sub(count)).cloned().collect()

@@ -1,8 +1,8 @@
-//! Three hosts of a release are upgraded one by one, under a load of clients of both versions.
+//! Tests rolling upgrades of three hosts from an earlier release, under load from clients of both versions.
 //!
-//! Every test that needs the programs of a release (`cargo xtask old RELEASE`) is in this module, and no
-//! other test is. They also need root, network namespaces and a loop device. Each test has its release in its
-//! path, as in `0_2_0`.
+//! This module contains exactly the tests that need the executables of a release (`cargo xtask old RELEASE`).
+//! They also need root, network namespaces and a loop device. Each test's path contains its release, as in
+//! `0_2_0`.
 
 mod closed;
 mod from_0_1_0;
@@ -29,13 +29,14 @@ use tokio::runtime::Runtime;
 use self::old_clients::OldClients;
 
 const HOSTS: usize = 3;
-/// Parts of a host whose data directory is closed to earlier versions.
+/// Services whose data directory cannot be opened by earlier versions after an upgrade.
 const REPLICATED: [&str; 3] = ["shuckle", "shard", "crossdir"];
 const DISK_BYTES: u64 = 8 << 30;
-/// Clients of today's library in this process, and those that run the earlier `eggsctl`.
+/// Numbers of clients that use the current library in this process, and of clients that run the earlier
+/// `eggsctl`.
 const CLIENTS: usize = 4;
 const OLD_CLIENTS: u64 = 2;
-/// Parts whose groups sleep when nothing is asked of them, and the number of these groups.
+/// Services whose consensus groups sleep when idle, each with its number of groups.
 const SLEEPERS: [(&str, u16); 2] = [("shard", SHARDS), ("crossdir", 1)];
 /// The metric of sleeping groups is updated every five seconds.
 const METRIC_AGE_MAX: Duration = Duration::from_secs(6);
@@ -48,8 +49,8 @@ struct Upgrade {
     old_clients: OldClients,
 }
 
-/// Runs a test in the clients' part of a new network, with the folder of a release's programs and one for the
-/// hosts.
+/// Runs a test on the client side of a new network. Passes it the folder with a release's executables and a
+/// folder for the hosts.
 fn with_release(release: &str, test: impl FnOnce(&Arc<Network>, &Path, &Path) + Send) {
     let old = old_programs(release);
     seed();
@@ -58,11 +59,11 @@ fn with_release(release: &str, test: impl FnOnce(&Arc<Network>, &Path, &Path) + 
     // Releases report the free space of the machine's disk, which may be nearly full.
     let folder = scratch();
     let _disk = SlowDisk::mount(folder.path(), DISK_BYTES);
-    // All clients begin in this thread, and stay in its network.
+    // All clients are started from this thread, and inherit its network namespace.
     network.on_client(|| test(&network, &old, folder.path()));
 }
 
-/// Creates a closed cluster with the programs in `old` alone. Returns it, and the login of its admin.
+/// Creates a closed cluster using only the executables in `old`. Returns the cluster and its admin's login.
 fn create_closed(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, Login) {
     let programs = Some(old.to_owned());
     let network = Some(Arc::clone(network));
@@ -83,7 +84,8 @@ fn create_closed(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, L
     (hosts, Login::parse(&login).expect("a login"))
 }
 
-/// Stops a host in order, and starts it with other programs on the same data and ports. `None`: today's.
+/// Stops a host cleanly, and restarts it with other executables on the same data and ports. `None` selects
+/// the current build.
 fn install(hosts: &mut Hosts, host: usize, programs: Option<&Path>) {
     hosts.stop_host(host);
     hosts.install(host, programs);
@@ -91,7 +93,7 @@ fn install(hosts: &mut Hosts, host: usize, programs: Option<&Path>) {
     hosts.wait_until_whole();
 }
 
-/// What the data directories say of their format.
+/// Returns the format line of each data directory.
 fn formats(hosts: &Hosts) -> Vec<String> {
     let parts = (0..HOSTS).flat_map(|host| REPLICATED.map(|part| hosts.data(host, part)));
     let first_line = |data: PathBuf| {
@@ -101,7 +103,8 @@ fn formats(hosts: &Hosts) -> Vec<String> {
     parts.map(first_line).collect()
 }
 
-/// The directories of an upgraded host are closed to a release, which says so and changes nothing.
+/// Asserts that an earlier release refuses to open the directories of an upgraded host, reports why, and
+/// changes nothing.
 fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
     hosts.stop_host(0);
     hosts.install(0, Some(old));
@@ -113,7 +116,7 @@ fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
     hosts.wait_until_whole();
 }
 
-/// Whether the shard of the root has level 3 or more: a placeholder is not in its past.
+/// Returns whether the root's shard is at level 3 or higher, where placeholders do not appear in history.
 fn placeholders_work(hosts: &Hosts, runtime: &Runtime) -> bool {
     runtime.block_on(async {
         let root = hosts.client().await.directory("/").await.unwrap();
@@ -129,8 +132,8 @@ fn until_placeholders_work(hosts: &Hosts, runtime: &Runtime) {
 }
 
 impl Upgrade {
-    /// Starts today's clients, with the login of a closed cluster, and clients that run the `eggsctl` in
-    /// `old`.
+    /// Starts clients of the current version, with `login` if the cluster is closed, and clients that run the
+    /// `eggsctl` in `old`.
     fn begin(hosts: Hosts, old: &Path, login: Option<Login>) -> Upgrade {
         let runtime = runtime();
         let options =
@@ -142,7 +145,7 @@ impl Upgrade {
         upgrade
     }
 
-    /// As [`install`], and waits until the clients have worked with the host.
+    /// Calls [`install`], then waits until the clients have made progress with the restarted host.
     fn install(&mut self, host: usize, programs: Option<&Path>) {
         let what = if programs.is_some() { "back" } else { "upgrade" };
         let phase = format!("{what}: {}", self.hosts.name(host));
@@ -153,7 +156,7 @@ impl Upgrade {
         self.goes_on();
     }
 
-    /// Stops the clients, and checks all that was acknowledged to them.
+    /// Stops the clients, and verifies every operation that was acknowledged to them.
     fn finish(self) -> Hosts {
         let Upgrade { hosts, runtime, load, old_clients } = self;
         let report = load.finish(&runtime);
@@ -169,7 +172,7 @@ impl Upgrade {
         hosts
     }
 
-    /// Waits until clients of both versions have done more.
+    /// Waits until clients of both versions have made progress.
     fn goes_on(&self) {
         let answers = self.load.acknowledged();
         let rounds = self.old_clients.rounds();
@@ -180,8 +183,8 @@ impl Upgrade {
         });
     }
 
-    /// Waits until all replicas sleep. A replica does so only if its state has the hash of its leader's, and
-    /// its process ends if the state differs once more after it was rebuilt.
+    /// Waits until all replicas are asleep. A replica sleeps only if its state hash matches its leader's, and
+    /// its process exits if the state differs again after a rebuild.
     fn compare_replicas(&self) {
         let paused = (self.load.pause(&self.runtime), self.old_clients.pause());
         let since = Instant::now();
@@ -196,7 +199,7 @@ impl Upgrade {
         self.load.phase("calm");
     }
 
-    /// How many groups of a part of a host sleep.
+    /// Returns how many consensus groups of a host's service are asleep.
     fn asleep(&self, host: usize, part: &str) -> Option<u16> {
         let metrics = get(self.hosts.address(host, part), "/metrics").body;
         let line = metrics.lines().find(|line| line.starts_with("eggs_consensus_groups_asleep{"))?;

@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use super::signature::{Signatures, list, tagged, text};
 
-/// What is left out. The first two are for our own programs, and the last two for the dashboard. The messages
-/// in the third may get more fields and variants, and `proto/tests/promised.rs` checks the rest.
+/// Paths that are left out of the listing. The first two are for our own programs, and the last two for the
+/// dashboard. The messages in the third may gain fields and variants, and `proto/tests/promised.rs` checks
+/// them for other changes.
 pub const LEFT_OUT: [&str; 5] = [
     "eggs_client::internal::",
     "eggs_client::upkeep::",
@@ -20,7 +21,7 @@ pub const LEFT_OUT: [&str; 5] = [
     "eggs_client::Client::trust",
     "eggs_client::ClientBuilder::connect_showing",
 ];
-/// Traits that the compiler implements, and that programs do not ask for.
+/// Traits that the compiler implements and that programs do not depend on.
 const UNINTERESTING: [&str; 6] =
     ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
 /// The traits whose loss cargo-semver-checks reports. It does not know others of the standard library, not
@@ -44,7 +45,7 @@ impl<'a> Item<'a> {
         text(&self.json["name"])
     }
 
-    /// The public items among those with these ids.
+    /// Returns the public items among those with the given IDs.
     fn children(self, ids: &'a Value) -> impl Iterator<Item = Item<'a>> {
         let found = list(ids).iter().filter_map(move |id| self.krate["index"].get(id.to_string()));
         found.map(move |json| Item { json, ..self })
@@ -54,7 +55,7 @@ impl<'a> Item<'a> {
 struct Listing<'a> {
     /// All items of the crates, by the path at which they are defined.
     defined: BTreeMap<String, Item<'a>>,
-    /// Where the types of our crates are defined that the lines name.
+    /// Definition paths of the types that the lines mention.
     exposed: Vec<String>,
     /// The names of the offered crates.
     offered: Vec<&'a str>,
@@ -65,7 +66,7 @@ struct Listing<'a> {
 }
 
 pub struct Listed {
-    /// All lines. The listings of releases up to 0.5.0 are complete, so they are compared with these.
+    /// All lines. The listings of releases up to 0.5.0 are complete, so they are compared with this text.
     pub text: String,
     /// Only the lines whose facts cargo-semver-checks cannot see.
     pub beyond_semver_checks: String,
@@ -113,7 +114,8 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<Listed> {
     Ok(Listed { text, beyond_semver_checks, hidden: listing.hidden })
 }
 
-/// The path at which an item is defined. It is the same in the JSON of every crate, and ids are not.
+/// Returns the path at which an item is defined. Unlike IDs, this path is the same in the JSON of every
+/// crate.
 fn definition(krate: &Value, id: &Value) -> Option<String> {
     let path = krate["paths"][id.to_string()]["path"].as_array()?;
     Some(path.iter().map(text).collect::<Vec<_>>().join("::"))
@@ -127,14 +129,14 @@ impl<'a> Listing<'a> {
         self.defined.get(definition).copied().with_context(missing)
     }
 
-    /// All public paths below a module.
+    /// Returns all public paths below a module.
     fn exports(&self, path: &str, module: Item<'a>) -> Result<Vec<(String, Item<'a>)>> {
         let mut found = Vec::new();
         for mut item in module.children(&module.json["inner"]["module"]["items"]) {
             let mut path_of_item = format!("{path}::{}", item.name());
             if let ("use", used) = tagged(&item.json["inner"]) {
                 let definition = definition(item.krate, &used["id"]).unwrap_or_default();
-                // An item of a foreign crate is listed as the `use` that it is.
+                // An item of a foreign crate is listed as its `use` declaration.
                 if let Some(json) = item.krate["index"].get(used["id"].to_string()) {
                     item.json = json;
                 } else if definition.starts_with("eggs_") {
@@ -177,8 +179,8 @@ impl<'a> Listing<'a> {
         let mut signatures = Signatures::new(item.krate);
         let signature = signatures.item(kind, inner);
         let line = format!("{path}: {signature}");
-        // A bare kind, such as `struct`, only says that the item exists. A hidden item keeps its line as the
-        // record that it is promised.
+        // A bare kind, such as `struct`, only says that the item exists. A hidden item keeps its line, to
+        // record that it is part of the stable API.
         if signature == kind && !is_hidden {
             self.add_shape(path, item, line);
         } else {
@@ -247,7 +249,7 @@ impl<'a> Listing<'a> {
                 line += &format!(", {} = {}", member.name(), signatures.of_type(&associated["type"]));
             }
         }
-        // A conversion from a type of our inner crates is not for programs.
+        // Conversions from types of our internal crates are not part of the public API.
         let mut named = signatures.named.iter().filter_map(|id| definition(block.krate, id));
         if !named.all(|name| !name.starts_with("eggs_") || self.defined.contains_key(&name)) {
             return;

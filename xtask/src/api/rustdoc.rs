@@ -17,7 +17,7 @@ use crate::programs::{FIRST, binary};
 use crate::steps::{cargo, output, root, run};
 
 pub const WRAPPER: &str = "xtask/src/api/rustdoc.sh";
-/// Hidden items are included because some of them are promised.
+/// Flags for rustdoc. Hidden items are included because some of them are part of the stable API.
 pub const FLAGS: [&str; 4] =
     ["-Zunstable-options", "--output-format=json", "--document-hidden-items", "--cap-lints=allow"];
 /// The version of rustdoc's JSON that xtask reads.

@@ -1,11 +1,11 @@
-//! Writes the signatures in rustdoc's JSON much as Rust does.
+//! Formats the signatures in rustdoc's JSON in a syntax close to Rust's.
 //!
-//! It leaves out what can change without a caller noticing: the names of arguments, and the modules in which
-//! types are defined.
+//! The output omits details that can change without affecting callers: the names of arguments, and the
+//! modules in which types are defined.
 
 use serde_json::Value;
 
-/// The name and the contents of an enum's variant.
+/// Returns the name and the contents of a serialized enum variant.
 pub fn tagged(json: &Value) -> (&str, &Value) {
     let entry = json.as_object().and_then(|object| object.iter().next());
     entry.map_or((text(json), &Value::Null), |(tag, contents)| (tag, contents))
@@ -19,14 +19,14 @@ pub fn list(json: &Value) -> &[Value] {
     json.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Puts text around `middle`, unless that is empty.
+/// Wraps `middle` in `before` and `after`. Returns an empty string if `middle` is empty.
 fn around(before: &str, middle: &str, after: &str) -> String {
     if middle.is_empty() { String::new() } else { format!("{before}{middle}{after}") }
 }
 
 pub struct Signatures<'a> {
     krate: &'a Value,
-    /// The ids of all types and traits that were written.
+    /// The IDs of all types and traits that have been formatted so far.
     pub named: Vec<&'a Value>,
 }
 
@@ -84,7 +84,7 @@ impl<'a> Signatures<'a> {
                     self.of_type(&inner["type"])
                 )
             }
-            // The JSON is ugly, but it changes when the type does.
+            // Fall back to the raw JSON, which is ugly but changes whenever the type does.
             _ => json.to_string(),
         }
     }
@@ -113,7 +113,7 @@ impl<'a> Signatures<'a> {
         self.named.push(&path["id"]);
         let defined = list(&self.krate["paths"][path["id"].to_string()]["path"]);
         let name = match defined.iter().map(text).collect::<Vec<_>>()[..] {
-            // Some messages have the names of other types.
+            // Some protobuf messages have the same names as other types, so qualify them.
             ["eggs_proto", "pb", .., name] => format!("pb::{name}"),
             ["std" | "core", module, .., name @ ("Error" | "Result")] => format!("{module}::{name}"),
             [.., name] => name.to_owned(),
@@ -158,7 +158,7 @@ impl<'a> Signatures<'a> {
 
     fn parameter(&mut self, parameter: &'a Value) -> String {
         let (_, inner) = tagged(&parameter["kind"]);
-        // It stands for an `impl Trait` among the arguments.
+        // A synthetic parameter stands for an `impl Trait` argument.
         if inner["is_synthetic"] == true {
             return String::new();
         }

@@ -1,7 +1,8 @@
-//! What some tests need beyond Rust and a shell, and whether this machine has it.
+//! The prerequisites of some tests beyond Rust and a shell, and probes that check whether this machine has
+//! them.
 //!
-//! No test skips itself: it fails when something is missing. So a test that this table forgets fails, and
-//! never passes without having run.
+//! Tests never skip themselves: they fail if a prerequisite is missing. A test that is omitted from this
+//! table therefore fails, and never passes without having run.
 
 use std::fmt;
 use std::process::{Command, Stdio};
@@ -13,9 +14,10 @@ use crate::steps::root;
 #[derive(Debug)]
 pub struct Need {
     what: &'static str,
-    /// A shell script that tries it out in an empty directory. `$0` is the checkout.
+    /// A shell script that checks for the prerequisite. It runs in an empty directory, and `$0` is the path
+    /// of the checkout.
     probe: &'static str,
-    /// Regular expressions for the names of the tests that need it.
+    /// Regular expressions for the names of the tests that have this prerequisite.
     tests: &'static [&'static str],
 }
 
@@ -282,7 +284,7 @@ pub fn probe(needs: impl IntoIterator<Item = &'static Need>) -> Result<Vec<Missi
     Ok(missing)
 }
 
-/// A filter of nextest without the tests that cannot run.
+/// Returns the nextest filter `filter` without the tests whose prerequisites are missing.
 pub fn without(filter: &str, missing: &[Missing]) -> String {
     let tests = missing.iter().flat_map(|missing| missing.need.tests);
     tests.fold(format!("({filter})"), |filter, tests| format!("{filter} - test(/{tests}/)"))

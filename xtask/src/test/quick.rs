@@ -17,7 +17,7 @@ struct Package {
     name: String,
 }
 
-/// The names of its packages.
+/// Returns the names of the packages in the quick tier.
 pub fn packages() -> Result<Vec<String>> {
     let json = output(&mut cargo(&["metadata", "--locked", "--no-deps", "--format-version", "1"]))?;
     let metadata: Metadata = serde_json::from_str(&json)?;

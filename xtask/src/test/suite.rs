@@ -18,7 +18,7 @@ use crate::programs;
 use crate::steps::{cargo, cargo_has, cargo_without_lints, output, run};
 
 pub const NO_NEXTEST: &str = "cargo-nextest is not installed: cargo install --locked cargo-nextest";
-/// As `DISK_BYTES` of the harness, for block services that run inside a test's process.
+/// Equivalent of the harness's `DISK_BYTES`, for block services that run inside a test's process.
 const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 /// The test programs that are too slow without optimisation, each with its package. They are built again in
 /// the profile `search`.
@@ -234,7 +234,7 @@ fn run_and_report(
     let mut results = Vec::new();
     let mut recorded = Ok(());
     for line in events.split(b'\n').map_while(Result::ok) {
-        // With `--no-capture`, the output of the tests is between the events.
+        // The output of the tests appears between the events if `--no-capture` is set.
         let Ok(event) = serde_json::from_slice::<Event>(&line) else {
             println!("{}", String::from_utf8_lossy(&line));
             continue;

@@ -1,5 +1,5 @@
-//! Findings about a cluster in [doubt](eggs_rules::doubt). Each says what was seen, and has the command that
-//! ends it.
+//! Findings about a cluster in [doubt](eggs_rules::doubt). Each describes what was observed, and gives the
+//! command that resolves it.
 
 use std::collections::BTreeMap;
 

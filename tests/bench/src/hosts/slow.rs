@@ -157,7 +157,7 @@ fn carry(
     stop: &AtomicBool,
 ) -> io::Result<()> {
     setpriority_process(None, PRIORITY)?;
-    // By default the kernel lets a thread sleep 50 µs longer than it asked for.
+    // The kernel's default timer slack lets a thread sleep 50 µs longer than requested.
     set_current_timer_slack(NonZeroU64::new(1))?;
     let polled = |device: &File| libc::pollfd { fd: device.as_raw_fd(), events: libc::POLLIN, revents: 0 };
     let mut polled: Vec<libc::pollfd> = devices.iter().map(polled).collect();

@@ -1,5 +1,5 @@
-//! How each system is started. Peers sync as far as they can, listen on loopback, and report no usage. The
-//! rest are their defaults.
+//! Starts each system under test. Peers are configured to sync as much as they can, listen on loopback and
+//! send no usage reports. All other settings are their defaults.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,7 +15,7 @@ use super::endpoint::{BUCKET, Endpoint, OTHER_BUCKET, REGION, output, program};
 use crate::Setup;
 use crate::cluster::Cluster;
 
-/// Made up, in the form that Garage asks for.
+/// Dummy credentials, in the format that Garage requires.
 const KEY_ID: &str = "GK0123456789abcdef01234567";
 const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e70123";
 const START_MAX: Duration = Duration::from_secs(90);
@@ -33,7 +33,7 @@ pub enum System {
 }
 
 impl System {
-    /// Those that are in every row. EggsFS is the first.
+    /// The systems measured in every row. EggsFS comes first.
     pub const USUAL: &[System] =
         &[System::Eggs, System::Minio, System::Garage, System::SeaweedFs, System::JuiceFs];
     pub const PEERS_THAT_SYNC: &[System] = &[System::Minio, System::Garage];
@@ -42,7 +42,7 @@ impl System {
         self.described().0
     }
 
-    /// What it stores, and what it syncs before it answers.
+    /// Describes the system's redundancy, and what it syncs before it replies.
     pub fn promise(self) -> &'static str {
         self.described().1
     }
@@ -74,7 +74,7 @@ impl System {
 }
 
 pub struct Servers {
-    /// Of those that are installed.
+    /// Endpoints of the systems that are installed.
     pub endpoints: Vec<(System, Endpoint)>,
     cluster: Cluster,
     _peers: Vec<Peer>,
@@ -158,7 +158,7 @@ impl Peer {
         std::fs::write(&sample, [b'x'; 64 << 10])?;
         for bucket in [BUCKET, OTHER_BUCKET] {
             self.until(|| output(endpoint.s5cmd().args(["mb", &format!("s3://{bucket}")])))?;
-            // SeaweedFS makes the volumes of a bucket for its first object.
+            // SeaweedFS creates a bucket's volumes when the first object is written.
             let first = format!("s3://{bucket}/first");
             self.until(|| output(endpoint.s5cmd().arg("cp").arg(&sample).arg(&first)))?;
         }
@@ -167,7 +167,7 @@ impl Peer {
 
     fn minio(&mut self, address: SocketAddr, disks: &str) -> Result<()> {
         let mut command = self.command(&format!("minio server {disks} --quiet --address={address}"));
-        // Without the last one, it refuses several disks on the filesystem of the system.
+        // MinIO needs `MINIO_CI_CD` to accept several disks on the root filesystem.
         command
             .envs(["MINIO_BROWSER", "MINIO_UPDATE", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")))
             .env("MINIO_CI_CD", "on");
@@ -194,8 +194,8 @@ impl Peer {
         garage(&format!("key allow --create-bucket {KEY_ID}")).map(drop)
     }
 
-    /// Its own store of names never syncs, so they are in Redis. The gateway of 4.18 ignores the setting
-    /// `fsync` for contents.
+    /// Starts SeaweedFS with its metadata in Redis, because its own metadata store never syncs. The gateway
+    /// of version 4.18 ignores the `fsync` setting for contents.
     fn seaweedfs(&mut self, address: SocketAddr) -> Result<()> {
         let settings = format!("[redis2]\nenabled = true\naddress = '{}'\n", self.redis()?);
         std::fs::write(self.folder.join("filer.toml"), settings)?;
@@ -245,7 +245,7 @@ impl Peer {
         let (name, arguments) = words.split_once(' ').unwrap_or((words, ""));
         let mut command = program(name);
         command.args(arguments.split_whitespace()).current_dir(&self.folder).env("HOME", &self.folder);
-        // The gateway of JuiceFS is made of MinIO.
+        // The JuiceFS gateway is based on MinIO.
         command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
         command
     }

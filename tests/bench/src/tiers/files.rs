@@ -1,4 +1,4 @@
-//! Files whose bytes follow from their numbers, so that every read is checked at the cost of a comparison.
+//! Files whose contents are derived from their numbers, so that verifying a read only costs a comparison.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -15,10 +15,10 @@ pub const MIB: u64 = 1 << 20;
 const PAGE_BYTES: u64 = 4 << 10;
 /// Contents repeat after this many bytes. It is odd, so that no two blocks or cells of a file are alike.
 const PERIOD: u64 = 60 * MIB + 1;
-/// How far apart in the period two files begin.
+/// Distance within the period between the starts of two consecutive files.
 const STRIDE: u64 = 1_000_003;
 
-/// One period, and its first MiB again.
+/// One period, followed by a copy of its first MiB.
 static RANDOM: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let random = crate::data::random_bytes();
     [&random[..PERIOD as usize], &random[..MIB as usize]].concat()
@@ -32,7 +32,7 @@ pub struct Files {
     pub bytes: u64,
 }
 
-/// At most a MiB of a file.
+/// Returns the expected contents of a range of a file, of at most 1 MiB.
 fn contents(number: u64, offset: u64, length: u64) -> &'static [u8] {
     &RANDOM[((number * STRIDE + offset) % PERIOD) as usize..][..length as usize]
 }
@@ -52,7 +52,7 @@ impl Files {
         root.join(self.directory).join(format!("{number:06}"))
     }
 
-    /// Offsets and lengths.
+    /// Returns the offset and length of each piece of a file.
     fn pieces(self) -> impl Iterator<Item = (u64, u64)> {
         (0..self.bytes).step_by(MIB as usize).map(move |offset| (offset, MIB.min(self.bytes - offset)))
     }
@@ -78,8 +78,8 @@ impl Files {
         })
     }
 
-    /// Reads pages of the first file for `time`, but at most a sixteenth of them: the kernel keeps them.
-    /// Returns how many it has read.
+    /// Reads random pages of the first file for `time`, and returns how many it read. It stops after a
+    /// sixteenth of the pages, because the kernel caches them.
     pub fn read_at_random(self, root: &Path, time: Duration) -> Result<f64> {
         let file = File::open(self.path(root, 0))?;
         let pages = self.bytes / PAGE_BYTES;

@@ -1,11 +1,11 @@
-//! Suite `tiers`: buckets, the host's cache and peers, beside JuiceFS and `rclone mount`.
+//! Suite `tiers`: buckets, the host's cache and peers, compared with JuiceFS and `rclone mount`.
 //!
-//! All use one MinIO behind a proxy that delays each answer and limits the rate. The systems take turns at
-//! each row, and each round begins with another one. Before a figure is taken, the mount begins again and the
-//! kernel drops its caches.
+//! All systems use one MinIO behind a proxy that delays each response and limits the rate. The systems take
+//! turns at each row, and each round starts with a different one. Before each measurement, the filesystem is
+//! remounted and the kernel drops its caches.
 //!
-//! `stage` has the bucket and the systems' settings, `files` writes, reads and checks. Each function of
-//! [`Turn`] measures a group of rows.
+//! `stage` has the bucket and the systems' settings. `files` writes, reads and verifies files. Each function
+//! of [`Turn`] measures a group of rows.
 
 mod files;
 mod stage;
@@ -25,11 +25,10 @@ pub use files::at_once;
 use files::{Files, MIB};
 use stage::{Host, Server, Stage, System, run as run_command};
 
-/// Threads that write or read many small files at a time.
+/// Number of threads that write or read small files concurrently.
 const MANY: u32 = 16;
 const HOSTS: u32 = 4;
-/// Reads that may be needed until a cache has everything. All systems skip filling it while their disk is
-/// behind.
+/// Maximum number of read passes to fill a cache. All systems skip caching while their disk cannot keep up.
 const WARMINGS_MAX: u32 = 4;
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -44,7 +43,7 @@ pub struct Sizes {
     /// How many keys are listed (s3)
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u64).range(1..=10_000_000))]
     pub keys: u64,
-    /// What the bucket sends and takes at most, in MB/s (tiers); 0 is no limit
+    /// Bandwidth limit of the bucket in each direction, in MB/s (tiers); 0 means no limit
     #[arg(long, value_name = "MB/S", default_value_t = 125, value_parser = value_parser!(u64).range(..=1_000_000))]
     bucket_rate: u64,
 }
@@ -72,7 +71,8 @@ impl Sizes {
     }
 }
 
-/// The rows that a group measures, what it needs in the bucket, and the systems that do it.
+/// A group of rows, the files it needs in the bucket, the systems that run it, and the function that measures
+/// it.
 type Group =
     (&'static [&'static str], fn(Sizes) -> Option<Files>, &'static [System], fn(&mut Turn<'_>) -> Result<()>);
 
@@ -101,7 +101,7 @@ struct Figure {
     sample: Sample,
 }
 
-/// One system at one group of rows. Its caches are empty at first.
+/// One system's turn at one group of rows. It starts with empty caches.
 struct Turn<'a> {
     stage: &'a Stage<'a>,
     sizes: Sizes,
@@ -111,7 +111,7 @@ struct Turn<'a> {
 }
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
-    // First, because only root can do it.
+    // Do this first, because it needs root.
     drop_caches()?;
     let stage = Stage::start(setup)?;
     let sizes = setup.sizes;
@@ -150,7 +150,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The figures of one round, and EggsFS over the best peer. More is better in all rows that have a ratio.
+/// Reports the results of one round, and the ratio of EggsFS to the best peer. Higher is better in all rows
+/// that have a ratio.
 fn rows(report: &mut Report, figures: &[Figure]) {
     for own in figures.iter().filter(|figure| figure.system == System::Eggs) {
         report.row(own.row, own.clients, own.unit, &[own.sample]);
@@ -200,7 +201,7 @@ impl Turn<'_> {
         self.time((row, hosts.len() as u32, "MB/s"), hosts, read)
     }
 
-    /// How many times the bucket sends `files` during `work`.
+    /// Returns the bytes that the bucket sends during `work`, as a multiple of the size of `files`.
     fn sent(&mut self, files: Files, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<f64> {
         let before = self.stage.proxy.bytes_down();
         work(self)?;
@@ -211,7 +212,7 @@ impl Turn<'_> {
     fn warm(&mut self, files: Files) -> Result<()> {
         for _ in 0..WARMINGS_MAX {
             let read = |turn: &mut Self| turn.stage.mounted(&[turn.host], |at| files.read(&at[0], MANY));
-            // Listings are sent, too.
+            // Allow for a little traffic, because the bucket also sends listings.
             if self.sent(files, read)? < 0.01 {
                 return Ok(());
             }
@@ -250,8 +251,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// One peer has the file. It and the bucket each get half of the rate, so that both together need no more
-    /// CPU than other rows.
+    /// Measures reading a file that one peer has cached. The peer and the bucket each get half of the rate,
+    /// so that together they need no more CPU than in other rows.
     fn hybrid(&mut self) -> Result<()> {
         let files = self.sizes.shared();
         let rate = self.sizes.bucket_rate * 500_000;
@@ -284,8 +285,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Three passes in one mount, over twice the size of its cache. Half of the bytes is the most that can
-    /// hit.
+    /// Measures the hit rate in the third of three passes, in one mount, over data twice the size of its
+    /// cache. At most half of the bytes can be hits.
     fn scan(&mut self) -> Result<()> {
         let files = self.sizes.scanned();
         let stage = self.stage;
@@ -299,7 +300,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// A tree goes to the bucket and back. That of EggsFS is on the cluster's disks, that of rclone in a
+    /// Syncs a tree to the bucket and back. EggsFS keeps the tree on the cluster's disks, and rclone in a
     /// local directory.
     fn sync(&mut self) -> Result<()> {
         let stage = self.stage;
@@ -313,7 +314,7 @@ impl Turn<'_> {
             if system == System::Eggs { stage.mounted(&hosts, |at| all(&at[0])) } else { all(local) }
         };
         with_tree(&from, Files::write)?;
-        // By default rclone moves only 4 files at a time, and EggsFS 64.
+        // rclone's default is to transfer only 4 files at a time, whereas EggsFS transfers 64.
         let (near, far, flags) = match system {
             System::Eggs => ("eggs:".to_owned(), stage.server.url(&from), &[][..]),
             _ => (
@@ -336,7 +337,8 @@ impl Turn<'_> {
         with_tree(&to, Files::read)
     }
 
-    /// EggsFS waits for its disks and copies to the bucket later. The peers wait for the bucket.
+    /// Measures small writes. EggsFS waits for its disks and copies to the bucket later, whereas the peers
+    /// wait for the bucket.
     fn write(&mut self) -> Result<()> {
         let files = Files { directory: "files", count: self.sizes.small_files / 10, bytes: 64 << 10 };
         let hosts = [Host { cache_mib: 0, ..self.host }];

@@ -17,14 +17,15 @@ use crate::Setup;
 use crate::cluster::Cluster;
 use crate::mount::mounted::{Mounted, guarded};
 
-/// How much later the bucket answers each request.
+/// Delay added to each response of the bucket.
 const DELAY: Duration = Duration::from_millis(20);
-/// Work in a mount that takes longer hangs.
+/// Work in a mount that takes longer than this is considered hung.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// The volume of JuiceFS has its names here. SQLite needs no server, and is at least as fast as Redis on one
+/// The metadata store of the JuiceFS volume. SQLite needs no server, and is at least as fast as Redis on one
 /// host.
 const JUICEFS_NAMES: &str = "sqlite3://juicefs.db";
-/// What the manual of rclone recommends for S3, and no request for the time of each file.
+/// The flags that the rclone manual recommends for S3, plus one that avoids a request for each file's
+/// modification time.
 const RCLONE_READS: &str =
     "--vfs-cache-mode=full --vfs-read-chunk-streams=16 --vfs-read-chunk-size=4M --vfs-fast-fingerprint";
 
@@ -46,15 +47,15 @@ pub struct Host<'a> {
     pub system: System,
     /// Hosts with the same system and number have the same cache.
     pub number: u32,
-    /// With 0 it has no cache, and `close` waits for the bucket in rclone, too.
+    /// Cache size in MiB. 0 disables the cache, which also makes rclone's `close` wait for the bucket.
     pub cache_mib: u64,
-    /// More flags of the mount.
+    /// Additional mount flags.
     pub flags: &'a [&'a str],
 }
 
 pub struct Stage<'a> {
     pub setup: &'a Setup,
-    /// Those that are installed. EggsFS is the first.
+    /// The systems that are installed. EggsFS comes first.
     pub systems: Vec<System>,
     pub cluster: Cluster,
     pub proxy: Proxy,
@@ -89,7 +90,7 @@ impl Stage<'_> {
         Ok(stage)
     }
 
-    /// The program of a system, which reaches the bucket through the proxy.
+    /// Returns a command for a system's program, configured to reach the bucket through the proxy.
     pub fn command(&self, system: System) -> Command {
         let mut command = match system {
             System::Eggs => Command::new(&self.setup.eggsctl),
@@ -115,8 +116,8 @@ impl Stage<'_> {
         self.setup.scratch.path().join(format!("caches/{}-{}", host.system.name(), host.number))
     }
 
-    /// Starts a new mount for each host, so that only its cache has earlier data. `work` gets the
-    /// mountpoints.
+    /// Starts a new mount for each host, so that earlier data survives only in its cache, and calls `work`
+    /// with the mountpoints.
     pub fn mounted<T>(&self, hosts: &[Host<'_>], work: impl FnOnce(&[PathBuf]) -> Result<T>) -> Result<T> {
         let places =
             hosts.iter().map(|host| self.setup.scratch.path().join(format!("mount-{}", host.number)));
@@ -151,8 +152,7 @@ impl Stage<'_> {
         }
     }
 
-    /// Runs `eggsctl cache serve` for a host. With a rate, in bytes per second, each connection gets at most
-    /// that from it.
+    /// Runs `eggsctl cache serve` for a host. If given, `rate` limits each connection, in bytes per second.
     pub fn serve(&self, host: Host<'_>, rate: Option<u64>) -> Result<Server> {
         let listen = reserve_port();
         let size = host.cache_mib;
@@ -172,7 +172,8 @@ impl Stage<'_> {
 pub struct Server(Process);
 
 impl Server {
-    /// Ends it so that it leaves the registry's list. Later mounts would still ask one that was killed.
+    /// Stops the server gracefully, so that it deregisters. Later mounts would still contact a server that
+    /// was killed.
     pub fn stop(mut self) {
         self.0.signal(Signal::TERM);
         self.0.wait(PATIENCE);
@@ -193,10 +194,10 @@ fn guard_all<T>(places: &[PathBuf], work: Box<dyn FnOnce() -> Result<T> + '_>) -
     }
 }
 
-/// An address that leads to `behind`, whose answers come at `rate`. Peers speak TLS, which [`Proxy`] does
-/// not. It lasts as long as this program.
+/// Starts a TCP proxy to `behind` that limits responses to `rate`, and returns its address. [`Proxy`] cannot
+/// be used because peers speak TLS. The proxy runs until this program exits.
 fn throttle(behind: SocketAddr, rate: u64) -> Result<SocketAddr> {
-    /// What a connection may catch up on, after it was idle or its thread woke late.
+    /// Maximum burst after a connection was idle or its thread woke up late.
     const BURST: Duration = Duration::from_millis(10);
     let pass = move |mut near: TcpStream| -> io::Result<()> {
         let mut far = TcpStream::connect(behind)?;

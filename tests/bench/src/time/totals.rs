@@ -1,4 +1,4 @@
-//! What `du` and `diff` cost in a large tree, beside the commands that list it.
+//! The cost of `du` and `diff` in a large tree, compared with commands that list it.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ pub const ROWS: [&str; 5] = ["ls_10000", "du_10000", "du_sum", "du_listed", "dif
 const DIRECTORIES: u32 = 10_000;
 const FILES_IN_EACH: u32 = 20;
 const CHANGES: u32 = 100;
-/// The janitor has told the totals of the new tree by then.
+/// Time for the janitor to propagate the totals of the new tree.
 const TOLD_WITHIN: Duration = Duration::from_secs(15);
 
 pub async fn run(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {

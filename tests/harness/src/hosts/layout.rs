@@ -9,9 +9,9 @@ use std::process::Command;
 
 use super::Hosts;
 
-/// What runs on each host of [`Layout::Replicated`], in the order of a start and of the ports.
+/// The daemons on each host of [`Layout::Replicated`], in the order of their startup and ports.
 pub const PARTS: [&str; 4] = ["shuckle", "shard", "crossdir", "blockd"];
-/// The same for [`Layout::Single`].
+/// The daemons of [`Layout::Single`], in the order of their startup and ports.
 pub(crate) const SINGLE_PARTS: [&str; 5] = ["shuckle", "shard", "crossdir", "blockd-a", "blockd-b"];
 
 /// How the daemons are spread.
@@ -60,7 +60,7 @@ impl Hosts {
         parent.join(format!("disk-{number}"))
     }
 
-    /// What starts a part. One that has no address yet listens on any free port.
+    /// Returns the command that starts a daemon. A daemon that has no address yet listens on any free port.
     pub fn command(&self, host: usize, part: &str) -> Command {
         let program = program_of(part);
         let mut command =
@@ -114,8 +114,8 @@ impl Hosts {
     }
 }
 
-/// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` soon tries again to
-/// spread a span, and `janitor-patient` gives up no disk.
+/// Returns options that make a janitor act quickly. `janitor-slow` repairs slowly, `janitor-spread` retries
+/// spreading a span soon, and `janitor-patient` never writes off a disk.
 fn janitor_options(name: &str) -> Vec<OsString> {
     let rate = if name.ends_with("slow") { "1" } else { "0" };
     let spread: &[&str] = if name.ends_with("spread") { &["--spread-interval", "1s"] } else { &[] };

@@ -9,17 +9,19 @@ use super::layout::has_store;
 use crate::command::PAUSE_MAX;
 use crate::{TOO_LONG, runtime};
 
-/// Heartbeats come each second.
+/// Maximum age of a recent heartbeat. Heartbeats are sent every second.
 const FRESH: Duration = Duration::from_millis(2500);
 const IMPATIENT: Duration = Duration::from_secs(3);
-/// Entries that a follower may be behind its leader and count as caught up: heartbeats are a second old.
+/// Number of entries by which a follower may lag its leader and still count as caught up. This allows for
+/// heartbeats being a second old.
 const BEHIND_MAX: u64 = 5000;
 
 impl Hosts {
-    /// Every group has a leader and all its replicas, these have caught up, and every disk is up.
+    /// Waits until every group has a leader and all its replicas, the replicas have caught up, and every disk
+    /// is up.
     ///
     /// # Panics
-    /// When it does not become so.
+    /// If this times out.
     pub fn wait_until_whole(&self) {
         let mut last = String::new();
         let deadline = std::time::Instant::now() + 2 * TOO_LONG;
@@ -35,8 +37,8 @@ impl Hosts {
         if outcome.code != Some(0) && !self.only_lacks_a_janitor() {
             return false;
         }
-        // The registry reports the state from before a fault for a while, so its stores must be the current
-        // ones.
+        // After a fault, the registry reports the earlier state for a while, so check that it lists the
+        // current stores.
         match self.on_client(|| runtime().block_on(self.what_is_old())) {
             Some(what) => {
                 last.push_str(&what);
@@ -46,7 +48,8 @@ impl Hosts {
         }
     }
 
-    /// These hosts have no janitor, so files that were written while one of them was away stay exposed.
+    /// Returns whether the only problem is exposed files with no janitor running. These hosts have no
+    /// janitor, so files written while one host was offline stay exposed.
     fn only_lacks_a_janitor(&self) -> bool {
         let report = |command: &str| -> serde_json::Value {
             let outcome = self.on_client(|| self.ctl().run([command, "--json", "--timeout", "5s"]));
@@ -58,7 +61,7 @@ impl Hosts {
             && report("repairs").get("janitor").is_some_and(|janitor| janitor["alive"] != true)
     }
 
-    /// What the cluster's map says that is not so any more, or not yet.
+    /// Describes a difference between the cluster map and the actual state, if there is one.
     async fn what_is_old(&self) -> Option<String> {
         let shuckle = self.shuckles();
         let secret = self.client_secret();

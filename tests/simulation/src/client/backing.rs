@@ -1,9 +1,9 @@
-//! A janitor's backups, as in `janitor/src/backups`: `backup/core` chooses the places, runs their rounds, and
-//! gives the horizon of garbage.
+//! A simulated janitor's backups, as in `janitor/src/backups`. `backup/core` chooses the destinations, runs
+//! their rounds, and computes the garbage horizon.
 //!
-//! Janitor 0 writes all the time. Janitor 1 stands for one that was relieved and does not know it: now and
-//! then it goes on with its old writers, and stands still in the middle of a round. In the workload `offsite`
-//! the bucket gets the contents of files, too ([`offsite`]).
+//! Janitor 0 writes continuously. Janitor 1 models a janitor that was replaced without knowing it: it
+//! occasionally continues with its old writers, and stalls in the middle of a round. In the `offsite`
+//! workload, the bucket also receives the contents of files ([`offsite`]).
 
 mod contents;
 mod offsite;
@@ -40,44 +40,46 @@ use crate::kernel::{MILLISECOND, SECOND};
 use crate::nodes::{Asking, go_on, whole_map};
 use crate::violation::Check;
 
-/// How long a request is tried. Then its round fails.
+/// How long a request is retried before its round fails.
 const PATIENCE: u64 = 3 * SECOND;
-/// For how long the bucket keeps a cut after the next one.
+/// How long the bucket keeps a cut after the next cut was made.
 const BUCKET_KEEPS: Duration = Duration::from_secs(5);
-/// In percent: requests before which a relieved janitor stands still for seconds.
+/// The percentage of requests before which a relieved janitor stalls for seconds.
 const STALLS: u32 = 3;
 
-/// Which janitor writes.
+/// The role of the janitor that writes a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Chosen,
     Relieved,
-    /// After the faults. Its bucket keeps one cut, so that all garbage goes.
+    /// The janitor that runs after the faults have ended. It keeps only one cut in the bucket, so that all
+    /// garbage is erased.
     Finishing,
 }
 
 pub(super) struct Backer {
     line: Line,
-    /// The chosen disks and the bucket.
+    /// The promise of each chosen disk and of the bucket.
     promises: RefCell<BTreeMap<BlockServiceId, BackupPromise>>,
-    /// A writer is taken out while its round runs.
+    /// The writer of each destination. A writer is removed from this map while its round runs.
     writers: RefCell<BTreeMap<BlockServiceId, BackupWriter<RemotePlace>>>,
-    /// [`Bug::HorizonBeforeManifest`]: when the last round began.
+    /// The start time of the last round, for [`Bug::HorizonBeforeManifest`].
     began: Cell<Time>,
     restripes: Rc<Gate>,
 }
 
-/// What the requests of a janitor need.
+/// The context that a janitor needs to send requests.
 #[derive(Clone)]
 struct Line {
     calls: Calls,
     common: Rc<Common>,
     role: Role,
-    /// By the map of the last round.
+    /// The review state, according to the cluster map of the last round.
     review: Rc<Cell<BackupReview>>,
 }
 
-/// The garbage that a shard may list, and the places whose backups stay whole if it is erased.
+/// The limit on the garbage that a shard may list, and the destinations whose backups stay intact if that
+/// garbage is erased.
 pub(super) struct Horizon {
     pub horizon: pb::GarbageHorizon,
     places: Vec<BlockServiceId>,
@@ -116,7 +118,8 @@ impl Backer {
         self.line.calls.port.cluster.workload == WorkloadKind::Offsite
     }
 
-    /// Restripes random files, as a job does. It runs beside the janitor's rounds, and is dropped with them.
+    /// Restripes random files, as a job does. This task runs concurrently with the janitor's rounds and is
+    /// dropped with them.
     pub async fn restripe(self: Rc<Self>) {
         let calls = &self.line.calls;
         let port = &self.line.calls.port;
@@ -133,8 +136,8 @@ impl Backer {
         }
     }
 
-    /// In half of the runs people use a file after its restripe, so the time of its last change does not tell
-    /// its age.
+    /// In half of the runs, simulates a user accessing a file after its restripe, so that the file's change
+    /// time does not reveal its age.
     pub async fn use_restriped(&self, file: InodeId) {
         let is_used = self.line.common.seed % 2 == 1 || self.line.has_bug(Bug::ChangedFileIsNew);
         if self.has_contents() && is_used {
@@ -146,7 +149,7 @@ impl Backer {
         }
     }
 
-    /// Runs beside the janitor's rounds, and is dropped with them.
+    /// Runs backup rounds. This task runs concurrently with the janitor's rounds and is dropped with them.
     pub async fn run(self: Rc<Self>) {
         let port = &self.line.calls.port;
         loop {
@@ -162,7 +165,7 @@ impl Backer {
         }
     }
 
-    /// Makes a round of all places at once. Returns whether all have succeeded.
+    /// Runs a round for all destinations concurrently. Returns whether all of them succeeded.
     pub async fn round(self: &Rc<Self>) -> bool {
         let answer = self.line.calls.registry(whole_map(false), self.line.until()).await;
         let Ok(RegistryAnswer::Map(map)) = answer else { return false };
@@ -216,7 +219,7 @@ impl Backer {
         let newer = pb::NewerBackup { block_service: id.0, cut: cut.0 };
         let change = Some(pb::change_backups::Change::NoteNewer(newer));
         let op = pb::registry_request::Op::ChangeBackups(pb::ChangeBackups { change });
-        // The next map shows whether it was heard.
+        // Ignore the reply. The next map shows whether the registry received the request.
         let _ = self.line.calls.registry(op, self.line.until()).await;
     }
 
@@ -228,7 +231,8 @@ impl Backer {
         let promises =
             BackupPromises { disks: disks.values().cloned().collect(), bucket, are_disks_full: false };
         let mut horizon = promises.horizon(shard.into(), now);
-        // BK-2 ends after `OVERDUE_AFTER`, and holds for a failing place only while all fail.
+        // The BK-2 guarantee lapses after `OVERDUE_AFTER`. It covers a failing destination only while all
+        // destinations are failing.
         let has_waited = now.since(Time(horizon.disks)) == OVERDUE_AFTER;
         let all_fail = disks.values().all(|promise| promise.is_failing);
         disks.retain(|_, promise| !has_waited && (all_fail || !promise.is_failing));
@@ -238,7 +242,7 @@ impl Backer {
         Horizon { horizon, places: disks.into_keys().chain(bucket_id).collect() }
     }
 
-    /// Shows the checker the garbage that a horizon has let go.
+    /// Reports to the checker the garbage that was listed under a horizon.
     pub fn show_listed(&self, page: &pb::ListGarbageReply, horizon: &Horizon) {
         let common = &self.line.common;
         let defers = page.blocks.iter().any(|block| block.block_service == 0);
@@ -324,7 +328,7 @@ impl Backer {
     }
 }
 
-/// For the report.
+/// Returns the name under which the report counts this error.
 fn kind_of(error: &BackupError) -> &'static str {
     match error {
         BackupError::Source(why) if why == UNANSWERED => "rounds without a leader",

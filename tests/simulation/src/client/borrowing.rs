@@ -1,5 +1,5 @@
-//! Files with pieces, through the catalog, planner and order of requests of `client/core`: they are read,
-//! changed and copied.
+//! Reads, changes and copies files with pieces, using the catalog, planner and request order of
+//! `client/core`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,7 +23,7 @@ use crate::bug::Bug;
 use crate::history::{Claim, Edge, Outcome, contents};
 use crate::kernel::{MILLISECOND, SECOND};
 
-/// So low that a run meets every rule of the planner.
+/// Limits low enough that a run exercises every rule of the planner.
 const LIMITS: Limits = Limits {
     small_bytes: 64,
     hole_bytes_min: 100,
@@ -35,11 +35,11 @@ const LIMITS: Limits = Limits {
     depth_max: 8,
 };
 
-/// A source was purged before the file had its loan.
+/// The error for a source that was purged before the file obtained its loan.
 const SOURCE_GONE: FileError = FileError::Refused(ShardError::NoLender, 0);
 
 impl Calls {
-    /// Fetches what the catalog needs for a question about `files`.
+    /// Answers `question` about `files`, fetching whatever the catalog lacks.
     async fn ask_catalog<T>(
         &self,
         catalog: &mut Catalog,
@@ -59,7 +59,7 @@ impl Calls {
                 Ok(Ok(())) => continue,
                 Ok(Err(PieceError::Restriped(_))) => {}
                 Ok(Err(error)) => return Err(FileError::Wrong(error.to_string())),
-                // What the shards say from now on cannot lead there again (LN-1).
+                // Fresh metadata from the shards must not refer to this file again (LN-1).
                 Err(FileError::Refused(ShardError::NotFound, _)) if !files.contains(&file) => {
                     if !gone.insert(file) {
                         return Err(FileError::Wrong(format!("{files:?} need {file}, which is gone")));
@@ -80,7 +80,7 @@ impl Calls {
         Ok(match need {
             Need::File(file) => {
                 let mut opened = self.open(file, until).await?;
-                // As if the file were large, so that a restripe can come between two pages.
+                // Pretend that the file is large, so that a restripe can happen between two pages.
                 if let Some(composed) = opened.composed.as_mut().filter(|_| self.port.chance(30)) {
                     *composed = pb::Composed { composition: composed.composition, ..Default::default() };
                 }
@@ -123,8 +123,8 @@ impl Calls {
         self.drive(&mut read).await.map(Bytes::from).map_err(FileError::Blocks)
     }
 
-    /// Returns the error, unless it is of blocks and there is time to look for them again: hosts come back,
-    /// and blocks move.
+    /// Waits before a retry if `error` is a block error and time remains, because hosts recover and blocks
+    /// move. Otherwise returns the error.
     pub(super) async fn wait_for_blocks(&self, error: FileError, until: u64) -> Result<(), FileError> {
         if !matches!(error, FileError::Blocks(_)) || self.port.now() + SECOND > until {
             return Err(error);
@@ -134,7 +134,7 @@ impl Calls {
         Ok(())
     }
 
-    /// The bytes of these ranges of files, one after another.
+    /// Returns the concatenated bytes of these file ranges.
     pub(super) async fn read_ranges(
         &self,
         catalog: &mut Catalog,
@@ -177,19 +177,19 @@ impl Calls {
     }
 }
 
-/// A file that is being put together.
+/// A file that is being assembled.
 struct Draft {
     recipe: Recipe,
     /// The bytes of its own spans.
     own: Vec<u8>,
-    /// What it should read as.
+    /// The contents that the finished file should have.
     contents: Vec<u8>,
     sources: Vec<InodeId>,
 }
 
 impl Workload {
-    /// Publishes a line of versions of some file, over it or as copies anywhere. The catalog lasts for the
-    /// line, as in a mount.
+    /// Publishes a series of versions of a random file, either replacing it or as copies elsewhere. The whole
+    /// series shares one catalog, as in a mount.
     pub(super) async fn compose(&self) {
         let mut edge = self.used_edge();
         let mut catalog = Catalog::default();
@@ -225,7 +225,7 @@ impl Workload {
         }
     }
 
-    /// Publishes one changed copy of `base`. Returns it, with the operation that has written it.
+    /// Publishes one changed copy of `base`. Returns the copy and the operation that wrote it.
     pub(super) async fn borrow_as(&self, base: (InodeId, u32), edge: &Edge) -> Option<(InodeId, u32)> {
         let id = self.begin(format!("compose {edge:?} of {}", base.0), Self::born_unknown(edge));
         let mut draft = self.draft(id, base, base);
@@ -235,14 +235,15 @@ impl Workload {
         Some((InodeId(link.inode), id))
     }
 
-    /// The file with this name and the operation that has written it, if it is worth borrowing from.
+    /// Returns the file with this name and the operation that wrote it, if the file is large enough to borrow
+    /// from.
     async fn source(&self, edge: &Edge) -> Option<(InodeId, u32)> {
         let file = self.find(edge).await.filter(|file| file.is_file())?;
         let attributes = self.calls.open(file, self.calls.patience()).await.ok()?.attributes?;
         (attributes.size > LIMITS.small_bytes).then_some((file, attributes.uid))
     }
 
-    /// `base` with up to three changes: new bytes, a hole, or a range of `other`.
+    /// Returns a draft of `base` with up to three changes: new bytes, a hole, or a range of `other`.
     fn draft(&self, id: u32, base: (InodeId, u32), other: (InodeId, u32)) -> Draft {
         let (port, seed, history) = (self.port(), self.common.seed, self.common.history.borrow());
         let [old, foreign] = [base, other].map(|(_, id)| history.contents(seed, id).unwrap_or_default());
@@ -304,7 +305,7 @@ impl Workload {
         let own = Bytes::copy_from_slice(&draft.own);
         let mut writer = Writer { calls: &self.calls, edge, attributes, own, lending, written: None };
         loop {
-            // Time for others to purge and restripe the lenders.
+            // Give other clients time to purge and restripe the lenders.
             if self.port().chance(10) {
                 self.port().sleep(self.port().below(3000) as u64 * MILLISECOND).await;
             }
@@ -323,7 +324,8 @@ impl Workload {
 }
 
 impl Draft {
-    /// The bytes become its own unless the recipe takes them.
+    /// Appends `bytes`. They are stored in the file's own spans unless the recipe represents them in another
+    /// way.
     fn append(&mut self, bytes: &[u8], take: impl FnOnce(&mut Recipe, Crc) -> bool) {
         self.contents.extend_from_slice(bytes);
         if !take(&mut self.recipe, Crc::of(&self.own)) {
@@ -339,7 +341,7 @@ impl Draft {
     }
 }
 
-/// Sends the requests that its [`Lending`] names.
+/// A writer that sends the requests that its [`Lending`] asks for.
 struct Writer<'a> {
     calls: &'a Calls,
     edge: &'a Edge,
@@ -350,7 +352,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns the link once the file is published.
+    /// Performs the next step. Returns the link once the file is published.
     async fn step(&mut self, until: u64) -> Result<Option<pb::LinkReply>, FileError> {
         let calls = self.calls;
         let directory = self.edge.directory;
@@ -396,7 +398,7 @@ impl Writer<'_> {
         borrower: u64,
         until: u64,
     ) -> Result<pb::LendReply, FileError> {
-        // Such a writer means to lend afterwards, and does not live that long.
+        // The buggy writer intends to request the loans after publishing, but dies before it can.
         if self.calls.port.cluster.bug == Some(Bug::LinkBeforeLend) && self.calls.port.chance(30) {
             let receipts = lenders.iter().map(|&lender| pb::Receipt {
                 lender,

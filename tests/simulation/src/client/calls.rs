@@ -1,7 +1,7 @@
-//! Requests as the client library makes them: [`ask`], the loop that ships, finds the replica that can
-//! answer. Only the transport is another one, and [`Trail`] watches it.
+//! Sends requests in the same way as the client library: [`ask`], the production retry loop, finds the
+//! replica that can answer. Only the transport differs, and [`Trail`] monitors it.
 //!
-//! Now and then a call that was answered is made once more: its answer must be the first one.
+//! Occasionally a call that was already answered is repeated, and must get the same reply.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,62 +45,66 @@ use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, node_at, request_header, whole_map};
 use crate::violation::{Check, Violation};
 
-/// A connection that loses a message is noticed after a while, and closed.
+/// The time after which a connection that has lost a message is detected and closed.
 const CALL_TIMEOUT: u64 = SECOND;
 const SHORT_TIMEOUT: u64 = 200 * MILLISECOND;
-/// Calls of the coordinator wait for a whole transaction.
+/// The timeout for coordinator calls, which wait for a whole transaction.
 const TRANSACTION_TIMEOUT: u64 = 5 * SECOND;
-/// While a replica is silent for this long, another one is asked too.
+/// If a replica has not replied after this time, another replica is asked as well.
 const ANOTHER_AFTER: Duration = Duration::from_millis(500);
-/// A map older than this is renewed beside the next request.
+/// A map older than this is refreshed concurrently with the next request.
 const MAP_AGE_MAX: u64 = 5 * SECOND;
 const RENEW_TIMEOUT: u64 = 3 * SECOND;
-/// Between two tries of what a full disk has refused.
+/// The pause before retrying a request that was rejected because a disk is full.
 const ROOM_PAUSE: u64 = 200 * MILLISECOND;
 
 /// The session and the sequence number of a write.
 pub(super) type Ids = (SessionId, u64);
 pub(super) const NO_IDS: Ids = (SessionId(0), 0);
 
-/// The client gave up: nothing is known of what it asked for.
+/// The client gave up, so the outcome of its request is unknown.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GaveUp;
 
-/// What a service has answered, or why it has refused.
+/// A service's reply, or its reason for rejecting the request.
 pub(super) type Answered<T, E> = Result<Result<T, E>, GaveUp>;
 
-/// What a locked name is.
+/// The resolved state of a name that a transaction has locked.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Fate {
     There,
     Gone,
-    /// To something else, since then.
+    /// The name was exchanged and now leads to another inode.
     Leads(pb::Exchanged),
 }
 
-/// In percent: reads that go to any replica first, as those of clients that were away for long do.
+/// The percentage of reads that first go to a random replica, like the reads of a client that was offline for
+/// a long time.
 const ASTRAY: u32 = 8;
-/// In percent: answered calls that are made again.
+/// The percentage of answered calls that are repeated.
 const REPEATED: u32 = 6;
-/// The same for writes of the registry, which are few.
+/// The percentage of answered registry writes that are repeated. It is higher because such writes are rare.
 const REGISTRY_REPEATED: u32 = 30;
 
-/// Where the disks are, and what else the registry last told. The port knows where the groups are.
+/// The locations of the disks and other data from the last cluster map. The port tracks the locations of the
+/// groups.
 #[derive(Debug, Default)]
 pub(crate) struct KnownMap {
     pub services: BTreeMap<BlockServiceId, (NodeId, u32)>,
     pub disks: Disks,
-    /// For the janitor.
+    /// The complete map, which the janitor needs.
     pub whole: pb::ClusterMapReply,
-    /// How long everything stays after its death, once the past is collected.
+    /// The minimum time for which dead entries are kept, or `None` if the cluster does not collect history
+    /// yet.
     pub grace_ns: Option<u64>,
-    /// What the cluster has switched to.
+    /// The cluster's active feature level.
     pub level: u32,
-    /// When the map was asked for.
+    /// When the map was requested.
     asked_at: u64,
 }
 
-/// What the replicas have said to one request, as the network saw it: hints are followed (CL-17).
+/// Tracks the replicas' replies to one request at the network level, to check that leader hints are followed
+/// (CL-17).
 #[derive(Default)]
 struct Trail {
     asked: BTreeSet<Arc<str>>,
@@ -109,7 +113,8 @@ struct Trail {
 }
 
 impl Trail {
-    /// A request goes to an address. What is wrong with that.
+    /// Records that the request is sent to `address`. Returns a description of the violation if this ignores
+    /// a leader hint.
     fn goes_to(&mut self, address: &Arc<str>) -> Option<String> {
         self.asked.insert(Arc::clone(address));
         let hint = self.next.take().filter(|hint| hint != address)?;
@@ -121,24 +126,25 @@ impl Trail {
 pub(crate) struct Calls {
     pub port: Port,
     pub map: Rc<RefCell<KnownMap>>,
-    /// Answers that are not the first ones, and requests that went the wrong way.
+    /// Violations that this client has observed, such as differing replies to a repeated call and misrouted
+    /// requests.
     pub complaints: Rc<RefCell<Vec<Violation>>>,
     pub(super) probes: Rc<RefCell<Probes>>,
     pub(super) reservations: Rc<RefCell<Reservations>>,
-    /// Of each span that was written: how long its blocks took, and whether some were moved from a silent
-    /// host.
+    /// For each written span: how long its blocks took to write, and whether any were moved away from an
+    /// unresponsive host.
     pub waits: Rc<RefCell<Vec<(u64, bool)>>>,
-    /// It has the cluster's secret, as the janitor does.
+    /// Whether the client has the cluster's secret, as the janitor does.
     pub secret: bool,
-    /// Its files have the policy `spill`, and some have `block=CLOUD`.
+    /// Whether the client's files have the `spill` policy. Some of them then also have `block=CLOUD`.
     pub writes_to_bucket: bool,
-    /// Its shared holds, through which its requests to shards pass.
+    /// The client's read delegations. All its requests to shards pass through them.
     pub(super) reader: Option<Rc<Reader>>,
-    /// The pass that it shows, if it has a login.
+    /// The pass that the client presents, if it is logged in.
     pass: Option<Bytes>,
-    /// The registry's answer about its purges, which follows the pass (`stealing`).
+    /// The registry's reply about the client's purges, which is sent after the pass (`stealing`).
     checked: Option<Bytes>,
-    /// The renewal of the map that runs beside the requests.
+    /// The map refresh that runs concurrently with the requests.
     renewing: Rc<RefCell<Option<Task>>>,
 }
 
@@ -160,33 +166,33 @@ impl Calls {
         }
     }
 
-    /// The same, with the cluster's secret.
+    /// Returns a copy of this client that has the cluster's secret.
     pub fn with_secret(&self) -> Calls {
         Calls { secret: true, ..self.clone() }
     }
 
-    /// The same, as another client that has no shared holds.
+    /// Returns a copy of this client that acts as a separate client without read delegations.
     pub fn without_reader(&self) -> Calls {
         Calls { reader: None, ..self.clone() }
     }
 
-    /// The same, as the user of a pass.
+    /// Returns a copy of this client that acts as the user of `pass`.
     pub fn with_pass(&self, pass: String) -> Calls {
         Calls { pass: Some(pass.into()), ..self.clone() }
     }
 
-    /// The same, with the registry's answer about its purges.
+    /// Returns a copy of this client that sends the registry's reply about its purges.
     pub fn with_check(&self, checked: &pb::PurgeCheck) -> Calls {
         Calls { checked: Some(encode(checked)), ..self.clone() }
     }
 
-    /// The header of one attempt.
+    /// Builds the header for one attempt.
     fn header(&self, (session, sequence): Ids, pass_on: bool, secret: bool) -> Option<pb::RequestHeader> {
         let header = request_header(&self.port.cluster, self.port.heard(), secret);
         Some(pb::RequestHeader { session: session.0, sequence, pass_on, ..header })
     }
 
-    /// What is sent for a request.
+    /// Returns the message parts to send for a request.
     fn parts(&self, request: &impl Message) -> Vec<Bytes> {
         iter::once(encode(request)).chain(self.pass.clone()).chain(self.checked.clone()).collect()
     }
@@ -196,14 +202,16 @@ impl Calls {
         u64::try_from(backoff.pause(entropy).as_nanos()).unwrap_or(MILLISECOND)
     }
 
-    /// How long this client will try: mostly long enough for any crash, sometimes not.
+    /// Returns a deadline for a request. It is usually late enough to outlast any crash, but occasionally
+    /// short.
     pub fn patience(&self) -> u64 {
         let patience =
             if self.port.chance(4) { self.port.below(2000) as u64 * MILLISECOND } else { 300 * SECOND };
         self.port.now() + patience
     }
 
-    /// Sends a request to one replica after another. It may be `kept` by the leader.
+    /// Sends a request to one replica after another. `kept` is how long the leader may hold the request
+    /// before it replies.
     async fn ask<T, F: Future<Output = Outcome<T>>>(
         &self,
         target: Target,
@@ -212,7 +220,7 @@ impl Calls {
         attempt: impl Fn(NodeId, bool) -> F,
     ) -> Result<T, GaveUp> {
         let group = target.group();
-        // The registry is where maps come from.
+        // Registry requests do not trigger a refresh, because the map comes from the registry.
         let renew = || {
             if group != GroupId::SHUCKLE {
                 self.renew_soon();
@@ -249,7 +257,7 @@ impl Calls {
         answer.await.map_err(|_| GaveUp)
     }
 
-    /// Sends a request once. `judge` says what its reply means.
+    /// Sends a request once. `judge` interprets the reply.
     async fn attempt<R: Message + Default, T>(
         &self,
         node: NodeId,
@@ -263,7 +271,7 @@ impl Calls {
         outcome.unwrap_or_else(|| Outcome::Gone("no answer".to_owned()))
     }
 
-    /// Notes where a replica has sent the request. [`Bug::LostHint`]: what it has said gets lost after that.
+    /// Records the leader hint in a replica's reply. With [`Bug::LostHint`], the hint is then dropped.
     fn watched<T>(
         &self,
         group: GroupId,
@@ -285,11 +293,11 @@ impl Calls {
         Outcome::Elsewhere((!is_lost).then_some(leader), words)
     }
 
-    /// Renews the map beside the requests, unless that is being done.
+    /// Starts a background refresh of the map, unless one is already running.
     fn renew_soon(&self) {
         let mut renewing = self.renewing.borrow_mut();
         if renewing.is_none() {
-            // Its own requests renew nothing.
+            // Give the refresh its own slot, so that its requests do not touch this refresh.
             let calls = Calls { renewing: Rc::default(), ..self.clone() };
             *renewing = Some(Box::pin(async move {
                 calls.refresh().await;
@@ -304,7 +312,7 @@ impl Calls {
         }
     }
 
-    /// Whether there is a new map.
+    /// Fetches the cluster map. Returns whether a new map was obtained.
     pub async fn refresh(&self) -> bool {
         let asked_at = self.port.now();
         let op = whole_map(false);
@@ -313,11 +321,11 @@ impl Calls {
         };
         let mut known = self.map.borrow_mut();
         if asked_at < known.asked_at {
-            // A later request was faster.
+            // A later request has already returned a map.
             return true;
         }
         let now = Duration::from_nanos(self.port.now());
-        // All that the library has; the rest of the map is for the janitor.
+        // The client library gets only the routes. The rest of the map is for the janitor.
         let routes = eggs_shuckle_core::routes(&map);
         self.port.leaders(|leaders| leaders.follow(&routes, now));
         let service = |info: &pb::BlockServiceInfo| {
@@ -334,8 +342,8 @@ impl Calls {
         true
     }
 
-    /// Asks the registry until it answers. Now and then a write is sent again, as if its answer had been lost
-    /// (RG-31).
+    /// Retries a registry request until it is answered. Occasionally repeats a write as if its reply had been
+    /// lost (RG-31).
     pub async fn registry(&self, op: RegistryOp, until: u64) -> Result<RegistryAnswer, GaveUp> {
         if !eggs_shuckle_core::is_write(&op) {
             return self.registry_in(NO_IDS, &op, until).await;
@@ -344,10 +352,10 @@ impl Calls {
         let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
         let answer = self.registry_in(ids, &op, until).await?;
-        // A refusal may not be in the log.
+        // Skip rejections, which may not have been logged.
         if is_remembered && !matches!(answer, RegistryAnswer::Error(_)) && self.port.chance(REGISTRY_REPEATED)
         {
-            // Others write meanwhile.
+            // Let other clients write in the meantime.
             self.port.sleep(self.port.below(500) as u64 * MILLISECOND).await;
             if let Ok(again) = self.registry_in(ids, &op, self.port.now() + CALL_TIMEOUT).await
                 && again != answer
@@ -375,7 +383,7 @@ impl Calls {
         Ok(answer.unwrap_or_else(RegistryAnswer::Error))
     }
 
-    /// Tells the registry; whether it was heard the next map shows.
+    /// Asks the registry to decommission disks. The next map shows whether the request arrived.
     pub async fn decommission(&self, disks: &[BlockServiceId], is_write_off: bool) {
         let block_services = disks.iter().map(|disk| disk.0).collect();
         let set = eggs_proto::flags::DECOMMISSIONED;
@@ -401,7 +409,7 @@ impl Calls {
         self.map.borrow().services.get(&service).is_some_and(|(_, flags)| flags::readable(*flags))
     }
 
-    /// Where a shard is replicated, as far as known.
+    /// Returns the known replicas of a shard.
     pub fn replicas_of(&self, shard: ShardId) -> Vec<NodeId> {
         self.port.leaders(|leaders| {
             let members = leaders.members(shard.into()).iter();
@@ -409,7 +417,7 @@ impl Calls {
         })
     }
 
-    /// Asks one replica, once; `None`: it did not answer, or does not lead.
+    /// Sends one request to one replica. Returns `None` if the replica did not reply or is not the leader.
     pub async fn shard_at(&self, node: NodeId, shard: ShardId, op: ShardOp) -> Option<ShardAnswer> {
         let header = Some(request_header(&self.port.cluster, self.port.heard(), false));
         let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op), share: None };
@@ -419,7 +427,7 @@ impl Calls {
         reply.result.filter(|result| !matches!(result, ShardAnswer::Error(_)))
     }
 
-    /// Now and then a client has an old idea of who leads.
+    /// Occasionally gives the client a stale leader for the shard.
     fn go_astray(&self, shard: ShardId) {
         if !self.port.chance(ASTRAY) {
             return;
@@ -433,7 +441,7 @@ impl Calls {
         }
     }
 
-    /// Asks the shared holds of this client, if it has any, or the shard.
+    /// Sends a request through this client's read delegations if it has any, or else directly to the shard.
     async fn shard(
         &self,
         shard: ShardId,
@@ -448,7 +456,7 @@ impl Calls {
         Ok(answer.map(|(answer, _)| answer))
     }
 
-    /// Asks a shard until it answers. Errors that say "later" are not answers.
+    /// Retries a shard request until it is answered. Transient errors do not count as answers.
     pub(super) async fn shard_as_is(
         &self,
         shard: ShardId,
@@ -482,20 +490,20 @@ impl Calls {
         }
     }
 
-    /// Asks a shard for something that changes nothing.
+    /// Sends a read-only request to a shard.
     pub async fn read(&self, shard: ShardId, op: ShardOp, until: u64) -> Answered<ShardAnswer, ShardError> {
         self.go_astray(shard);
         self.shard(shard, op, NO_IDS, until).await
     }
 
-    /// Whether a shard may refuse the request for lack of room.
+    /// Returns whether a shard may reject the request for lack of space.
     fn shard_adds(&self, op: &ShardOp) -> bool {
         let ShardOp::Write(write) = op else { return false };
         !self.secret && write.ops.iter().filter_map(|op| op.op.as_ref()).any(pb::write_op::Op::needs_room)
     }
 
-    /// Waits before repeating a request that a full disk has refused. Complains unless the request `adds`
-    /// something.
+    /// Waits before retrying a request that was rejected because a disk is full. Records a violation unless
+    /// the request `adds` data.
     async fn wait_for_room(&self, adds: bool, op: &impl Debug, until: u64) -> Result<(), GaveUp> {
         if !adds {
             self.complaints.borrow_mut().push(
@@ -506,7 +514,8 @@ impl Calls {
         if self.port.now() < until { Ok(()) } else { Err(GaveUp) }
     }
 
-    /// Writes until there is an answer for each operation; `Locked` and the like are asked again, anew.
+    /// Retries a write until each operation has a result. `Locked` and similar errors are retried as new
+    /// requests.
     pub async fn write(
         &self,
         shard: ShardId,
@@ -517,7 +526,8 @@ impl Calls {
         let ops: Vec<pb::WriteOp> = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
         loop {
             let results = self.write_once(shard, &ops, until).await?;
-            // Only whole requests are repeated here: what was done in one stays done.
+            // Only whole requests are retried here, and the operations that succeeded in a request stay
+            // applied.
             let later =
                 |result: &pb::WriteResult| refusal(result).is_some_and(|error| error.retry() != Retry::Never);
             if ops.len() > 1 || !results.iter().any(later) {
@@ -525,14 +535,15 @@ impl Calls {
             }
             let pause = self.pause(&mut backoff);
             if self.port.now() + pause >= until {
-                // It was answered: it did not happen.
+                // The shard did reply, so the write is known not to have happened.
                 return Ok(results);
             }
             self.port.sleep(pause).await;
         }
     }
 
-    /// A write with its token and queue. A refusal of the whole request is that of each operation.
+    /// Sends a write with its token and queue. If the whole request is rejected, that error is returned for
+    /// each operation.
     pub async fn write_as_is(
         &self,
         shard: ShardId,
@@ -554,7 +565,8 @@ impl Calls {
         ])
     }
 
-    /// One write, whatever it is answered. A refusal of the whole request has no time.
+    /// Sends one write and returns its results, even if they are transient errors. If the whole request is
+    /// rejected, the results have no time.
     pub async fn write_once(
         &self,
         shard: ShardId,
@@ -564,7 +576,7 @@ impl Calls {
         let write = ShardOp::Write(pb::Write { ops: ops.to_vec(), ..Default::default() });
         let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
-        // A write that is given up may still be on its way: its numbers are not used again.
+        // An abandoned write may still be in flight, so its session and sequence numbers are not reused.
         let answer = self.shard(shard, write, ids, until).await?;
         if let Ok(ShardAnswer::Write(reply)) = &answer {
             self.again(shard, ops, ids, &reply.results).await;
@@ -580,11 +592,11 @@ impl Calls {
         }
     }
 
-    /// Makes an answered call again, now and then: it must get its first answer.
+    /// Occasionally repeats an answered call and checks that it gets the same reply.
     async fn again(&self, shard: ShardId, ops: &[pb::WriteOp], ids: Ids, first: &[pb::WriteResult]) {
         let eden =
             |result: &pb::WriteResult| matches!(result.result, Some(pb::write_result::Result::Eden(_)));
-        // The certificates of placed blocks are signed anew each time.
+        // Skip replies that place blocks, because their certificates are signed again each time.
         if !self.port.chance(REPEATED) || first.iter().any(eden) {
             return;
         }
@@ -600,8 +612,8 @@ impl Calls {
         }
     }
 
-    /// What a move or an exchange had made of the name that it locks by an instant (`None`: by now); `None`:
-    /// it is over, look again.
+    /// Returns the state of a name locked by a move or an exchange, as of `at` (or now, if `at` is `None`).
+    /// Returns `None` if the transaction has finished, in which case the caller should read the name again.
     pub async fn fate(&self, transaction: u64, at: Option<Time>, until: u64) -> Result<Option<Fate>, GaveUp> {
         let op = CrossdirOp::ResolveMove(pb::ResolveMove { transaction });
         match self.crossdir_in(NO_IDS, &op, until).await? {
@@ -627,7 +639,7 @@ impl Calls {
         }
     }
 
-    /// What the coordinator has not finished.
+    /// Returns the coordinator's unfinished transactions.
     pub async fn transactions(&self, until: u64) -> Result<Vec<pb::TransactionInfo>, GaveUp> {
         let op = CrossdirOp::ListTransactions(pb::ListTransactions {});
         match self.crossdir_in(NO_IDS, &op, until).await? {
@@ -644,7 +656,7 @@ impl Calls {
         self.crossdir_in(NO_IDS, &CrossdirOp::ReadLog(op), until).await
     }
 
-    /// What an entry of a listing is, which may be locked by a move; `None`: it is not there.
+    /// Resolves a listing entry that may be locked by a move. Returns `None` if the entry does not exist.
     pub async fn settled(
         &self,
         entry: pb::Entry,
@@ -666,7 +678,7 @@ impl Calls {
                 match self.walk(walk, until).await? {
                     Ok(ShardAnswer::Walk(reply)) => match reply.stopped {
                         None => reply.inode,
-                        // It was purged a moment ago: nobody says any more what had the name.
+                        // The entry has just been purged, so its former target can no longer be determined.
                         Some(error) if error.code == ShardError::Collected.code() => return Err(GaveUp),
                         Some(_) => return Ok(None),
                     },
@@ -677,7 +689,7 @@ impl Calls {
         Ok(Some(pb::Entry { target, ..entry }))
     }
 
-    /// Walks, asking what became of the moves it meets.
+    /// Walks a path, asking the coordinator for the outcome of each move that it encounters.
     pub async fn walk(&self, mut walk: pb::Walk, until: u64) -> Answered<ShardAnswer, ShardError> {
         let at = (walk.at != 0).then_some(Time(walk.at));
         loop {
@@ -696,7 +708,7 @@ impl Calls {
         }
     }
 
-    /// Asks the coordinator until it answers.
+    /// Retries a coordinator request until it is answered.
     pub async fn crossdir(&self, op: CrossdirOp, until: u64) -> Answered<CrossdirAnswer, CrossdirError> {
         let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
@@ -714,8 +726,8 @@ impl Calls {
         Ok(answer)
     }
 
-    /// What the shards say of where new directories go only makes things faster: half of the clients do not
-    /// pass it on.
+    /// Returns the placement hint for new directories. The shards' hint is only an optimisation, so it is
+    /// omitted half of the time.
     fn placing(&self) -> pb::Placing {
         if self.port.chance(50) { pb::Placing::Spreads } else { pb::Placing::Unknown }
     }
@@ -749,7 +761,7 @@ impl Calls {
     }
 }
 
-/// Results without what the leader adds to them.
+/// Returns the results without the fields that the leader adds.
 fn logged(results: &[pb::WriteResult]) -> Vec<pb::WriteResult> {
     let mut results = results.to_vec();
     for result in &mut results {
@@ -760,7 +772,7 @@ fn logged(results: &[pb::WriteResult]) -> Vec<pb::WriteResult> {
     results
 }
 
-/// Why an operation was refused.
+/// Returns the error with which an operation was rejected, if any.
 pub(crate) fn refusal(result: &pb::WriteResult) -> Option<ShardError> {
     match &result.result {
         Some(pb::write_result::Result::Error(error)) => {

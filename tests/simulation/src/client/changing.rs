@@ -1,4 +1,4 @@
-//! Operations of one shard: files put, unlinked, renamed.
+//! Single-shard operations: putting, unlinking and renaming files.
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as WriteAnswer;
@@ -19,9 +19,10 @@ impl Workload {
     }
 
     pub(super) fn small(&self, id: u32, edge: &Edge, replace: pb::Replace) -> Op {
-        // Some are pipes, once all shards can make them.
+        // Some files are pipes, once all shards support them.
         let is_pipe = id.is_multiple_of(8) && self.common.raised_at.get().is_some();
-        // Others are placeholders, also before that: a shard below their level makes empty files.
+        // Other files are placeholders, even before the upgrade. A shard below the required level creates
+        // empty files instead.
         let placeholder = !is_pipe && id.is_multiple_of(3);
         let size = if is_pipe || placeholder { 0 } else { self.port().below(SMALL_BYTES_MAX + 1) };
         self.set_size(id, size);
@@ -56,7 +57,7 @@ impl Workload {
         self.end(id, Outcome::Acknowledged, claims);
     }
 
-    /// Writes for the operation `id`. `None`: there is no result, and the operation was ended.
+    /// Sends a write for the operation `id`. If there is no result, ends the operation and returns `None`.
     pub(super) async fn write_one(
         &self,
         id: u32,
@@ -118,13 +119,13 @@ impl Workload {
             Ok(None) => self.end(id, Outcome::Refused, Vec::new()),
             Err(FileError::GaveUp) => self.gave_up(id),
             Err(FileError::Refused(error, time)) => self.end_refused(id, &edge, error, Time(time)),
-            // Too many disks are away; the file stays unpublished.
+            // Too many disks are offline, so the file stays unpublished.
             Err(FileError::Blocks(_)) => self.end(id, Outcome::Refused, Vec::new()),
             Err(FileError::Wrong(what)) => self.fail(id, &what),
         }
     }
 
-    /// Several operations of one shard in one request.
+    /// Sends several operations to one shard in a single request.
     pub(super) async fn batch(&self) {
         let directory = self.directory();
         let until = self.calls.patience();
@@ -186,7 +187,7 @@ impl Workload {
         let at = Some(Time(result.time));
         let saw = |expect| Claim::Saw { edge: edge.clone(), expect, at };
         match (refusal(&result), result.result) {
-            // The name was a hard link, whose mark is left to the janitor.
+            // The name was a hard link. Updating the link's mark is left to the janitor.
             (None, Some(WriteAnswer::Link(link))) if InodeId(link.replaced).is_link() => {
                 self.end(id, Outcome::Acknowledged, Vec::new());
             }
@@ -249,10 +250,10 @@ impl Workload {
         }
     }
 
-    /// Of two names of one directory.
+    /// Exchanges two names in the same directory.
     pub(super) async fn exchange_within(&self, one: (Edge, InodeId), other: (Edge, InodeId)) {
         let directory = one.0.directory;
-        // What they lead to by then.
+        // The exchange applies to whatever the names lead to by then, so the claims leave the targets open.
         let what = format!("exchange {:?} and {:?}", one.0, other.0);
         let unknown = |edge: &Edge| {
             let died = Claim::Died { edge: edge.clone(), target: None, at: None, owned: false };

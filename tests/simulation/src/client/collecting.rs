@@ -1,7 +1,8 @@
-//! The collector, as it is in `janitor/src/collect.rs`: what goes `janitor/core` decides, here it is removed
-//! over the simulated network.
+//! The simulated collector, modelled on `janitor/src/collect.rs`. `janitor/core` decides what to remove, and
+//! this module removes it over the simulated network.
 //!
-//! The rows do not have it any more then, so it is noted in the history, before it is asked for.
+//! A removed entry is no longer in the rows, so it is recorded in the history before its removal is
+//! requested.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -30,34 +31,34 @@ use crate::bug::versions::spoil_rule;
 use crate::history::{Claim, Death, Outcome};
 use crate::kernel::SECOND;
 
-/// No shard of a run has more directories.
+/// A page size that covers all directories of any shard in a run.
 const PAGE: u32 = 1000;
-/// Directories of a run have few dead entries. So that some take several pages and steps, these are this many
-/// times shorter.
+/// The factor by which pages and steps are shortened. Directories in a run have few dead entries, and some
+/// should still need several pages and steps.
 const SHORTER: usize = 16;
-/// In percent: entries that the collector has taken, and looks for in the past.
+/// The percentage of removed entries that the collector then looks up in history.
 const LOOKS_BACK: u32 = 20;
 
-/// [`finish`]: rounds after which nothing may be left to do, …
+/// The number of rounds after which [`finish`] must have no work left.
 const ROUNDS_MAX: usize = 40;
-/// … and the pause between them.
+/// The pause between the rounds of [`finish`].
 const PAUSE: u64 = 5 * SECOND;
-/// [`Bug::LateLooks`]
+/// The delay of the next visit under [`Bug::LateLooks`].
 const LATE: u64 = 30 * 24 * 3600 * SECOND;
 
-/// It keeps its record as a client does.
+/// The collector. It records its operations in the history, as a client does.
 pub(super) struct Collector {
     client: Workload,
 }
 
-/// What everything goes by that one round removes.
+/// The inputs on which all removals of one round are based.
 struct Round {
     pins: Vec<pb::Pin>,
     ways: Ways,
-    /// When they were read.
+    /// When the snapshots were read.
     now: Time,
     grace_ns: u64,
-    /// Of the cluster.
+    /// The cluster's feature level.
     level: u32,
     effort: Effort,
     until: u64,
@@ -69,7 +70,7 @@ struct Due {
     attribute_shards: BTreeSet<ShardId>,
 }
 
-/// A look at one directory.
+/// The state of one visit to a directory.
 struct Look<'a> {
     round: &'a Round,
     directory: InodeId,
@@ -77,12 +78,12 @@ struct Look<'a> {
     visit: Visit,
     gone: usize,
     left: Left,
-    /// The time of the next look, if the shard has it already.
+    /// The time of the next visit, if the shard has already received it.
     planned: Option<Time>,
 }
 
-/// Collects until nothing more goes: in all directories, or only in those that are due. How many entries
-/// went; `None`: it does not come to an end.
+/// Collects until nothing more is removed, in all directories or only in those that are due. Returns the
+/// number of removed entries, or `None` if collection does not finish.
 pub(crate) async fn finish(port: Port, common: Rc<Common>, all: bool) -> Option<u64> {
     let calls = Calls::join(port).await.with_secret();
     common.look_at_all.set(false);
@@ -102,11 +103,11 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, all: bool) -> Option<
 
 impl Collector {
     pub fn new(calls: Calls, common: Rc<Common>) -> Collector {
-        // The first of all nodes is no client.
+        // Use node 0, which is never a client.
         Collector { client: Workload::new(0, "collector-".to_owned(), calls, common) }
     }
 
-    /// Removes what is due. How much that was.
+    /// Removes the entries that are due and returns their number.
     pub async fn round(&self, thorough: bool, until: u64) -> Result<usize, GaveUp> {
         let grace_ns = self.client.calls.map.borrow().grace_ns;
         let Some(grace_ns) = grace_ns else { return Ok(0) };
@@ -137,7 +138,7 @@ impl Collector {
         self.client.calls.write(shard, vec![op], round.until).await.map(drop)
     }
 
-    /// With `all`, every directory with dead entries, as for a job.
+    /// Returns the work that is due. With `all`, returns every directory with dead entries, as for a job.
     async fn due(&self, all: bool, grace_ns: u64, until: u64) -> Result<Due, GaveUp> {
         let due_until = self.client.port().time().0.saturating_sub(grace_ns);
         let mut directories = BTreeSet::new();
@@ -146,7 +147,7 @@ impl Collector {
             let op = if all {
                 Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true })
             } else {
-                // It asks as the one of three janitors that has this shard.
+                // Act as the janitor, out of three, that is responsible for this shard.
                 Read::ListDue(pb::ListDue {
                     until: due_until,
                     limit: PAGE,
@@ -171,7 +172,7 @@ impl Collector {
 
     async fn begin(&self, grace_ns: u64, until: u64) -> Result<Round, GaveUp> {
         let calls = &self.client.calls;
-        // What is made while it asks may be missing.
+        // Take the time first, because the reply may lack snapshots that are created during the request.
         let before = calls.port.time();
         let answer = calls.registry(RegistryOp::ListPins(pb::ListPins::default()), until).await?;
         let RegistryAnswer::ListPins(pb::ListPinsReply { mut pins, read_at, .. }) = answer else {
@@ -207,8 +208,8 @@ impl Collector {
             )
             .await?;
         }
-        // Old versions of linked files go as early as they can. But some directories of the workload `needs`
-        // keep everything.
+        // Collect old versions of linked files as early as possible, except in the `needs` workload, where
+        // some directories keep everything.
         let cluster = &self.client.port().cluster;
         places.longest = (cluster.workload != WorkloadKind::Needs).then(Default::default);
         let mut rule = places.rule(directory, &round.pins, round.grace_ns);
@@ -242,7 +243,7 @@ impl Collector {
         Ok(look)
     }
 
-    /// The time of the next look as the shard gets it.
+    /// Returns the time of the next visit to report to the shard.
     fn told(&self, round: &Round, next: Time) -> Time {
         if self.client.port().cluster.bug == Some(Bug::LateLooks) { Time(round.now.0 + LATE) } else { next }
     }
@@ -258,7 +259,7 @@ impl Collector {
             dead: true,
             want_attributes: true,
             goes_on: true,
-            // Only that workload has markers.
+            // Only the `versions` workload has markers.
             with_markers: self.client.port().cluster.workload == WorkloadKind::Versions,
             ..pb::List::default()
         };
@@ -266,7 +267,7 @@ impl Collector {
             op.until = look.visit.skips_since().0;
             let answer =
                 self.client.calls.read(directory.shard(), Read::List(op.clone()), round.until).await?;
-            // It may have been purged meanwhile.
+            // The directory may have been purged in the meantime.
             let Ok(ShardAnswer::List(page)) = answer else { return Ok(()) };
             (op.after_name, op.after_died_at) = match page.entries.last() {
                 Some(last) if page.looked_at.is_empty() => (last.name.clone(), last.died_at),
@@ -327,7 +328,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Of names on its own shard the directory's shard knows itself.
+    /// Returns the entry's older name if that name is on another shard. The directory's shard checks its own
+    /// names itself.
     async fn older_name_elsewhere(
         &self,
         look: &Look<'_>,
@@ -342,7 +344,7 @@ impl Collector {
         Ok(older.map(|(directory, older)| DeadName::expired(directory, &older, None)))
     }
 
-    /// Records what is about to go, for the checkers.
+    /// Records an entry that is about to be removed, for the checkers.
     fn note(&self, look: &Look<'_>, entry: &pb::Entry, maker: Option<u32>) -> (u32, Claim) {
         let death = Death::listed(look.directory, entry);
         let what = format!("collect {death:?}");
@@ -351,7 +353,7 @@ impl Collector {
         (self.client.begin(what, vec![claim.clone()]), claim)
     }
 
-    /// A directory, or a file of another shard, with the entry that owns it.
+    /// Removes a directory, or a file on another shard, together with the entry that owns it.
     async fn remove_inode(
         &self,
         look: &mut Look<'_>,
@@ -368,7 +370,7 @@ impl Collector {
         });
         match self.client.calls.crossdir(op, look.round.until).await? {
             Ok(CrossdirAnswer::PurgeInode(_)) => self.went(look, id, claim).await,
-            // Something is still in it, it was brought back, or purged by others.
+            // The directory is not empty, or the inode was undeleted or purged by another client.
             _ => self.stays(look, id, &entry),
         }
         Ok(())
@@ -424,7 +426,7 @@ impl Collector {
         look.gone += 1;
         client.common.collected.set(client.common.collected.get() + 1);
         client.end(id, Outcome::Acknowledged, vec![claim.clone()]);
-        // The past says that it does not know it any more (GC-3).
+        // A read of history must now report that the entry is no longer kept (GC-3).
         let is_thinned = client.port().cluster.bug == Some(Bug::ThinnedIsAbsent);
         if let Claim::Purged { death, .. } = claim
             && client.port().chance(if is_thinned { 100 } else { LOOKS_BACK })

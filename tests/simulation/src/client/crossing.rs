@@ -1,4 +1,4 @@
-//! Operations on more than one directory: directories made, removed, and entries moved.
+//! Operations that involve several directories: creating and removing directories, and moving entries.
 
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
@@ -18,12 +18,12 @@ impl Workload {
         }
     }
 
-    /// Sends the operation `id`. `None`: there is no answer, and the operation was ended.
+    /// Sends the operation `id`. If there is no reply, ends the operation and returns `None`.
     async fn cross(&self, id: u32, op: Op, way: Way) -> Option<Result<CrossdirAnswer, CrossdirError>> {
         self.calls.cross(op, way, self.calls.patience()).await.map_err(|GaveUp| self.gave_up(id)).ok()
     }
 
-    /// Ends an operation that has not made its directory.
+    /// Ends an operation that failed to create its directory.
     fn not_made(&self, id: u32, edge: Edge, answer: Result<CrossdirAnswer, CrossdirError>) {
         match answer {
             Err(CrossdirError::Exists) => {
@@ -43,7 +43,7 @@ impl Workload {
         }
     }
 
-    /// Makes a directory. `None`: it was refused, or nothing is known of it.
+    /// Creates a directory. Returns `None` if the request was rejected or its outcome is unknown.
     pub(super) async fn make(&self, edge: Edge, way: Way) -> Option<InodeId> {
         let id = self.begin(format!("mkdir {edge:?}"), Self::born_unknown(&edge));
         let op = Op::Mkdir(pb::Mkdir {
@@ -66,7 +66,7 @@ impl Workload {
         None
     }
 
-    /// Two or three directories, each in the one before, in one request.
+    /// Creates two or three nested directories in one request.
     pub(super) async fn mkdir_path(&self) {
         if self.common.directories.borrow().len() + 2 >= DIRECTORIES_MAX {
             return self.rmdir().await;
@@ -94,7 +94,8 @@ impl Workload {
                     let edge = Edge { directory: parent, name: name.clone() };
                     let target = InodeId(inode);
                     self.heard_of(target);
-                    // The lower ones came into those above before, which nobody could see.
+                    // The lower directories were linked into their parents earlier, while no client could see
+                    // them.
                     claims.push(if claims.is_empty() {
                         Claim::Born { edge, target: Some(target), at }
                     } else {
@@ -116,7 +117,7 @@ impl Workload {
         }
     }
 
-    /// Removes a directory. Returns when it died, if that is certain.
+    /// Removes a directory. Returns the instant of its death if the removal was acknowledged.
     pub(super) async fn remove(&self, (edge, target): (Edge, InodeId), way: Way) -> Option<Time> {
         let id = self.begin_remove(&edge, target);
         let op = rmdir_of(&edge, target);
@@ -151,7 +152,7 @@ impl Workload {
             Err(CrossdirError::NotFound) => {
                 Claim::AnyOf(vec![Claim::Gone(target), Claim::Gone(edge.directory), saw(Expect::Absent)])
             }
-            // Another name, or another parent, by the time of one of the two steps.
+            // At one of the two steps, the directory had a different name or parent.
             Err(CrossdirError::Changed) => saw(Expect::IsNot(target)),
             other => {
                 self.fail(id, &format!("answered {other:?}"));
@@ -162,7 +163,7 @@ impl Workload {
         None
     }
 
-    /// Both names lead to each other's inode from `at` on.
+    /// Returns the claims that the two names have swapped their inodes at `at`.
     pub(super) fn exchanged(one: &(Edge, InodeId), other: &(Edge, InodeId), at: Option<Time>) -> Vec<Claim> {
         let of = |(edge, target): &(Edge, InodeId), new: InodeId| {
             let died = Claim::Died { edge: edge.clone(), target: Some(*target), at, owned: false };
@@ -242,7 +243,7 @@ impl Workload {
         self.move_to((old, target), new, self.replace(), Way::Any).await;
     }
 
-    /// Moves something to another directory. Returns whether that is certain.
+    /// Moves an entry to another directory. Returns whether the move was acknowledged.
     pub(super) async fn move_to(
         &self,
         (old, target): (Edge, InodeId),

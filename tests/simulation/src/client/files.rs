@@ -1,4 +1,5 @@
-//! Files through the machines of `client/core`: spans written block by block, read cell by cell.
+//! Writes and reads files using the state machines of `client/core`. Spans are written block by block and
+//! read cell by cell.
 
 use std::sync::Arc;
 
@@ -22,16 +23,16 @@ use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
 
-/// In percent: spans of which a block is moved to another disk before their writer has certified them.
+/// The percentage of spans that have a block moved to another disk before their writer has certified them.
 pub(super) const MOVED: u32 = 10;
-/// In percent: files that go to the bucket at once, if their writer uses one.
+/// The percentage of files that are written directly to the bucket, if their writer uses one.
 const IN_CLOUD: u32 = 15;
 /// A writer that can spill waits this long for other disks.
 const SPILL_AFTER: u64 = 1500 * MILLISECOND;
 /// A block that is not written in this time has failed.
 pub(crate) const BLOCK_TIMEOUT: u64 = 3 * SECOND;
 
-/// How the files of a run are cut: small enough that a run has many spans.
+/// Returns the layout policies of a run. Spans are small, so that a run has many of them.
 pub(crate) fn policies() -> pb::Policies {
     let rules = vec![
         pb::SpanRule { max_size: 256, data: 0, parity: 0 },
@@ -45,7 +46,7 @@ pub(crate) fn policies() -> pb::Policies {
     }
 }
 
-/// How files are cut that get other spans: as if the policy of their directory had changed.
+/// Returns the layout policies for restriped files, as if the policy of their directory had changed.
 pub(crate) fn other_policies() -> pb::Policies {
     let rules = vec![
         pb::SpanRule { max_size: 1000, data: 0, parity: 0 },
@@ -55,15 +56,16 @@ pub(crate) fn other_policies() -> pb::Policies {
     pb::Policies { span: Some(pb::SpanPolicy { rules }), ..policies() }
 }
 
-/// Why a file was not written or read.
+/// An error in writing or reading a file.
 #[derive(Debug)]
 pub(crate) enum FileError {
     GaveUp,
-    /// With the instant of the refusal, when the shard's machine refused.
+    /// The shard rejected the request. Includes the instant of the rejection if it came from the shard's
+    /// state machine.
     Refused(ShardError, u64),
-    /// The blocks could not be written, or not be had: why, for people.
+    /// The blocks could not be written or read. Holds a human-readable reason.
     Blocks(#[expect(dead_code, reason = "shown by Debug")] String),
-    /// What came back cannot be.
+    /// The reply was invalid.
     Wrong(String),
 }
 
@@ -73,18 +75,18 @@ impl From<GaveUp> for FileError {
     }
 }
 
-/// What is to be published under which name.
+/// A file to publish, and the name to give it.
 pub(crate) struct NewFile<'a> {
     pub directory: InodeId,
     pub name: Bytes,
     pub replace: pb::Replace,
     pub attributes: pb::NewAttributes,
     pub contents: &'a [u8],
-    /// Stop after this many spans: the file must never be seen.
+    /// If set, the file is abandoned after this many spans and must never become visible.
     pub abandon_after: Option<usize>,
 }
 
-/// What is in an eden file, the last of its spans proven and not yet certified.
+/// A pending file that has been written. Its last span has its proofs but is not certified yet.
 pub(crate) struct Written {
     pub eden: pb::EdenReply,
     pub certify: Option<pb::CertifySpan>,
@@ -165,7 +167,7 @@ impl Calls {
         }
     }
 
-    /// Writes a file of any size and links it. `Ok(None)`: abandoned as asked.
+    /// Writes a file of any size and links it. Returns `Ok(None)` if the file was abandoned as requested.
     pub async fn write_file(
         &self,
         file: &NewFile<'_>,
@@ -201,8 +203,8 @@ impl Calls {
         }
     }
 
-    /// Writes contents into an eden file beside a directory, or beside the file whose contents they are.
-    /// `Ok(None)`: abandoned after so many spans, as asked.
+    /// Writes `contents` to a pending file next to `beside`, which is either a directory or the file that the
+    /// contents belong to. Returns `Ok(None)` if the file was abandoned after `abandon_after` spans.
     pub async fn write_spans(
         &self,
         beside: InodeId,
@@ -259,7 +261,7 @@ impl Calls {
                 _ => self.write_blocks(beside, &prepared, &placed, until).await?,
             };
             if self.port.chance(MOVED) {
-                // Calls may come back to here: a future of known size.
+                // Box the future to give it a known size, because the call may recurse into this function.
                 Box::pin(self.move_written(&placed, until)).await?;
             }
             certify = Some(pb::CertifySpan { offset, proofs });
@@ -276,8 +278,8 @@ impl Calls {
         Ok(Some(Written { eden, certify, size: offset }))
     }
 
-    /// A block of a span of a file in writing is moved, as from a disk that is to be emptied. Its writer
-    /// notices nothing.
+    /// Moves a block of a file that is still being written, as if its disk were being drained. The writer
+    /// must not notice.
     pub(super) async fn move_written(&self, eden: &pb::EdenReply, until: u64) -> Result<(), FileError> {
         let file = InodeId(eden.file);
         let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true, knows_pieces: true };
@@ -292,7 +294,7 @@ impl Calls {
         }
     }
 
-    /// Half of the writers just go away.
+    /// Abandons a pending file. Half of the writers disappear without notifying the shard.
     pub async fn abandon(&self, eden: &pb::EdenReply, until: u64) -> Result<(), GaveUp> {
         if self.port.chance(50) {
             let op = Op::AbandonEden(pb::AbandonEden { file: eden.file, cookie: eden.cookie });
@@ -401,7 +403,7 @@ impl Calls {
         }
     }
 
-    /// Begins to write a block; `None`: where its service is is not known.
+    /// Starts writing a block. Returns `None` if the address of its block service is unknown.
     pub(super) fn send_pieces(&self, block: &WriteBlock, pieces: Vec<Bytes>) -> Option<u64> {
         let (host, _) = *self.map.borrow().services.get(&block.service)?;
         let start = pb::WriteStart {
@@ -420,8 +422,8 @@ impl Calls {
 
     // ---- reading ----
 
-    /// The whole contents of a file. It is first read as 0.2.0 would, which must get the right bytes or a
-    /// refusal.
+    /// Reads the entire contents of a file. The read is first attempted as release 0.2.0 would do it, which
+    /// must either return the right bytes or be rejected.
     pub async fn read_file(&self, file: InodeId, size: u64, until: u64) -> Result<Vec<u8>, FileError> {
         let mut contents = Vec::with_capacity(size as usize);
         while (contents.len() as u64) < size {
@@ -433,7 +435,7 @@ impl Calls {
                 }
                 reply => reply?,
             };
-            // The file may have got other spans since the last page.
+            // The file's spans may have been replaced since the last page.
             let page = check_page(reply.spans, offset, true, size, !reply.more)
                 .map_err(|error| FileError::Wrong(format!("spans of {file}: {error}")))?;
             for span in page {
@@ -467,7 +469,7 @@ impl Calls {
     }
 
     pub(super) async fn drive(&self, read: &mut ReadSpan) -> Result<Vec<u8>, String> {
-        // A call is late once, then lost.
+        // The fetches in flight. A slow fetch is first reported as late, and then as lost.
         let mut flying: Vec<(u64, Fetch)> = Vec::new();
         loop {
             while let Some(step) = read.poll() {
@@ -493,7 +495,7 @@ impl Calls {
                 Some(Err(failure)) => read.failed(fetch.id, failure),
                 None => read.failed(fetch.id, FetchFailure::Unreachable("no answer".to_owned())),
             }
-            // Sometimes the others seem slow.
+            // Occasionally report another fetch as slow.
             if self.port.chance(5)
                 && let Some((_, other)) = flying.first()
             {
@@ -514,13 +516,14 @@ impl Calls {
         Some(self.port.send(host, Rpc::FetchBlock, vec![encode(&request)], SECOND))
     }
 
-    /// [`Bug::IgnoreCellCrc`]: the data blocks as they come. `None`: one did not.
+    /// Reads the data blocks without verifying them, for [`Bug::IgnoreCellCrc`]. Returns `None` if a block
+    /// could not be fetched.
     async fn read_blindly(&self, span: &StoredSpan) -> Option<Vec<u8>> {
         let Body::Blocks { layout, blocks } = &span.body else { return None };
         let mut data = Vec::new();
         for (index, block) in blocks.iter().enumerate().take(layout.data()) {
             let mut bytes = Vec::new();
-            // In two parts: of a whole block its host checks the CRC.
+            // Fetch the block in two halves, because the host checks the CRC when a whole block is read.
             let half = layout.block_size() / 2;
             for (offset, length) in [(0, half), (half, layout.block_size() - half)] {
                 let service = block.service;
@@ -540,7 +543,7 @@ impl Calls {
     }
 }
 
-/// The proof in the reply to the write of a block.
+/// Extracts the proof from the reply to a block write.
 pub(super) fn proof(parts: Option<Vec<Bytes>>) -> Result<Bytes, String> {
     match parts.and_then(|parts| decode::<pb::WriteBlockReply>(&parts)).and_then(|reply| reply.result) {
         Some(pb::write_block_reply::Result::Proof(proof)) => Ok(proof),
@@ -577,7 +580,7 @@ fn fetched(parts: &[Bytes]) -> Result<Vec<Bytes>, FetchFailure> {
     Err(unreachable("cut off"))
 }
 
-/// The result of the one operation of a write.
+/// Returns the result of a write that has a single operation.
 pub(crate) fn one(mut results: Vec<pb::WriteResult>) -> Result<pb::WriteResult, FileError> {
     match results.pop() {
         Some(result) if results.is_empty() => Ok(result),

@@ -1,5 +1,4 @@
-//! The workload `drives`: spans are fitted, and the janitors and clients refit them as `janitor/core`
-//! decides.
+//! The `drives` workload: spans are fitted, and janitors and clients refit them as `janitor/core` decides.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +18,7 @@ use super::workload::Workload;
 use crate::WorkloadKind;
 use crate::kernel::SECOND;
 
-/// How often a span is sent.
+/// The maximum number of attempts to write a span.
 const TRIES_MAX: usize = 6;
 
 fn wrong(error: impl ToString) -> FileError {
@@ -27,7 +26,8 @@ fn wrong(error: impl ToString) -> FileError {
 }
 
 impl Calls {
-    /// Makes the spans of this workload fitted, and long enough for stripes. Writers always try 4+2 first.
+    /// Returns policies that make this workload's spans fitted, and long enough to have stripes. Writers
+    /// always try 4+2 first.
     pub(super) fn fitted(&self, policies: &pb::Policies) -> pb::Policies {
         if self.port.cluster.workload != WorkloadKind::Drives || self.map.borrow().level < LEVEL_DRIVES {
             return policies.clone();
@@ -42,7 +42,7 @@ impl Calls {
         }
     }
 
-    /// Writes a span in whatever layout its shard names.
+    /// Writes a span in whichever layout its shard chooses.
     pub(super) async fn write_fitted(
         &self,
         prepared: &Prepared,
@@ -107,7 +107,7 @@ impl Workload {
         }
     }
 
-    /// Races the janitors.
+    /// Refits the spans of a random file, racing with the janitors.
     async fn refit_file(&self) {
         let calls = self.calls.with_secret();
         let until = self.port().now() + 20 * SECOND;

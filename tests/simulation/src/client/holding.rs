@@ -1,9 +1,9 @@
-//! The workload `holds`: a client changes a directory through [`Holds`], while a rival without holds reads
-//! and changes it.
+//! The `holds` workload: a client changes a directory through write delegations ([`Holds`]), while a
+//! competing client without delegations reads and changes the same directory.
 //!
-//! One future plays both, one request after the other, so a map says what each answer must be. The holder is
-//! a bad one: it stands still for longer than its lease, and goes away with a full queue. Contents that need
-//! blocks are left to the tests with real processes.
+//! A single future plays both clients, one request at a time, so a simple map predicts every reply. The
+//! holder misbehaves: it stalls for longer than its lease, and disappears with a full queue. Contents that
+//! need blocks are covered by the tests with real processes.
 
 mod conflict;
 
@@ -34,19 +34,19 @@ use crate::violation::Check;
 
 const STEPS: usize = 30;
 const NAMES: usize = 5;
-/// A request is repeated until faults have ended, so that its outcome is known.
+/// A timeout long enough to retry a request until the faults have ended, so that its outcome is always known.
 const PATIENCE: u64 = 3600 * SECOND;
 
-/// Names with the sizes of their files, which all differ.
+/// File names and their sizes. Every file has a different size.
 type Names = BTreeMap<Bytes, u64>;
 type Running<'a> = Pin<Box<dyn Future<Output = (JobId, Done)> + 'a>>;
 
-/// What the holder's shell has seen of its lease.
+/// The observations that the holder's shell has made about its lease.
 #[derive(Default)]
 struct Seen {
-    /// The lease, and when its last renewal that was answered was sent.
+    /// The lease, and the send time of its last answered renewal.
     renewed: Option<(u64, Duration)>,
-    /// A lease that the rival has got past.
+    /// A lease that has ended, as shown by the competing client getting past it.
     ended: Option<u64>,
     wrong: Vec<String>,
 }
@@ -58,7 +58,8 @@ struct Session<'a> {
     holds: Holds,
     running: Vec<Running<'a>>,
     timer: Option<(Duration, Sleep)>,
-    /// The holder's names after each change since its last sync. The last is what it was told.
+    /// The holder's names after each change since its last sync. The last element is the state that was
+    /// acknowledged to the holder.
     states: Vec<Names>,
     rivals: Names,
     size: u64,
@@ -68,7 +69,7 @@ struct Session<'a> {
 impl Workload {
     pub(super) async fn one_of_holds(&self) {
         let id = self.begin("hold".to_owned(), Vec::new());
-        // A session has many requests, so few turns have one.
+        // A session sends many requests, so only a few turns run one.
         let seen = RefCell::default();
         let percent = if self.calls.reader.is_some() { 60 } else { 12 };
         if self.port().chance(percent)
@@ -76,7 +77,7 @@ impl Workload {
         {
             self.common.readers.borrow_mut().held = Some(directory);
             let mut holds = Holds::new(self.prefix.clone(), self.port().entropy(), self.port().chance(75));
-            // The rival sets no attributes, so this is true at every level.
+            // The competing client sets no attributes, so this is true at every level.
             holds.set_covers_files(true);
             let running = Vec::new();
             let states = vec![Names::new()];
@@ -120,7 +121,8 @@ impl Workload {
         }
     }
 
-    /// The rival has no token, and does not use the holder's shared holds.
+    /// Returns the client to use for `token`. The competing client has no token and does not use the holder's
+    /// read delegations.
     fn calls_of(&self, token: u64) -> Calls {
         if token == 0 { self.calls.without_reader() } else { self.calls.clone() }
     }
@@ -129,7 +131,7 @@ impl Workload {
         self.result_of(at, op, token).await?.result
     }
 
-    /// Repeats a write while its directory is held by another client.
+    /// Retries a write while another client has a delegation on its directory.
     async fn result_of(&self, at: InodeId, op: Op, token: u64) -> Option<pb::WriteResult> {
         loop {
             let write =
@@ -186,7 +188,8 @@ impl Workload {
 }
 
 impl Session<'_> {
-    /// Ends early if a request is refused, as on a full disk, or the holder goes away.
+    /// Runs the session. It ends early if a request is rejected (for example on a full disk) or the holder
+    /// disappears.
     async fn run(mut self) -> Option<()> {
         let port = self.workload.port();
         for _ in 0..STEPS {
@@ -266,7 +269,7 @@ impl Session<'_> {
         .await
     }
 
-    /// Does something while the holder goes on.
+    /// Runs `work` while the holder's jobs keep running.
     async fn beside<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
@@ -305,7 +308,7 @@ impl Session<'_> {
         written.filter(|written| !matches!(written, Written::Error(_)))
     }
 
-    /// The attributes of what has the name.
+    /// Looks up `name` and returns the attributes of its target.
     async fn find(&mut self, name: &Bytes) -> Option<Option<pb::Attributes>> {
         let start = self.directory.0;
         let components = vec![name.clone()];
@@ -348,7 +351,7 @@ impl Session<'_> {
         self.states.push(names);
     }
 
-    /// Makes a file or its next version, as a mount does.
+    /// Creates a file or its next version, as a mount does.
     async fn save(&mut self) -> Option<()> {
         let name = self.some_name("h");
         self.save_as(name).await
@@ -356,7 +359,7 @@ impl Session<'_> {
 
     async fn save_as(&mut self, name: Bytes) -> Option<()> {
         let mut put = self.put(&name);
-        // A hard link is replaced as any other name.
+        // A hard link is replaced like any other name.
         if let Some(old) = self.find(&name).await?.filter(|old| old.linked.is_none()) {
             let identity = if old.identity == 0 { old.inode } else { old.identity };
             put.expected = old.inode;
@@ -393,7 +396,8 @@ impl Session<'_> {
         Some(())
     }
 
-    /// As git moves a file. Half of the time a look-up comes between the two, so that they stay apart.
+    /// Moves a file with a link and an unlink, as git does. Half of the time a lookup comes between the two,
+    /// so that they are not merged.
     async fn link_and_unlink(&mut self, name: Bytes, new_name: Bytes, size: u64) -> Option<()> {
         let Some(file) = self.find(&name).await?.filter(|file| file.linked.is_none()) else {
             return Some(());
@@ -441,9 +445,10 @@ impl Session<'_> {
         self.holds.take_failures().is_empty().then_some(())
     }
 
-    // ---- the rival ----
+    // ---- the competing client ----
 
-    /// `holder_runs`: otherwise it stands still until the rival has its answer.
+    /// Runs a request of the competing client. Unless `holder_runs` is set, the holder is stalled until the
+    /// reply arrives.
     async fn rival<T>(&mut self, holder_runs: bool, work: impl Future<Output = T>) -> T {
         if holder_runs { self.beside(work).await } else { work.await }
     }
@@ -459,7 +464,7 @@ impl Session<'_> {
         self.check_name(&name).await
     }
 
-    /// The holder's names, as the rival finds them.
+    /// Returns the holder's names as listed by the competing client.
     async fn listed(&mut self, holder_runs: bool) -> Option<Names> {
         let list = Request::List(pb::List {
             directory: self.directory.0,

@@ -1,4 +1,4 @@
-//! What the checkers see of a store, and whether its state can be rebuilt from snapshots and logs.
+//! Exposes a store to the checkers, and verifies that its state can be rebuilt from snapshots and logs.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use crate::kernel::Kernel;
 use crate::nodes::Me;
 use crate::oracle::LogEnds;
 
-/// Entries one look into a log reads.
+/// Maximum size of the entries read in one inspection of a log.
 const LOOK_BYTES_MAX: u64 = u64::MAX;
 
 impl<M: Machine + Clone + 'static> Store<M> {
-    /// Shows the oracle what is new in the logs, and the memberships.
+    /// Passes new log entries and the memberships to the oracle.
     pub(super) fn observe_logs(&self, kernel: &mut Kernel) {
         let Some(replicas) = &self.replicas else { return };
         for group in replicas.groups() {
@@ -30,21 +30,23 @@ impl<M: Machine + Clone + 'static> Store<M> {
                 }
             }
             let Some((first, last, last_term)) = replicas.log().ends(group) else { continue };
-            // What is committed in memory may not be in the log yet; what is applied is.
+            // Use the applied index: an entry that is committed in memory may not be in the log yet, but an
+            // applied one is.
             let ends = LogEnds { first, last, committed: status.applied_index };
             let Some(from) = kernel.oracle.look_from(self.id, group, ends, last_term) else { continue };
-            // A damaged log is the replica's own trouble.
+            // Skip a damaged log. Detecting the damage is the replica's job.
             let Ok(entries) = replicas.log().entries(group, from, last + 1, LOOK_BYTES_MAX) else { continue };
             kernel.oracle.log(self.id, group, &entries, ends);
         }
     }
 
-    /// State from snapshot and log alone has the same hash as the state that is served.
+    /// Checks that the state rebuilt from only the snapshot and log has the same hash as the state being
+    /// served.
     pub fn rebuild_equals(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
         let before = self.hashes();
         self.crash(kernel, me, StateAfter::Lost);
         self.open_without_workers(kernel, me)?;
-        // Alone it commits nothing new: what it had applied was committed, and it knows up to where.
+        // The store commits nothing new on its own. It replays the entries that it knows to be committed.
         for _ in 0..before.len() * 4 + 8 {
             let Some(replicas) = &mut self.replicas else { break };
             if !replicas.has_entries() {
@@ -62,7 +64,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
                         ));
                     }
                 }
-                // Not all that is committed is known to be before it hears of the others.
+                // The store may be behind, because it does not know about every commit until the other
+                // replicas contact it.
                 Some(&(now, said, rows)) if now < at && said == rows => {}
                 Some(&(now, ..)) if now > at => {}
                 other => return Err(format!("{group}: rebuilt as {other:?} of {at}")),
@@ -71,7 +74,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// For each group how far it is, the hash it says it has, and the one its rows have.
+    /// Returns each group's applied index, its reported state hash, and the hash computed from its rows.
     fn hashes(&self) -> BTreeMap<GroupId, (u64, StateHash, StateHash)> {
         let of_group = |id| {
             let status = self.replicas()?.status(id)?;
@@ -82,7 +85,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.groups().into_iter().filter_map(of_group).collect()
     }
 
-    /// Rows of a group as they are here, for the checkers.
+    /// Returns this store's rows of a group, for the checkers.
     pub fn rows(&self, group: GroupId) -> Vec<eggs_machine::Row> {
         self.local_view(group).and_then(|view| view.page(&[], &[], usize::MAX).ok()).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! What a crash leaves of a store, and how the store opens again.
+//! Simulates the crash of a store, and reopens the store afterwards.
 
 use std::sync::Arc;
 
@@ -22,35 +22,37 @@ use crate::kernel::Kernel;
 use crate::log_files;
 use crate::nodes::Me;
 
-/// Bytes per second of snapshots: the pieces of a run's small snapshots still come one by one.
+/// Snapshot rate limit in bytes per second, low enough that even the small snapshots of a run arrive piece by
+/// piece.
 const SNAPSHOT_RATE: u64 = 8 << 20;
 
-/// What is found of the state store after a crash.
+/// The condition of the state store after a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StateAfter {
     Kept,
     Lost,
     Damaged(GroupId),
-    /// As it was some time ago.
+    /// The state store reverts to an earlier version.
     Earlier,
-    /// The process was killed and the machine went on: what the state store was last told is there, now or
-    /// some time ago, and is believed.
+    /// The process was killed but the machine kept running. The state store has its latest contents, or
+    /// earlier ones, and they are trusted.
     Killed {
         earlier: bool,
     },
-    /// The host was stopped in order: nothing is lost.
+    /// The host shut down cleanly, and nothing is lost.
     Closed,
 }
 
 impl<M: Machine + Clone + 'static> Store<M> {
-    /// Opens what the log holds. A log that is damaged is put aside: the store comes back empty, as another.
+    /// Opens the store from its log. If the log is damaged, the store is discarded and comes back empty with
+    /// a new id.
     pub fn open(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
-        // The recorded seeds of planted bugs are of runs without workers.
+        // The seeds recorded for planted bugs come from runs without workers.
         self.has_workers = self.bug.is_none() && kernel.chance(500);
         self.open_stores(kernel, me, self.is_of_shards())
     }
 
-    /// As [`Store::open`], and with all groups at once.
+    /// Like [`Store::open`], but opens all groups immediately, without workers.
     pub(super) fn open_without_workers(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
         self.has_workers = false;
         self.open_stores(kernel, me, false)
@@ -58,7 +60,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     fn open_stores(&mut self, kernel: &mut Kernel, me: &Me, may_be_large: bool) -> Result<(), String> {
         let Some((log, mut state, snapshots)) = self.stores.take() else { return Err("is open".to_owned()) };
-        // Damage that a late check finds ends the process, and the next start checks all groups first.
+        // Damage found by a deferred check terminates the process, and the next start then checks all groups
+        // up front.
         state.reset_checks(self.has_workers && may_be_large && !self.spoiled);
         let machine_of = Arc::clone(&self.machine_of);
         let options = ReplicasOptions {
@@ -80,7 +83,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         });
         match opened {
             Ok(mut replicas) => {
-                // A start may take as long as it needs.
+                // Reset the count, because startup has no limit on restored rows.
                 replicas.state_mut().take_restored_rows();
                 if self.bug == Some(Bug::DeleteAtOnce) {
                     replicas.state_mut().delete_at_once();
@@ -104,12 +107,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// A store of one group is opened before it serves.
+    /// Returns whether this is a shard store. Stores with a single group are fully opened before they serve.
     fn is_of_shards(&self) -> bool {
         (self.machine_of)(GroupId(0)).is_some()
     }
 
-    /// Leaves only what is durable, and of the state store what chance leaves.
+    /// Crashes the store, keeping only durable data. `state_after` selects what remains of the state store.
     pub fn crash(&mut self, kernel: &mut Kernel, me: &Me, state_after: StateAfter) {
         self.waiting.clear();
         self.log_readers.clear();
@@ -118,7 +121,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let Some(mut replicas) = self.replicas.take() else { return };
         let mut state_after = state_after;
         if self.bug == Some(Bug::SkipFsync) {
-            // The state would give it away at once: it is as little durable as the log.
+            // Lose the state along with the log, because a surviving state would reveal the bug immediately.
             state_after = StateAfter::Lost;
         }
         if self.spoiled && state_after == StateAfter::Closed {
@@ -127,7 +130,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         while state_after == StateAfter::Closed && replicas.has_entries() {
             jobs.extend(replicas.take_jobs());
             jobs.drain(..).for_each(|job| replicas.finish_job(job.run()));
-            // A host whose log fails while it stops has not stopped in order.
+            // A log failure during shutdown makes the shutdown unclean.
             if replicas.turn(me.now(kernel), &mut |_, _| {}).is_err() {
                 state_after = StateAfter::Kept;
             }
@@ -159,16 +162,16 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.stores = Some((log, state, snapshots.crashed()));
     }
 
-    /// The real state store compares each group with its hash at every start. So it finds damage that the
-    /// last run ended too early to see.
+    /// Simulates the real state store's check of each group against its hash at every start, which finds
+    /// damage that the previous run ended too early to detect.
     fn checked(&self, state: MemoryState) -> MemoryState {
         let has_damage = |group| state.table(GroupId(group)).iter().any(|(_, value)| value[..] == *b"damage");
-        // Planted bugs keep the runs of their recorded seeds.
+        // Skip the check with a planted bug, so that its recorded seeds still produce the same runs.
         let is_damaged = self.bug.is_none() && (0..=GroupId::SHUCKLE.0).any(has_damage);
         if is_damaged { state.crashed() } else { state.closed() }
     }
 
-    /// The whole disk is gone: the host comes back with an empty one, which is another store.
+    /// Replaces the whole disk with an empty one, which makes this a new store with a new id.
     pub fn replace_disk(&mut self, kernel: &mut Kernel) {
         kernel.oracle.forget(self.id);
         self.put_aside += 1;
@@ -178,8 +181,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.stores = Some(new_stores(self.bug));
     }
 
-    /// Gives a store that has never run a group, as `eggs_consensus::NewStore` does: one snapshot, in which
-    /// it is the only voter.
+    /// Restores a group into a store that has never run, as `eggs_consensus::NewStore` does. It writes one
+    /// snapshot in which this store is the only voter.
     pub fn restore(&mut self, group: GroupId, table: &MemoryTable) -> Result<(), StorageError> {
         let Some((log, _, snapshots)) = &mut self.stores else { return Err(StorageError::new("is open")) };
         let membership = Membership::founding(&[self.id]);
@@ -192,14 +195,14 @@ impl<M: Machine + Clone + 'static> Store<M> {
         log.write(vec![LogWrite { group, hard, entries: Vec::new(), change }])
     }
 
-    /// The state store as it is now may be what a later crash leaves.
+    /// Saves the current contents of the state store, which a later crash may revert to.
     pub fn remember_state(&mut self) {
         if let Some(replicas) = &mut self.replicas {
             self.earlier = Some(replicas.state_mut().clone());
         }
     }
 
-    /// What chance leaves of the state store.
+    /// Picks a random condition for the state store after a crash.
     pub fn random_state_after(&self, kernel: &mut Kernel) -> StateAfter {
         let groups = self.groups();
         match kernel.rng.random_range(0..8) {
@@ -219,7 +222,7 @@ pub(super) fn new_stores(bug: Option<Bug>) -> (MemoryLog, MemoryState, MemorySna
     match bug {
         Some(Bug::SkipFsync) => log.skip_sync(),
         Some(Bug::ForgetVote) => log.forget_votes(),
-        // The tag of sessions (eggs_machine::group).
+        // The key prefix of sessions (see `eggs_machine::group`).
         Some(Bug::SnapshotWithoutSessions) => snapshots.leave_out(&[0, b'C']),
         _ => {}
     }

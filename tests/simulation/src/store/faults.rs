@@ -1,4 +1,4 @@
-//! Faults of the disk of a store. [`crate::faults`] decides when they happen.
+//! Faults on a store's disk. [`crate::faults`] decides when they happen.
 
 use eggs_consensus_core::GroupId;
 use eggs_consensus_core::memory::MemoryLog;
@@ -11,7 +11,7 @@ use crate::kernel::Kernel;
 use crate::nodes::Me;
 
 impl<M: Machine + Clone + 'static> Store<M> {
-    /// Its disk was emptied.
+    /// Handles space being freed on the store's full disk.
     pub fn has_room(&mut self, kernel: &mut Kernel, me: &Me) {
         self.set_full(false);
         if let Some(replicas) = &mut self.replicas {
@@ -20,7 +20,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.go_on(kernel, me);
     }
 
-    /// Flips a bit of one of the last entries of a log (of any group: `None`), while it is open.
+    /// Flips a bit in one of the last entries of a group's log while the store is open. Picks a random group
+    /// if `group` is `None`.
     pub fn flip_log(&mut self, kernel: &mut Kernel, me: &Me, group: Option<GroupId>) -> bool {
         let Some(replicas) = &self.replicas else { return false };
         let groups = replicas.log().groups_with_entries();
@@ -38,7 +39,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         flipped
     }
 
-    /// A file of its log is gone when it starts again.
+    /// Removes a log file from a stopped store. Returns whether a file was removed.
     pub fn lose_log_file(&mut self, kernel: &mut Kernel, me: &Me) -> bool {
         let Some((log, ..)) = &self.stores else { return false };
         let mut files = log.files();
@@ -52,14 +53,14 @@ impl<M: Machine + Clone + 'static> Store<M> {
         true
     }
 
-    /// Its disk has no room, or has room again.
+    /// Marks the store's disk as full or not full.
     pub fn set_full(&mut self, full: bool) {
         if let Some(replicas) = &mut self.replicas {
             replicas.log().set_full(full);
         }
     }
 
-    /// The next write of the log fails, and leaves nothing, a part, or everything.
+    /// Makes the next log write fail after writing none, some or all of its data.
     pub fn fail_next_write(&mut self, kernel: &mut Kernel) {
         let fail = [MemoryLog::fail_next, MemoryLog::fail_within_next, MemoryLog::fail_after_next];
         let fail = fail[kernel.rng.random_range(0..fail.len())];

@@ -1,12 +1,12 @@
-//! What the worker threads of a store do: they check rows and apply long runs, and finish in any order, some
-//! turns later.
+//! Simulates a store's worker threads, which check rows and apply long runs of entries. They finish in any
+//! order, some turns later.
 
 use eggs_machine::Machine;
 
 use super::Store;
 use crate::kernel::Kernel;
 
-/// So short that the commands of the workloads are on both sides of it.
+/// Size limit of a short run of entries, low enough that the workloads' commands fall on both sides of it.
 pub(super) const SHORT_RUN_BYTES: u64 = 100;
 /// The chance that a job or a check has ended by the next turn.
 const ENDS_PERMILLE: u32 = 600;

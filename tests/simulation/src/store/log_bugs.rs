@@ -1,4 +1,4 @@
-//! Stores that give backups what they should not.
+//! Planted bugs that make stores return wrong log data to backups.
 
 use bytes::Bytes;
 use eggs_consensus_core::eraftpb::{Entry, EntryType};
@@ -9,7 +9,8 @@ use eggs_proto::pb;
 use super::Store;
 
 impl<M: Machine + Clone + 'static> Store<M> {
-    /// [`crate::Bug::StaleLog`]: the reply of a store that thinks that it leads. `None` if the first group needs more than its entries.
+    /// Replies without confirming leadership, for [`crate::Bug::StaleLog`]. Returns `None` if log entries
+    /// alone are not enough for the first group.
     pub fn read_log_unconfirmed(&self, op: &pb::ReadLog) -> Option<pb::ReadLogReply> {
         let part = |cursor: &pb::LogCursor| {
             let id = GroupId(cursor.group as u16);
@@ -26,7 +27,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Some(pb::ReadLogReply { parts: op.groups.iter().filter_map(part).collect(), snapshot: None })
     }
 
-    /// [`crate::Bug::UncommittedEntries`]: a part ends with the leader's last entry, and with the state that this would give.
+    /// Extends a part up to the leader's last entry, and ends it with the state that those entries would
+    /// produce, for [`crate::Bug::UncommittedEntries`].
     pub(super) fn add_uncommitted(&self, part: &mut pb::LogPart) -> Option<()> {
         let id = GroupId(part.group as u16);
         let replicas = self.replicas()?;
@@ -45,7 +47,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Some(())
     }
 
-    /// `None` unless the log has all entries after `index`, up to `last`.
+    /// Returns the entries after `index` up to `last`, or `None` if the log does not have all of them.
     fn entries(&self, id: GroupId, index: u64, last: u64) -> Option<Vec<Entry>> {
         let count = last.checked_sub(index)?;
         if count == 0 {

@@ -11,7 +11,7 @@ use crate::kernel::Kernel;
 use crate::nodes::Me;
 
 impl<M: Machine + Clone + 'static> Store<M> {
-    /// The reply comes from [`Store::answer_log_read`].
+    /// Starts a log read. The reply comes from [`Store::answer_log_read`].
     pub fn read_log(
         &mut self,
         kernel: &mut Kernel,
@@ -27,7 +27,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
-    /// Call this after every turn.
+    /// Returns the reply to a pending log read, if one is ready. Call this after every turn.
     pub fn answer_log_read(
         &mut self,
         kernel: &mut Kernel,
@@ -41,7 +41,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
                 self.add_uncommitted(part);
             }
         }
-        // It may have asked for a snapshot.
+        // The read may have requested a snapshot.
         self.go_on(kernel, me);
         Ok(self.log_readers.remove(&answer.ticket).map(|waiter| (waiter, answer)))
     }

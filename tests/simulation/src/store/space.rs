@@ -1,4 +1,4 @@
-//! The space on the disk of a store, as `eggs-consensus` looks after it. The files are only numbers here.
+//! Manages the space on a store's disk as `eggs-consensus` does. Files are modelled only by their sizes.
 
 use eggs_consensus_core::space::{Disk, Freeing, Remedy};
 use eggs_machine::Machine;
@@ -8,21 +8,21 @@ use crate::bug::Bug;
 use crate::kernel::{Kernel, MILLISECOND};
 use crate::nodes::Me;
 
-/// So small that the writes of a run can use up the ballast.
+/// Disk capacity, small enough that the writes of a run can use up the ballast.
 const CAPACITY: u64 = 256 << 10;
-/// What is free while no other program takes it.
+/// Free space while no other program fills the disk.
 const PLENTY: u64 = 1 << 40;
 /// Time between steps that free space.
 const STEP_INTERVAL: u64 = 100 * MILLISECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// All that another program leaves to the store, with its files and its ballast.
+    /// Total space that another program leaves for the store, including the store's files and ballast.
     left: Option<u64>,
     ballast: u64,
     log: u64,
     state: u64,
-    /// The bytes of the log that were needed at the last look.
+    /// Number of log bytes that were needed at the last check.
     needed: u64,
     disk: Disk,
     freeing: Freeing,
@@ -30,7 +30,7 @@ pub(super) struct Space {
 }
 
 impl<M: Machine + Clone + 'static> Store<M> {
-    /// Another program takes every free byte of the disk, or gives all back.
+    /// Simulates another program filling all free space on the disk, or releasing it again.
     pub fn take_disk(&mut self, takes: bool, kernel: &mut Kernel, me: &Me) {
         self.look_at_disk();
         self.space.left = takes.then_some(self.space.disk.stored + self.space.ballast);
@@ -41,7 +41,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
     }
 
-    /// Holds or gives up the ballast, and lets the writes fail that would find no room.
+    /// Keeps or releases the ballast, and makes writes fail if they would not fit.
     pub(super) fn look_at_disk(&mut self) {
         let (Some(replicas), space) = (&mut self.replicas, &mut self.space) else { return };
         let needs = replicas.needs();
@@ -59,14 +59,14 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
         replicas.snapshots_mut().set_full(!space.disk.has_room(0, true));
         if free <= space.ballast {
-            // Only the first is a reason to stop (CO-13).
+            // Only the first case is a valid reason for the store to stop (CO-13).
             let why =
                 if space.ballast == 0 { "no space left on device" } else { "only its ballast is in the way" };
             replicas.log().fail_next(why);
         }
     }
 
-    /// Takes the next step that frees space. To rebuild its state, the store stops.
+    /// Takes the next step to free space. Rebuilding the state requires the store to stop.
     pub(super) fn free_space(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
         let (Some(replicas), space) = (&mut self.replicas, &mut self.space) else { return Ok(()) };
         let is_freeing = space.disk.is_tight() || space.freeing.goes_on();

@@ -1,6 +1,7 @@
-//! Collection keeps up with writers, is cheap, and health says when it is behind (GC-10, GC-11).
+//! Checks that collection keeps up with writers and is cheap, and that the health status reports when it
+//! falls behind (GC-10, GC-11).
 //!
-//! The two tests that are ignored measure, and need a release build. `docs/internals/hacking.md` has their
+//! The two ignored tests are benchmarks and need a release build. `docs/internals/hacking.md` has their
 //! commands.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,7 +15,7 @@ use eggs_tests::{
 };
 use serde_json::Value;
 
-/// Of the collector, on a busy machine.
+/// Timeout for the collector on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 /// How long the clusters of these tests keep everything, in seconds.
 const GRACE: u64 = 4;
@@ -27,7 +28,7 @@ fn freed(ctl: &Ctl) -> u64 {
     status(ctl)["freed_names"].as_u64().unwrap()
 }
 
-/// Sets a policy, and waits until the janitor has looked at all that is there.
+/// Sets a policy, and waits until the janitor has visited all existing directories.
 fn set_policy(up: &Up, words: &str) {
     let runtime = runtime();
     let client = runtime.block_on(up.client());
@@ -39,7 +40,7 @@ fn set_policy(up: &Up, words: &str) {
     });
 }
 
-/// `gc run` would also begin a job.
+/// Pauses or resumes collection through the client, because `gc run` would also start a job.
 fn pause(up: &Up, paused: bool) {
     runtime().block_on(async {
         let client = up.client().await;
@@ -72,8 +73,8 @@ async fn fill(client: &Client, path: &str, files: u64) {
     }
 }
 
-/// Under `versions=0` everything deleted is due at once, and a directory whose look leaves something is
-/// looked at again a day later.
+/// `versions=0` makes everything deleted due immediately. If a visit leaves something in a directory, the
+/// next visit is a day later.
 #[test]
 fn a_deleted_tree_goes_in_one_visit() {
     const LEVELS: usize = 60;
@@ -87,10 +88,11 @@ fn a_deleted_tree_goes_in_one_visit() {
     let client = runtime.block_on(up.client());
     let mut path = "/d".to_owned();
     for level in 0..LEVELS {
-        // The first death in each directory comes before those below it, and so does its look.
+        // The first deletion in each directory precedes the deletions below it, so that directory is also
+        // visited first.
         (0..2).for_each(|_| runtime.block_on(fill(&client, &path, 1)));
         path.push_str("/below");
-        // What is in these is on another shard.
+        // The entries of these directories are on another shard.
         if level % 20 == 10 {
             ctl.ok(&format!("mkdir --spread {path}"));
         }
@@ -108,7 +110,7 @@ fn a_deleted_tree_goes_in_one_visit() {
     up.stop();
 }
 
-/// Most of what a name costs is its share of a command.
+/// The cost of collecting a name is mostly its share of a consensus command.
 #[test]
 fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
     const DIRECTORIES: u64 = 200;
@@ -131,7 +133,7 @@ fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
     pause(&up, false);
     until("all are gone", LIMIT, || (freed(&ctl) == names).then_some(()));
     let commands = commands() - before;
-    // With the shortest steps, and with second looks at the two directories above.
+    // The bound allows for the smallest batches, and for second visits to the two parent directories.
     assert!(commands <= DIRECTORIES + LARGE / 32 + 50, "{commands} commands for {names} names");
     ctl.assert_clean();
     up.stop();
@@ -228,7 +230,7 @@ fn long(ctl: &Ctl, words: &str) {
     drop(run(&mut ctl.command(words.split(' ')), b"", 100 * TOO_LONG).code(0));
 }
 
-/// Makes `tree` in a folder.
+/// Creates a directory tree named `tree` in a local folder.
 fn local_tree(folder: &Path, directories: u64, files: u64) {
     for directory in (0..directories).map(|n| folder.join(format!("tree/{n}"))) {
         std::fs::create_dir_all(&directory).unwrap();
@@ -236,7 +238,7 @@ fn local_tree(folder: &Path, directories: u64, files: u64) {
     }
 }
 
-/// Makes files below `/loaded`, a thousand in each directory, unless they are there.
+/// Creates files below `/loaded`, a thousand in each directory, unless they already exist.
 async fn load(client: &Client, files: u64) {
     const WRITERS: u64 = 4;
     let writer = async |first: u64| {
@@ -250,7 +252,8 @@ async fn load(client: &Client, files: u64) {
     tokio::join!(writer(0), writer(1), writer(2), writer(3));
 }
 
-/// One program in a loop. Each pass returns how many names have died.
+/// Returns one pass of a writer workload, to be run in a loop. Each pass returns the number of names that it
+/// deleted or replaced.
 fn writer(kind: &str, up: &Up, folder: &Path) -> Box<dyn Fn() -> u64 + Send> {
     let ctl = up.ctl().in_folder(folder);
     let (directories, files) = match kind {
@@ -298,7 +301,7 @@ fn what_is_due_stays_bounded_beside_a_steady_writer() {
     ctl.ok("mkdir -p --spread /loaded");
     runtime().block_on(async { load(&up.client().await, files).await });
     println!("{files} files are there after {} s", began.elapsed().as_secs());
-    // What an earlier run has left would count as collected.
+    // Leftovers from an earlier run would count as collected.
     if ctl.names("/").iter().any(|name| name == "steady") {
         long(&ctl, "rm -r /steady");
         long(&ctl, "purge /steady --yes");
@@ -345,7 +348,7 @@ fn what_is_due_stays_bounded_beside_a_steady_writer() {
     up.stop();
 }
 
-/// The CPU seconds that a process has used, and its children that have ended.
+/// Returns the CPU seconds used by a process, and by its exited children.
 fn cpu_seconds(process: u32) -> [f64; 2] {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     // The fields after the name are fixed, and count hundredths of a second (proc(5)).

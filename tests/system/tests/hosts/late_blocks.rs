@@ -1,5 +1,5 @@
-//! Writes beside a host that does not answer: its blocks go elsewhere, and the next files do not wait for it
-//! (CL-20). How long the first file waits is only printed here; the simulation checks it.
+//! Tests of writes while a host is unresponsive: its blocks go elsewhere, and later files do not wait for it
+//! (CL-20). The first file's delay is only printed here. The simulation checks it.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -14,7 +14,7 @@ use eggs_tests::{
 };
 use rustix::process::Signal;
 
-/// Mirrored, and coded.
+/// Sizes of a mirrored file and an erasure-coded file.
 const SIZES: [usize; 2] = [5000, 200_000];
 const FILES: usize = 12;
 
@@ -52,8 +52,8 @@ async fn blocks(client: &Client, file: InodeId) -> Vec<pb::Block> {
     client.spans(file).await.unwrap().remove(0).blocks.unwrap().blocks
 }
 
-/// Reads the files, which must have no block on `away`. Returns how many of them had blocks placed twice: a
-/// shard numbers the blocks of a span in a row, and a block that is placed again gets a new number.
+/// Reads the files, which must have no block on `away`. Returns how many of them had blocks placed twice. A
+/// shard numbers the blocks of a span consecutively, and a block that is placed again gets a new number.
 async fn placed_twice(client: &Client, files: &[Published], away: &BTreeSet<u64>) -> usize {
     let mut reader = client.read_many(files.iter().map(|file| file.inode));
     let mut count = 0;
@@ -66,7 +66,7 @@ async fn placed_twice(client: &Client, files: &[Published], away: &BTreeSet<u64>
     count
 }
 
-/// Those that take blocks.
+/// Returns the writable disks at `address`.
 async fn disks_at(client: &Client, address: &str) -> BTreeSet<u64> {
     let disks = client.cluster_map().await.unwrap().block_services.into_iter();
     disks.filter(|disk| disk.address == address && flags::writable(disk.flags)).map(|disk| disk.id).collect()
@@ -99,14 +99,14 @@ fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
     });
 }
 
-/// The registry hears the host, so the shards go on placing blocks there.
+/// The host still reports to the registry, so the shards keep placing blocks there.
 #[test]
 fn a_client_that_never_reaches_a_host_tries_it_once() {
     seed();
     let folder = scratch();
     let runtime = runtime();
     let daemons = Daemons::start(folder.path());
-    // Connections to this port are made, and never answered.
+    // This port accepts connections but never replies.
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = deaf.local_addr().unwrap().to_string();
     let _host = Process::spawn("blockd-c", daemons.command("blockd-c").args(["--advertise", &address]));

@@ -1,5 +1,5 @@
-//! `eggsctl lock`, `eggsctl key`, and the library's guards, with holders and clusters that die or stand
-//! still.
+//! Tests of `eggsctl lock`, `eggsctl key` and the library's guards, with holders and clusters that die or
+//! stall.
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use eggs_tests::{
 };
 use rustix::process::Signal;
 
-/// Short enough to wait for, and long enough to be renewed on a busy machine.
+/// A TTL that is short enough to wait for, and long enough to be renewed on a busy machine.
 const BRIEF: &str = "--ttl 10s";
-/// Runs until it gets TERM, beside a child.
+/// Script that starts a child process and runs until it gets TERM.
 const HOLD: &str =
     "trap 'echo told; exit 7' TERM; sleep 600 & echo holds $EGGS_FENCE $! ${EGGS_SLOT:-0}; wait";
 
@@ -42,7 +42,7 @@ impl Holder {
         let said: Vec<u64> = process.wait_for("a grant", TOO_LONG, |line| {
             line.strip_prefix("holds ")?.split(' ').map(|word| word.parse().ok()).collect()
         });
-        // Until then the child is a shell that may drop a signal.
+        // Wait until the child has become `sleep`. Until then, it is a shell that may drop a signal.
         let name = || std::fs::read_to_string(format!("/proc/{}/comm", said[1])).ok();
         until("a child", TOO_LONG, || name().filter(|name| name == "sleep\n"));
         Holder { process, number: said[0], child: said[1], slot: said[2] }
@@ -75,7 +75,7 @@ fn a_counter_under_a_lock_loses_nothing() {
     let rounds = rounds(3);
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
-    // The first ones race to make the file, and each saves the very file that it has locked.
+    // The first commands race to create the file, and each one replaces the file that it has locked.
     let add = r#"echo $EGGS_FENCE >> numbers; echo $(($("$CTL" cat /n) + 1)) | "$CTL" put - /n"#;
     std::thread::scope(|scope| {
         let add =
@@ -142,7 +142,7 @@ fn holders_that_die_or_stand_still_lose_their_locks() {
     stopped.ends_with(Some(1));
     hear(&stopped.process, "lost while the command ran");
     is_taken(&ctl, "/s");
-    // It was taken first, so only renewals have kept it.
+    // This lock was taken first, so it has survived only through renewals.
     runtime.block_on(alive.release()).unwrap();
     up.stop();
 }
@@ -161,7 +161,8 @@ fn an_outage_ends_commands_and_costs_no_lock() {
     let mut worker = Holder::start(&ctl, &format!("key put {BRIEF} /k v"));
     hear(&watch, "put\t/k");
     hosts.kill_all();
-    // It tries for a lifetime to give its key back, so the ends of both leases have passed afterwards.
+    // The worker tries to release its key for one lease lifetime, so both leases are past their deadlines by
+    // the time it exits.
     worker.ends_with(Some(1));
     hear(&worker.process, "told");
     assert!(!guard.is_held());
@@ -232,7 +233,7 @@ fn a_fence_holds_only_while_its_guard_lives() {
         let file = client.stat("/l").await.unwrap();
         assert_eq!(file.size, 100_000);
 
-        // A waiter must not go on with the lock of a file that was removed meanwhile.
+        // A waiter must not end up holding the lock of a file that was removed while it waited.
         let mount = client.lease(shard_of(file.identity), TOO_LONG, "a mount", true).await.unwrap();
         let lock = pb::FileLock { identity: file.identity, kind: 0, range: Some(pb::LockRange::whole(true)) };
         mount.set_lock(pb::LockAction::Try, lock).await.unwrap();

@@ -1,5 +1,5 @@
-//! Files that share contents stay right through repair, restripe, collection and fsck, and when all is purged
-//! no block is left.
+//! Checks that files which share contents stay intact through repair, restripe, collection and fsck, and that
+//! no block remains once everything is purged.
 
 mod fsck;
 mod fsx;
@@ -16,12 +16,12 @@ use eggs_tests::{
 };
 use tokio::runtime::Runtime;
 
-/// Of the janitor, on a busy machine.
+/// Timeout for the janitor on a busy machine.
 const LIMIT: Duration = Duration::from_secs(150);
 const MIB: usize = 1 << 20;
 const EAGER: &str = "--lost-after 1s --collect-interval 200ms --garbage-interval 1s";
 
-/// A cluster with `/a`, `/b` and `/c` on different shards, and what its files must contain.
+/// A cluster with `/a`, `/b` and `/c` on different shards, and the expected contents of its files.
 struct Cluster {
     up: Up,
     ctl: Ctl,
@@ -66,7 +66,7 @@ impl Cluster {
         assert!(self.has_pieces(to));
     }
 
-    /// Publishes at `to` what `from` has, with other bytes at an offset. Zeros become a hole.
+    /// Publishes the contents of `from` at `to`, with `new` written at `offset`. Zeros become a hole.
     fn change(&mut self, from: &str, to: &str, offset: usize, new: &[u8]) {
         let mut contents = self.files[from].clone();
         let end = offset + new.len();
@@ -87,7 +87,7 @@ impl Cluster {
         self.files.insert(to.to_owned(), contents);
     }
 
-    /// Returns what `purge` says.
+    /// Deletes and purges a file. Returns the output of `purge`.
     fn purge(&mut self, path: &str) -> String {
         self.files.remove(path);
         self.ctl.ok(&format!("rm {path}"));
@@ -108,7 +108,7 @@ impl Cluster {
         job["files_done"].as_u64().unwrap()
     }
 
-    /// The disks that are left, the fullest first, with the bytes of their blocks.
+    /// Returns the remaining disks, fullest first, each with the total size of its blocks.
     fn disks(&self) -> Vec<(usize, PathBuf)> {
         let disks = std::fs::read_dir(self.up.data().join("disks")).unwrap().map(|disk| disk.unwrap().path());
         let stored =
@@ -124,7 +124,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until the fullest disk is lost and repaired.
+    /// Removes the fullest disk, and waits until its blocks are repaired.
     fn lose_a_disk(&self) {
         remove_folder(&self.disks()[0].1);
         until("the disk is empty", LIMIT, || {
@@ -133,7 +133,8 @@ impl Cluster {
         });
     }
 
-    /// Purges everything. The janitor alone must return the loans, so fsck comes last.
+    /// Purges everything and checks that nothing remains. The janitor must release the shared references
+    /// (loans) by itself, so fsck runs last.
     fn leaves_nothing(self) {
         self.ctl.ok("rm -r /a /b /c");
         self.ctl.ok("purge --yes /");
@@ -146,7 +147,7 @@ impl Cluster {
     }
 }
 
-/// Ends a loan that its borrower needs.
+/// Drops a shared reference (loan) that the borrowing file still needs.
 pub(crate) async fn lose_loan(client: &Client, lender: InodeId, borrower: InodeId) {
     let loans = vec![pb::Loan { lender: lender.0, borrower: borrower.0 }];
     Upkeep::new(client).return_loans(lender.shard(), pb::ReturnLoans { loans }).await.unwrap();
@@ -177,7 +178,7 @@ fn copies_and_changes_outlive_their_sources_and_leave_no_block() {
     until("the drained disk has no block", LIMIT, || stored_blocks(&drained).is_empty().then_some(()));
     assert_eq!(cluster.restripe("/"), 0, "what is stored as it should be stays shared");
 
-    // It is both a borrower and a lender.
+    // `/b/copy` is both a borrower and a lender.
     ctl.ok("policy set /b span=4K:inline,1M:2+1");
     let job = ctl.run(["restripe", "/b", "--wait", "--json"]).json();
     assert!(
@@ -236,7 +237,7 @@ fn restripe_keeps_copies_shared_and_holes_empty() {
 
 #[test]
 fn a_version_that_keeps_too_much_alive_is_restriped() {
-    // A writer copies less than this by itself.
+    // A writer would copy a smaller amount itself, instead of sharing it.
     const LEFT: usize = 17 * MIB;
     let mut cluster = Cluster::start();
     cluster.ctl.ok("policy set /a span=4K:inline,8M:mirror2");

@@ -1,8 +1,8 @@
-//! Saves like those of a month, under a policy that keeps little. In the end the disks are as full as what is
-//! kept needs.
+//! Simulates a month of document saves under a policy that keeps little history. At the end, disk usage must
+//! match the data that is retained.
 //!
 //! The test runs for a minute, or for `EGGS_TEST_SECONDS`. A run of 5400 seconds keeps deleted files for an
-//! hour, which is the least that a real cluster keeps them.
+//! hour, which is the minimum in a real cluster.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,18 +18,18 @@ const SAVES_MAX: u64 = 6000;
 const SAVES_PER_SECOND_MAX: u64 = 10;
 const SAMPLES: u32 = 30;
 const DOCUMENTS: u32 = 200;
-/// The collector looks at a directory again after 1/32 of the time for which it keeps anything. Twice as much
-/// is allowed, and this.
+/// Fixed allowance for late collection. The collector revisits a directory after 1/32 of its retention time,
+/// and the test allows twice that interval plus this allowance.
 const LATE: Duration = Duration::from_secs(30);
-/// What a measured time may be wrong by.
+/// Tolerance for errors in measured times.
 const MEASURED: Duration = Duration::from_secs(1);
-/// The disks also have the headers of blocks, and parts of pages of those that were erased: half as much
-/// again, and this.
+/// Fixed allowance for disk overhead. The disks also contain block headers and partial pages of erased
+/// blocks, so the test allows 50% extra plus this amount.
 const ROOM_MORE: u64 = 64 << 20;
 
 /// A version of a document.
 struct Version {
-    /// Of all its blocks.
+    /// Total size of the version's blocks.
     bytes: u64,
     died: Option<Instant>,
 }
@@ -37,7 +37,7 @@ struct Version {
 struct Month {
     client: Client,
     versions: Vec<Version>,
-    /// The newest versions.
+    /// Index of each document's newest version.
     living: BTreeMap<u32, usize>,
 }
 
@@ -78,7 +78,7 @@ impl Month {
         }
     }
 
-    /// The blocks of everything that lives, or died less than this time ago.
+    /// Returns the block bytes of all versions that are live or were deleted less than `time` ago.
     fn kept(&self, time: Duration) -> u64 {
         let is_kept = |version: &&Version| version.died.is_none_or(|died| died.elapsed() < time);
         self.versions.iter().filter(is_kept).map(|version| version.bytes).sum()
@@ -90,10 +90,10 @@ fn disks(up: &Up) -> Vec<PathBuf> {
     disks.map(|disk| disk.unwrap().path()).collect()
 }
 
-/// What the blocks take of the file system.
+/// Returns the file system space that a disk's blocks use.
 fn room(disk: &Path) -> u64 {
     let files = files_below(&disk.join("segments"));
-    // One may be removed meanwhile.
+    // A segment file may be removed in the meantime.
     files.iter().map(|file| std::fs::metadata(file).map_or(0, |found| found.blocks() * 512)).sum()
 }
 

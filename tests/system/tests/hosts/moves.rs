@@ -1,5 +1,5 @@
-//! Files and directories move between directories while others look: at no instant are they in both, or in
-//! none.
+//! Files and directories move between two directories while readers watch. At every instant, each must be in
+//! exactly one of the two.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,17 +8,18 @@ use eggs_client::{Client, CreateOptions, ListOptions, Replace};
 use eggs_proto::Time;
 use eggs_tests::{Up, runtime, scratch, until_upgraded};
 
-/// Of each mover.
+/// Number of moves that each mover makes.
 const MOVES: usize = 150;
 const THINGS: [&str; 4] = ["file-a", "file-b", "dir-a", "dir-b"];
 
-/// Names in a directory at an instant.
+/// Returns the names in a directory at an instant.
 async fn names(client: &Client, path: String, at: Time) -> Vec<String> {
     let listing = client.list(&path, ListOptions { at, ..ListOptions::default() }).await.unwrap();
     listing.all().await.unwrap().iter().map(|entry| entry.name_lossy().into_owned()).collect()
 }
 
-/// Each thing is in one of the two directories at an instant, by listing and by name.
+/// Asserts that each entry is in exactly one of the two directories at an instant, both in listings and by
+/// lookup.
 async fn assert_once(client: &Client, base: &str, at: Time) {
     let left = names(client, format!("{base}/left"), at).await;
     let right = names(client, format!("{base}/right"), at).await;
@@ -42,7 +43,7 @@ async fn move_to_and_fro(client: Client, base: &'static str, thing: &'static str
         let old = format!("{base}/{from}/{thing}");
         let new = format!("{base}/{to}/{thing}");
         client.rename(&old, &new, Replace::Refuse).await.unwrap();
-        // It is there for who moved it, and no more where it was.
+        // The client that moved the entry sees it at the new path, and no longer at the old one.
         assert!(client.stat(&new).await.is_ok(), "{new} after the move");
         assert!(client.stat(&old).await.unwrap_err().is_not_found(), "{old} after the move");
     }
@@ -54,7 +55,7 @@ fn nothing_is_ever_in_two_places() {
     moves_are_whole("");
 }
 
-/// It moves files alone, and the coordinator moves directories.
+/// The shard moves files by itself, and the coordinator moves directories.
 #[test]
 fn nothing_is_ever_in_two_places_of_one_shard() {
     moves_are_whole("/tree");
@@ -100,7 +101,7 @@ fn moves_are_whole(base: &'static str) {
         done.store(true, Ordering::Relaxed);
         look.await.unwrap();
         assert!(looks.load(Ordering::Relaxed) > 5, "hardly ever looked");
-        // And long after: every instant in between.
+        // Afterwards, check instants from throughout the run.
         let ended = client.now();
         for part in 0..100 {
             let at = Time(began.0 + (ended.0 - began.0) / 100 * part);

@@ -1,4 +1,5 @@
-//! Under overload, bulk writers are slowed and nobody fails (CL-35). `EGGS_TEST_FILES` makes the load longer.
+//! Checks that overload slows bulk writers down, and that no client fails (CL-35). `EGGS_TEST_FILES` makes
+//! the load last longer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,10 +9,10 @@ use eggs_client::{Client, ListOptions, SmallFile};
 use eggs_tests::{Up, bytes, runtime, scratch, sized};
 
 const WRITERS: u64 = 12;
-/// Enough for all the requests that one call has in flight.
+/// Number of files per call, enough to fill all the requests that one call has in flight.
 const FILES_IN_CALL: u64 = 2048;
 const FILE_BYTES: usize = 100;
-/// Between the requests of the neighbour.
+/// Pause between the requests of the reader and of the small writer.
 const PAUSE: Duration = Duration::from_millis(10);
 
 #[test]
@@ -46,7 +47,7 @@ fn many_bulk_writers_all_succeed_beside_a_reader_and_a_small_writer() {
     up.stop();
 }
 
-/// No file may be replaced, so a request that was done twice would be refused.
+/// Writes files in bulk. Replacing is not allowed, so a request that was executed twice would be refused.
 async fn write_bulk(client: Client, writer: u64, calls: u64) {
     let path = format!("/bulk/{writer}");
     client.make(&path).directory().await.unwrap();

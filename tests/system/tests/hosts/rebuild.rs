@@ -1,4 +1,4 @@
-//! sled's files may be lost, torn or garbage: the state comes back from snapshots and log.
+//! Checks that the state is rebuilt from snapshots and the log when sled's files are lost, torn or corrupt.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ enum Damage {
     OneBit,
 }
 
-/// Does it to every file of a state.
+/// Applies the damage to every file of a state directory.
 fn damage(state: &Path, damage: Damage) {
     let mut rng = rng(&format!("{damage:?} {}", state.display()));
     assert!(state.is_dir(), "{}", state.display());
@@ -52,7 +52,8 @@ fn damage(state: &Path, damage: Damage) {
     }
 }
 
-/// Names, kinds, sizes and sums of everything, living and dead; contents are read as well.
+/// Returns the names, kinds, sizes and checksums of all living and dead entries. Also verifies the file
+/// contents.
 async fn everything(client: &Client) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut waiting = vec![String::new()];
@@ -78,14 +79,14 @@ async fn everything(client: &Client) -> BTreeMap<String, String> {
     found
 }
 
-/// The hashes of all shards' states.
+/// Returns the state hashes of all shards.
 async fn hashes(client: &Client) -> Vec<Vec<u8>> {
     let states = client.shard_states().await.unwrap();
     assert_eq!(states.len(), 256);
     states.into_iter().map(|state| state.status.unwrap().state_hash.to_vec()).collect()
 }
 
-/// Every kind of change there is.
+/// Performs every kind of change.
 async fn work(client: &Client, round: u64) {
     let options = CreateOptions::default();
     let top = format!("/round{round}");
@@ -109,13 +110,13 @@ async fn work(client: &Client, round: u64) {
     client.symlink(format!("{top}/link"), "a", &options).await.unwrap();
     client.rmdir(format!("{top}/c")).await.unwrap();
     client.rename(format!("{top}/a/deep"), format!("{top}/b/deep"), Replace::Refuse).await.unwrap();
-    // Somebody is in the middle of a file.
+    // Leave a file partly written.
     let mut writer = client.create(format!("{top}/unfinished"), &options).await.unwrap();
     writer.write(&bytes(200_000, 1)).await.unwrap();
     writer.abandon().await;
 }
 
-/// Damages the states of these parts after each round of work.
+/// Damages the states of the given parts after each round of work, and checks that they are rebuilt.
 fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
     seed();
     let folder = scratch();
@@ -156,9 +157,9 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
     up.stop();
 }
 
-/// Until the coordinator and the janitor have nothing more to tell the shards.
+/// Waits until the coordinator and the janitor have nothing more to send to the shards.
 async fn settled(client: &Client) {
-    // A new level has the janitor count the tree.
+    // A new feature level makes the janitor count the tree.
     until_upgraded(client).await;
     let deadline = std::time::Instant::now() + eggs_tests::TOO_LONG;
     let mut last = Vec::new();
@@ -222,7 +223,8 @@ fn from_a_snapshot_and_the_log_after_it() {
             client.mkdir_all("/large").await.unwrap();
             let large = client.directory("/large").await.unwrap();
             let had = sealed();
-            // Small files' contents are in the log: it grows until a snapshot is worth it.
+            // The contents of small files are stored in the log, so write until it is large enough to trigger
+            // a snapshot.
             for batch in 0..40u64 {
                 let number = |n: u64| round * 100_000 + batch * 100 + n;
                 let file = |n: u64| eggs_client::SmallFile {

@@ -1,4 +1,4 @@
-//! The metadata of all hosts but one is gone for good.
+//! Tests of recovery after all hosts but one have permanently lost their metadata.
 
 use eggs_tests::{
     Ctl, Hosts, HostsConfig, Outcome, Process, TOO_LONG, bytes, program, remove_folder, run, runtime,
@@ -33,7 +33,8 @@ fn copy_without_loan(hosts: &Hosts) {
     });
 }
 
-/// No purged file goes until the janitor's fsck has made the loans again. Returns the janitor.
+/// Checks that no purged file is freed until the janitor's fsck has restored the shared references (loans).
+/// Returns the janitor.
 fn purges_wait_for_fsck(hosts: &Hosts) -> Process {
     let ctl = hosts.ctl();
     ctl.ok("rm /lender /a/f1");
@@ -106,7 +107,7 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     ctl.ok("mkdir -p /c/d/e");
     ctl.ok("mv /a/f0 /c/d/f0");
     ctl.run_with(["put", "-", "/c/new"], &bytes(1000, FILES)).ok();
-    // A cluster whose janitor has gone is not whole.
+    // Keep the janitor running, because a cluster that has lost its janitor does not count as healthy.
     let janitor = purges_wait_for_fsck(&hosts);
 
     for host in 0..LEFT {

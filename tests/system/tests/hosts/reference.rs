@@ -1,5 +1,5 @@
-//! docs/reference/commands.md has the help of the programs, and docs/reference/metrics.md the metrics that
-//! they export.
+//! Checks that `docs/reference/commands.md` matches the programs' help, and that `docs/reference/metrics.md`
+//! matches the metrics that they export.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -31,7 +31,7 @@ pub fn help_of(command: &str) -> String {
     run(help.env_remove("EGGS_CACHE_DIR").args(words).arg("--help"), b"", TOO_LONG).ok().text()
 }
 
-/// The names below `Commands:`.
+/// Returns the names listed under `Commands:`.
 fn commands(help: &str) -> Vec<&str> {
     let below =
         help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
@@ -53,24 +53,24 @@ fn parts(help: &str) -> Vec<String> {
     parts
 }
 
-/// The name of the option that a part describes: its long one, if it has two.
+/// Returns the name of the option that a part describes, preferring the long name.
 fn option_name(part: &str) -> Option<&str> {
     let head = part.lines().next().filter(|head| head.starts_with("  -") || head.starts_with("      --"))?;
     let name = head.split_whitespace().find(|word| !word.ends_with(','))?;
     name.split(['[', '.', '=']).next()
 }
 
-/// The options that the page has described so far, each with the command under which it stands.
+/// The options that the page has described so far, each with the command under which it appears.
 #[derive(Default)]
 struct Described(BTreeMap<String, String>);
 
 impl Described {
-    /// The help of a command, with links in the place of the options that were described before.
+    /// Returns the help of a command, with links in place of the options that were described earlier.
     fn section(&mut self, command: &str, help: &str) -> String {
         let parts = parts(help);
         let mut text = String::new();
         let mut shared: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        // A heading is printed only once an option stays below it.
+        // Print a heading only if at least one option remains below it.
         let mut heading = "";
         for (at, part) in parts.iter().enumerate() {
             let Some(name) = option_name(part) else {
@@ -122,7 +122,7 @@ fn reference() -> String {
     text
 }
 
-/// Compares a page with what it should be, and writes it when asked to.
+/// Compares a page with its expected text. Rewrites the page first if `EGGS_WRITE_DOCS` is set.
 fn check(page: &str, now: &str) {
     let path = checkout().join(page);
     if std::env::var_os("EGGS_WRITE_DOCS").is_some() {
@@ -213,7 +213,7 @@ fn metrics_are_as_the_page_says() {
     check("docs/reference/metrics.md", &metrics());
 }
 
-/// The names of metrics in the sources of all services.
+/// Returns the metric names found in the sources of all services.
 fn exported() -> BTreeSet<String> {
     const CRATES: [&str; 11] = [
         "gateways/cache",

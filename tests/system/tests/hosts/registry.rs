@@ -1,5 +1,5 @@
-//! The registry with real clients and hosts: what many clients cost it, an answer that is lost, and a leader
-//! that changes.
+//! Tests of the registry with real clients and hosts: the cost of many clients, a lost reply, and a leader
+//! change.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -16,7 +16,7 @@ use eggs_tests::{
 };
 use prost::Message;
 
-/// The value of a series, if the port shows it.
+/// Returns the value of a metric series, if the port exports it.
 fn metric(address: SocketAddr, series: &str) -> Option<f64> {
     let page = get(address, "/metrics").body;
     page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
@@ -26,8 +26,7 @@ fn sized(variable: &str, default: u32) -> u32 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// What a quiet mount does: it looks at a name every 2 s, which keeps its routes in use, and sends
-/// heartbeats.
+/// Simulates a quiet mount, which looks up a name every 2 s to keep its routes in use, and sends heartbeats.
 async fn as_a_mount(client: Client, number: u32, after: Duration) {
     const PAUSE: Duration = Duration::from_secs(2);
     tokio::time::sleep(after).await;
@@ -46,14 +45,14 @@ async fn as_a_mount(client: Client, number: u32, after: Duration) {
     }
 }
 
-/// RG-32. `EGGS_TEST_CLIENTS` and `EGGS_TEST_SECONDS` make it larger.
+/// RG-32. `EGGS_TEST_CLIENTS` and `EGGS_TEST_SECONDS` scale the test up.
 #[test]
 fn many_clients_of_a_busy_cluster_cost_few_maps() {
     let count = sized("EGGS_TEST_CLIENTS", 100);
     let seconds = sized("EGGS_TEST_SECONDS", 10);
     eggs_daemon::descriptors::raise_limit();
     let folder = scratch();
-    // Then the maps are those of the clients, and of two daemons.
+    // Run without a janitor, so that only the clients and two daemons request maps.
     let up = Up::start_with(&folder.path().join("data"), &["--no-janitor"]);
     let series = [
         "eggs_shuckle_requests_total{op=\"map\"}",
@@ -92,15 +91,16 @@ fn many_clients_of_a_busy_cluster_cost_few_maps() {
             "{count} clients for {took:.0} s: {requests} requests for the map, {builds} builds, {sent} bytes \
              (a whole map: {whole}), {cpu:.1} s of CPU in the whole cluster"
         );
-        // Five by age in each second, and a few for writes of the registry and for its metrics.
+        // Allow five builds per second because the map has aged, and a few more for registry writes and
+        // metrics.
         assert!(builds <= 8.0 * took);
         assert!(sent <= 64.0 * requests + whole * took);
     });
     up.stop();
 }
 
-/// A port that leads to `to`. It ends the connection instead of passing on the first answer that contains
-/// `mark`, and then sets the flag.
+/// Starts a proxy to `to`. Instead of forwarding the first reply that contains `mark`, the proxy closes the
+/// connection and sets the returned flag.
 fn losing_port(to: SocketAddr, mark: &'static [u8]) -> (SocketAddr, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -154,7 +154,7 @@ fn disks_of(up: &Up) -> Vec<pb::BlockServiceInfo> {
     runtime().block_on(async { up.client().await.cluster_map().await }).unwrap().block_services
 }
 
-/// Backups grow while a test looks.
+/// Returns the used bytes excluding backups, because backups grow while a test runs.
 fn bytes_of_blocks(disks: &[pb::BlockServiceInfo]) -> u64 {
     disks.iter().map(|disk| disk.used_bytes - disk.backup_bytes).sum()
 }

@@ -1,4 +1,4 @@
-//! The janitor: lost disks, drained disks, damage, restriping, and a kill in the middle of it.
+//! Tests of the janitor: lost disks, drained disks, damage, restriping, and a kill during a repair.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,12 +14,12 @@ use eggs_tests::{
 };
 use serde_json::Value;
 
-/// Of a repair, on a busy machine.
+/// Timeout for a repair on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
-/// Quick to act, for tests.
+/// Options that make the janitor act quickly.
 const EAGER: [&str; 4] = ["--lost-after", "1s", "--garbage-interval", "1s"];
 
-/// Files stored in all ways.
+/// Creates a local tree with files for every storage layout.
 fn local_tree(folder: &Path) -> PathBuf {
     let root = folder.join("source");
     fs::create_dir_all(root.join("below")).unwrap();
@@ -40,7 +40,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// With files in it.
+    /// Starts a cluster and copies the test files into it.
     fn start(options: &[&str]) -> Cluster {
         let folder = scratch();
         let source = local_tree(folder.path());
@@ -62,7 +62,7 @@ impl Cluster {
         self.up.data().join("disks").join(name)
     }
 
-    /// What `disk ls` says of one.
+    /// Returns the `disk ls` entry of one disk.
     fn listed(&self, name: &str) -> Value {
         let disks = self.ctl().ok("disk ls --json").json();
         let path = self.disk(name).display().to_string();
@@ -75,12 +75,12 @@ impl Cluster {
         }
     }
 
-    /// Flips a bit every so many bytes of what a disk holds.
+    /// Flips one bit every `apart` bytes in a disk's files.
     fn damage(&self, disk: &str, apart: usize) {
         let mut flipped = 0;
         for path in files_below(&self.disk(disk)) {
             let file = fs::File::options().read(true).write(true).open(&path).unwrap();
-            // What is as long holds blocks.
+            // Only files that contain blocks are this long.
             for at in (32 << 10..file.metadata().unwrap().len()).step_by(apart) {
                 let mut byte = [0];
                 file.read_exact_at(&mut byte, at).unwrap();
@@ -97,13 +97,13 @@ impl Cluster {
         line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or(0.0)
     }
 
-    /// Tasks of repair; of one disk each, or on the whole (`about` is null).
+    /// Returns the repair tasks. Each covers one disk, or the whole cluster if `about` is null.
     fn repairs(&self) -> Vec<Value> {
         let tasks = self.ctl().ok("repairs --json").json()["tasks"].clone();
         tasks.as_array().unwrap().iter().filter(|task| task["kind"] == "repair").cloned().collect()
     }
 
-    /// There is nothing to repair.
+    /// Waits until the cluster reports no problems.
     fn healthy(&self) {
         until("nothing is wrong", LIMIT, || {
             problems(&json(self.up.address(), "/api/v1/status")).is_empty().then_some(())
@@ -165,7 +165,8 @@ fn a_lost_disk_is_replaced_and_forgotten() {
     assert_ne!(left[0]["id"], id.as_str());
     assert_eq!(left[0]["flags"], Value::Array(Vec::new()), "it takes blocks");
 
-    // One that was forgotten while its host still speaks of it stays away, and its place is free at once.
+    // A disk that is forgotten while its host still reports it does not reappear, and its path is free
+    // immediately.
     let lost = cluster.disk("05");
     let id = cluster.listed("05")["id"].as_str().unwrap().to_owned();
     remove_folder(&lost);
@@ -286,8 +287,8 @@ fn a_host_that_is_gone_with_all_its_disks_is_repaired_unasked() {
     let ctl = daemons.ctl().with_secret(daemons.secret()).in_folder(folder.path());
     let disks = || ctl.ok("disk ls --json").json().as_array().unwrap().clone();
     until("three hosts with disks", LIMIT, || (disks().len() == 12).then_some(()));
-    // The shards hear of them a moment later. Before that, one host may get more blocks of a file than its
-    // parity makes up for. Such files must be gone for good: also deleted ones are repaired.
+    // The shards learn of the new disks a moment later. Until then, one host may get more blocks of a file
+    // than parity can recover. Such files must be purged, because deleted files are repaired too.
     until("no more than two blocks of a file on a host", LIMIT, || {
         ctl.ok("put -r source /data");
         let files = ctl.ok("stat --json /data/* /data/below/*").json();
@@ -308,12 +309,12 @@ fn a_host_that_is_gone_with_all_its_disks_is_repaired_unasked() {
         Some(())
     });
     daemons.launch("janitor-b");
-    // Four disks, where two may go at once.
+    // This host has four disks, although only two disks may be lost at the same time.
     daemons.kill("blockd-b");
     let empty = |disk: &&Value| disk["emptying"] == "empty";
     until("all of it is repaired", 2 * LIMIT, || (disks().iter().filter(empty).count() == 4).then_some(()));
     ctl.ok("verify -r /data");
-    // Of the two that are left none is given up: that would be half of all disks.
+    // Neither of the two remaining hosts is written off, because that would be half of all disks.
     daemons.kill("blockd-c");
     until("it says that it waits", LIMIT, || {
         let status = ctl.run(["status", "--json"]).json()["problems"].to_string();
@@ -411,7 +412,7 @@ fn what_there_is_no_room_for_does_not_hold_up_the_rest() {
     for n in 0..300 {
         fs::write(source.join(format!("mirrored-{n}")), bytes(5000, n)).unwrap();
     }
-    // So many that the workers would be at them for longer than the limit, were each waited for.
+    // Create enough wide files that the workers would exceed the timeout if they waited on each one.
     for n in 0..48 {
         fs::write(source.join(format!("wide-{n}")), bytes(200_000, n)).unwrap();
     }
@@ -433,7 +434,7 @@ fn what_there_is_no_room_for_does_not_hold_up_the_rest() {
         (cluster.repairs().iter().filter(stuck).count() == 5).then_some(())
     });
     cluster.check("back");
-    // There is room again: nothing of it is forgotten.
+    // Once capacity is available again, all postponed repairs complete.
     let _ = cluster.ctl().run([&["disk", "drain", "--undo"].map(str::to_owned)[..], &four].concat()).code(0);
     cluster.wait_until_empty(&["04"]);
     cluster.check("repaired");

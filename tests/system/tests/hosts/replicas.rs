@@ -1,4 +1,5 @@
-//! Three hosts as processes on the loopback: killed, emptied, damaged, copied, without a majority, drained.
+//! Tests of three hosts that run as processes on loopback, and are killed, emptied, damaged, copied, left
+//! without a majority, or drained.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -17,7 +18,7 @@ use eggs_tests::{
 use prost::Message;
 
 const CLIENTS: usize = 6;
-/// What has replicas.
+/// The replicated services.
 const REPLICATED: [&str; 3] = ["shuckle", "shard", "crossdir"];
 
 fn load(hosts: &Hosts, runtime: &tokio::runtime::Runtime, root: &str) -> Load {
@@ -26,7 +27,7 @@ fn load(hosts: &Hosts, runtime: &tokio::runtime::Runtime, root: &str) -> Load {
     Load::start(runtime, &options)
 }
 
-/// So many more answers.
+/// Waits until the load has had more than 50 further operations acknowledged.
 fn goes_on(load: &Load, what: &str) {
     let before = load.acknowledged();
     until(what, TOO_LONG, || (load.acknowledged() > before + 50).then_some(()));
@@ -47,7 +48,7 @@ fn each_host_is_killed_under_load() {
         load.phase(format!("kill: {name}"));
         hosts.kill_host(host);
         goes_on(&load, &format!("work without {name}"));
-        // Contents are read around its disks, and written past them.
+        // Reads and writes of file contents work without this host's disks.
         assert!(ctl.ok("cat /large").stdout == bytes(3_000_000, 1));
         let new = format!("/large-{host}");
         ctl.run_with(["put", "-", &new], &bytes(1_000_000, 2)).ok();
@@ -96,7 +97,7 @@ fn a_host_with_empty_directories_comes_back_as_another_and_is_healed() {
     for (part, before) in REPLICATED.iter().zip(before) {
         assert_ne!(hosts.store(1, part), before, "{part}: the old voter is never taken up again");
     }
-    // It carries its share: any other may go now.
+    // The host holds its replicas again, so any other host may now fail.
     for host in [0, 2] {
         hosts.kill_host(host);
         goes_on(&load, &format!("work without {}", hosts.name(host)));
@@ -107,7 +108,7 @@ fn a_host_with_empty_directories_comes_back_as_another_and_is_healed() {
     ctl.assert_clean();
 }
 
-/// Flips a bit in the middle of what is written in the largest file of a log.
+/// Flips a bit in the middle of the written part of a log's largest file.
 fn damage(log: &Path) {
     let files = files_below(log).into_iter();
     let (path, contents) = files
@@ -150,7 +151,7 @@ fn a_damaged_log_is_put_aside_and_healed() {
     ctl.assert_clean();
 }
 
-/// A fault of all hosts at once: what each of them has may be the only copy.
+/// When all hosts are damaged at the same time, each host's log may be the only copy.
 #[test]
 fn logs_that_are_damaged_on_all_hosts_are_left_as_they_are() {
     let folder = scratch();
@@ -179,7 +180,7 @@ fn logs_that_are_damaged_on_all_hosts_are_left_as_they_are() {
         let names = fs::read_dir(hosts.data(host, "shard")).unwrap().map(|entry| entry.unwrap().file_name());
         assert!(names.into_iter().all(|name| !name.to_string_lossy().starts_with("damaged-")));
     }
-    // With the logs of two as they were, they have what the third held.
+    // Restore the logs of two hosts. Together they have everything that the third host had.
     let before = hosts.store(2, "shard");
     for (host, files) in whole.iter().enumerate().take(2) {
         files.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
@@ -192,7 +193,7 @@ fn logs_that_are_damaged_on_all_hosts_are_left_as_they_are() {
     ctl.assert_clean();
 }
 
-/// A daemon that must not run with this.
+/// Asserts that a daemon refuses to start with these options.
 fn refused(hosts: &Hosts, name: &str, host: &str, data: &Path, more: &[&str], words: &[&str]) -> Outcome {
     let mut command = program(name);
     command.args(["--log", "off", "--listen", "127.0.0.1:0", "--host", host, "--data"]).arg(data);
@@ -224,7 +225,7 @@ fn copies_doubles_and_strangers_are_refused() {
         hosts.wait_until_whole();
         let address = hosts.address(2, part).to_string();
         refused(&hosts, &format!("eggs-{part}"), "host-3", &twin, &cluster, &[&address]);
-        // Another host's name makes it no other store.
+        // Using another host name does not make the copy a different store.
         refused(&hosts, &format!("eggs-{part}"), "host-9", &twin, &cluster, &[&address]);
     }
     // A second store on a host that has one.
@@ -240,7 +241,7 @@ fn copies_doubles_and_strangers_are_refused() {
         refused(&hosts, &format!("eggs-{part}"), "host-4", &data(part), &cluster, &words);
     }
     refused(&hosts, "eggs-shuckle", "host-4", &data("shuckle"), &peers, &["cluster"]);
-    // All is as before.
+    // The refused starts have changed nothing.
     hosts.wait_until_whole();
     ctl.ok("mkdir -p /a/b/c");
     ctl.assert_clean();
@@ -253,9 +254,9 @@ fn without_a_majority_requests_fail_in_time_and_say_why() {
     let ctl = hosts.ctl();
     ctl.ok("mkdir -p /a/b");
     ctl.run_with(["put", "-", "/a/f"], b"contents").ok();
-    // One who knows the cluster, and one who comes to it now.
+    // Test both a client that is already connected and commands that connect after the failure.
     let runtime = runtime();
-    // A request that ignored its timeout would wait for the usual one.
+    // A request that ignored its timeout would wait for the default timeout.
     let timeout = Duration::from_secs(3);
     let usual = eggs_client::DEFAULT_TIMEOUT;
     let options = Options { shuckle: hosts.shuckles(), timeout, ..Options::default() };
@@ -287,7 +288,7 @@ fn without_a_majority_requests_fail_in_time_and_say_why() {
     }
     hosts.launch_host(1);
     let made = ctl.run(["mkdir", "--timeout", "30s", "/a/c"]);
-    // What failed may have happened.
+    // The earlier `mkdir` may have been applied even though it failed.
     assert!(made.code == Some(0) || made.stderr.contains("file exists"), "{made:?}");
     assert!(ctl.names("/a").contains(&"c".to_owned()));
     hosts.launch_host(2);
@@ -307,7 +308,7 @@ fn header(cluster: &[u8], sequence: u64) -> Option<pb::RequestHeader> {
     })
 }
 
-/// Asks one daemon; `None` when it is not there.
+/// Sends a request to one daemon. Returns `None` if the daemon does not reply.
 fn call<R: Message + Default>(address: std::net::SocketAddr, path: &str, request: &[u8]) -> Option<R> {
     std::net::TcpStream::connect(address).ok()?;
     let mut connection = Connection::open(address);
@@ -316,7 +317,7 @@ fn call<R: Message + Default>(address: std::net::SocketAddr, path: &str, request
     R::decode(answer_bytes(&answer)?).ok()
 }
 
-/// A rename's answer by whoever leads, and who that is.
+/// Sends a rename to the current leader. Returns the leader's host and its reply.
 fn rename(
     hosts: &Hosts,
     cluster: &[u8],
@@ -349,7 +350,7 @@ fn rename(
     })
 }
 
-/// A move between directories, as [`rename`].
+/// Sends a move between directories, like [`rename`].
 fn move_(hosts: &Hosts, cluster: &[u8], sequence: u64, op: &pb::Move) -> (usize, pb::crossdir_reply::Result) {
     let op = Some(pb::crossdir_request::Op::Move(op.clone()));
     let request = pb::CrossdirRequest { header: header(cluster, sequence), op, placing: 0 }.encode_to_vec();
@@ -389,7 +390,7 @@ fn a_repeated_call_has_its_first_answer_from_the_next_leader() {
         ctl.run_with(["put", "-", "/a"], b"moved").ok();
         let (host, first) = rename(&hosts, &cluster, sequence, "a", "b");
         assert!(matches!(first, pb::write_result::Result::Link(_)), "{first:?}");
-        // Somebody else takes the name meanwhile; the repeated call must not move that.
+        // Another client creates a file with the old name. The retried call must not move that file.
         ctl.run_with(["put", "-", "/a"], b"another").ok();
         hosts.kill_host(host);
         let (next, again) = rename(&hosts, &cluster, sequence, "a", "b");
@@ -428,7 +429,7 @@ fn a_repeated_call_has_its_first_answer_from_the_next_leader() {
     ctl.assert_clean();
 }
 
-/// The hosts of a shard's voters, and of its leader.
+/// Returns the hosts of a shard's voters, and the host of its leader.
 fn placed(hosts: &Hosts, shard: u32) -> (Vec<String>, String) {
     let map = runtime().block_on(async { hosts.client().await.cluster_map().await.unwrap() });
     let host = |store: u64| {
@@ -441,7 +442,7 @@ fn placed(hosts: &Hosts, shard: u32) -> (Vec<String>, String) {
     (voters, host(group.leader))
 }
 
-/// Until the shard is so.
+/// Waits until the shard's voters and leader satisfy `right`.
 fn wait_for(hosts: &Hosts, shard: u32, what: &str, right: impl Fn(&[String], &str) -> bool) {
     until(what, TOO_LONG, || {
         let (voters, leader) = placed(hosts, shard);
@@ -459,7 +460,7 @@ fn shards_are_moved_by_hand_and_a_host_is_drained() {
     let runtime = runtime();
     let load = load(&hosts, &runtime, "/load");
     let all: Vec<String> = (0..4).map(|host| hosts.name(host)).collect();
-    // Leaders still go to where they are to be.
+    // Leadership may still be moving to the preferred hosts.
     wait_for(&hosts, 7, "a leader", |voters, leader| voters.len() == 3 && !leader.is_empty());
     let (voters, leader) = placed(&hosts, 7);
     let outside = all.iter().find(|name| !voters.contains(name)).unwrap().clone();
@@ -470,7 +471,7 @@ fn shards_are_moved_by_hand_and_a_host_is_drained() {
         assert!(text.contains(voter), "{text}");
     }
     ctl.ok("shard replicas --json 7").json();
-    // They say on standard error how far they are.
+    // These commands report their progress on standard error.
     let change = |words: &str| ctl.run(words.split_whitespace()).code(0);
     change(&format!("shard transfer-leader 7 {follower}"));
     wait_for(&hosts, 7, "another leader", |_, leader| leader == follower);
@@ -482,9 +483,9 @@ fn shards_are_moved_by_hand_and_a_host_is_drained() {
     wait_for(&hosts, 7, "four replicas", |voters, _| voters.len() == 4);
     change(&format!("shard remove-replica 7 {outside}"));
     wait_for(&hosts, 7, "three replicas", |voters, _| voters.len() == 3 && !voters.contains(&outside));
-    // Fewer than the cluster is to have: only by force.
+    // Dropping below the cluster's replica count requires `--force`.
     ctl.refused(&format!("shard remove-replica 7 {leader}"), &["7", "--force"]);
-    // … and so it stays, until somebody gives it another.
+    // The group then stays at two replicas until an operator adds another.
     change(&format!("shard remove-replica --force 7 {leader}"));
     wait_for(&hosts, 7, "two replicas", |voters, _| voters.len() == 2);
     change(&format!("shard add-replica 7 {leader}"));
@@ -492,7 +493,7 @@ fn shards_are_moved_by_hand_and_a_host_is_drained() {
     ctl.refused("shard transfer-leader 7 nowhere", &["nowhere"]);
     ctl.refused("drain nowhere", &["nowhere"]);
 
-    // Everything off one host, while work goes on; then it may go.
+    // Drain one host under load. The host can then be stopped.
     change("drain host-2");
     goes_on(&load, "work after the drain");
     let map = runtime.block_on(async { hosts.client().await.cluster_map().await.unwrap() });

@@ -1,4 +1,4 @@
-//! Copies of large files that were killed, or told to end, go on where they stopped.
+//! Checks that copies of large files resume where they stopped after being killed or interrupted.
 
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
@@ -13,14 +13,14 @@ use eggs_tests::{Outcome, Process, TOO_LONG, Up, bytes, files_below, program, ru
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-/// The shard of the root: files there are begun on it.
+/// The root directory's shard, on which files in the root are created.
 const ROOT_SHARD: u8 = 1;
 const FILE_BYTES: usize = 160 << 20;
-/// When so much has been copied, most is still to come.
+/// Number of copied bytes at which a copy is stopped. Most of the file still remains.
 const STOPPED_AT: u64 = 8 << 20;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A cluster, and somebody with a home of their own.
+/// A cluster, and a user with a separate state directory.
 struct World {
     up: Up,
     runtime: Runtime,
@@ -28,7 +28,7 @@ struct World {
     folder: tempfile::TempDir,
 }
 
-/// As long as it is quick to make; every MiB is another one.
+/// Returns large contents that are quick to generate and in which every MiB is different.
 fn large(number: u64) -> Vec<u8> {
     let mut contents = bytes(16 << 20, number).repeat(FILE_BYTES / (16 << 20));
     for (at, mib) in contents.chunks_mut(1 << 20).enumerate() {
@@ -38,7 +38,7 @@ fn large(number: u64) -> Vec<u8> {
 }
 
 impl World {
-    /// Files are cut into spans of 4 MiB: much of them is soon there.
+    /// Starts a cluster with 4 MiB spans, so that a copy makes visible progress early.
     fn start() -> World {
         let folder = scratch();
         let up = Up::start(&folder.path().join("data"));
@@ -48,7 +48,8 @@ impl World {
         World { up, runtime, client, folder }
     }
 
-    /// `cp` stores all bytes again, so it can be interrupted.
+    /// Starts a cluster in which `cp` copies all bytes instead of sharing them, so that it can be
+    /// interrupted.
     fn without_sharing() -> World {
         let world = World::start();
         let root = || world.runtime.block_on(world.client.directory("/")).unwrap();
@@ -85,7 +86,7 @@ impl World {
         self.runtime.block_on(self.client.stat(path)).unwrap()
     }
 
-    /// Begins to copy into the cluster; returns when some of it is there.
+    /// Starts a copy into the cluster, and returns once part of it has arrived.
     fn send(&self, words: &str) -> Process {
         let sent = || self.in_writing().iter().map(|file| file.size).sum::<u64>();
         let before = sent();
@@ -94,9 +95,9 @@ impl World {
         sending
     }
 
-    /// Begins to make the directory `/there` like another one; returns when some of a file is sent.
+    /// Starts copying a directory to `/there`, and returns once part of a file has been sent.
     fn sync_there(&self, words: &str) -> Process {
-        // The directory may be of any shard: its file is looked for where it is made.
+        // The directory may be created on any shard, so look for the pending file on that shard.
         let copying = Process::spawn("sync", &mut self.command(words));
         let shard = until("the directory is there", LIMIT, || {
             self.runtime.block_on(self.client.resolve("/there")).ok().map(|found| found.shard().0)
@@ -108,11 +109,11 @@ impl World {
         copying
     }
 
-    /// Begins to copy out of the cluster; returns when some of it is here, below `to`.
+    /// Starts a copy out of the cluster, and returns once part of it has arrived below `to`.
     fn fetch(&self, words: &str, to: &str) -> Process {
         let fetching = Process::spawn("get", &mut self.command(words));
         until("some of it is here", LIMIT, || {
-            // Some go while it looks.
+            // Files may disappear while `find` runs, so ignore its exit code.
             let mut find = Command::new("find");
             let found =
                 run(find.arg(self.path(to)).args(["-name", ".eggsctl-*", "-printf", "%s\n"]), b"", LIMIT);
@@ -139,7 +140,7 @@ impl World {
     }
 }
 
-/// What `… resumed at 143.2 GiB` says, in MiB.
+/// Returns the offset in a `… resumed at 143.2 GiB` message, in MiB.
 fn resumed_at(outcome: &Outcome) -> f64 {
     outcome.says(&["resumed at", "MiB"]);
     let at = outcome.stderr.split("resumed at ").nth(1).unwrap();
@@ -155,7 +156,7 @@ fn a_put_goes_on_where_it_was_killed_or_told_to_end() {
 
     world.send("put big /big").kill();
     assert_eq!(world.notes(), 1);
-    // Once more, and not to its end either.
+    // Resume the copy, and interrupt it again.
     let mut put = world.send("put big /big");
     put.signal(Signal::INT);
     assert_eq!(put.wait(LIMIT).code(), Some(130));
@@ -170,7 +171,7 @@ fn a_put_goes_on_where_it_was_killed_or_told_to_end() {
     world.up.ctl().ok("verify /big");
     assert_eq!((world.in_writing().len(), world.notes()), (0, 0), "nothing is left to go on with");
 
-    // Another copy is one from the beginning.
+    // A further copy starts from the beginning.
     world.run("put big /big").ok();
     world.up.ctl().assert_clean();
     world.up.stop();
@@ -285,7 +286,7 @@ fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
     world.run("cp -p /big /kept").code(0).says(&["/kept", changed[1]]);
     assert_eq!(world.metadata("/kept").mtime, world.metadata("/big").mtime);
 
-    // The version of then is the same file each time.
+    // A past version is the same file in every run, so the copy resumes.
     let cp = format!("cp --at {} /big /old", then.0);
     world.send(&cp).kill();
     assert!(resumed_at(&world.run(&cp).code(0)) >= 8.0);
@@ -309,7 +310,7 @@ fn a_get_goes_on_where_it_was_killed() {
     assert!(fs::read(world.path("to/big")).unwrap() == contents);
     world.assert_no_partial_files("to");
 
-    // What was written is not what it was.
+    // Corrupt the partial file.
     fs::remove_file(world.path("to/big")).unwrap();
     world.fetch("get /big to/big", "to").kill();
     let partial = files_below(&world.path("to")).remove(0);
@@ -318,7 +319,7 @@ fn a_get_goes_on_where_it_was_killed() {
     world.run("get /big to/big").code(0).says(&["/big", "the partial file cannot be used; starting over"]);
     assert!(fs::read(world.path("to/big")).unwrap() == contents);
 
-    // Another file has the name.
+    // Replace the source file in the cluster.
     world.fetch("get /big to/other", "to").kill();
     let other = large(4);
     fs::write(world.path("big"), &other).unwrap();
@@ -350,13 +351,13 @@ fn a_tree_is_as_it_should_be_after_a_second_run() {
     world.fetch("get -r /tree back", "back").kill();
     let mode = |name: &str| fs::metadata(world.path(name)).unwrap().permissions().mode() & 0o7777;
     assert_eq!(mode("back"), 0o700, "it is not filled yet");
-    // As one of the small ones that were being written: its name has the beginning of the boot id.
+    // Simulate a partial small file left by the killed run. Its name contains the start of the boot id.
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let left = format!("back/below/.eggsctl-{}-0123456789abcdef.partial", &boot[..8]);
     fs::write(world.path(&left), "half").unwrap();
 
     let mut get = world.run("get -r /tree back").code(0);
-    // It also counts the small files that the first run has finished, if there are any.
+    // The output also counts any small files that the first run had finished.
     get.stderr = get.stderr.split_inclusive('\n').filter(|line| !line.contains("overwritten: ")).collect();
     assert!(resumed_at(&get) >= 8.0, "{}", get.stderr);
     assert_eq!((mode("back"), mode("back/below")), (0o755, 0o751));
@@ -364,7 +365,7 @@ fn a_tree_is_as_it_should_be_after_a_second_run() {
     world.assert_no_partial_files("back");
     assert_eq!(world.notes(), 0);
 
-    // Who fills a directory of their own keeps its permissions.
+    // A directory that the user created keeps its permissions.
     fs::create_dir(world.path("own")).unwrap();
     fs::set_permissions(world.path("own"), Permissions::from_mode(0o700)).unwrap();
     world.run("get -r /tree own").ok();
@@ -416,7 +417,8 @@ fn a_sync_within_the_cluster_goes_on() {
     world.up.stop();
 }
 
-/// Copies that wait for their turn end at once, before the timers that they would ask next.
+/// Copies that are waiting for their turn must stop immediately, before the timers that they would use next
+/// are shut down.
 #[test]
 fn a_slow_sync_ends_when_it_is_told_to() {
     let world = World::start();
@@ -433,7 +435,7 @@ fn a_slow_sync_ends_when_it_is_told_to() {
     world.up.stop();
 }
 
-/// With three disks of eight away, nothing can be stored and hardly anything read.
+/// While three of eight disks are offline, nothing can be stored and hardly anything can be read.
 #[test]
 fn a_copy_goes_on_after_too_many_disks_were_away() {
     let world = World::start();
@@ -453,7 +455,7 @@ fn a_copy_goes_on_after_too_many_disks_were_away() {
         copying.wait_for("how to go on", LIMIT, |line| line.contains("to continue").then_some(()));
     };
 
-    // Slow enough that the disks are missed before the end.
+    // Limit the bandwidth, so that the missing disks are noticed before the copy ends.
     fails_without_disks(world.sync_there("sync --bwlimit 8M here eggs:/there"));
     let sync = world.run("sync here eggs:/there").code(0);
     assert!(resumed_at(&sync) >= 8.0, "{}", sync.stderr);

@@ -1,4 +1,4 @@
-//! What `status` says that a cluster of three hosts can lose, it can lose.
+//! Checks that a cluster of three hosts really survives the losses that `status` says it can.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use eggs_tests::{
 };
 
 const LIMIT: Duration = Duration::from_secs(180);
-/// Files of the tree that is stored again and again.
+/// Number of files in the tree that is stored repeatedly.
 const TREE: u64 = 200;
 
 fn janitor(hosts: &Hosts) -> Process {
@@ -31,7 +31,7 @@ fn can_lose(ctl: &Ctl) -> String {
     ctl.ok("status --json").json()["can_lose"]["text"].as_str().unwrap().to_owned()
 }
 
-/// The hosts of a test are all on one device.
+/// Asserts that one host, but no device, may be lost. A test's hosts all share one device.
 fn assert_a_host_may_fail(ctl: &Ctl) {
     let said = &ctl.ok("status --json").json()["can_lose"];
     assert_eq!([&said["hosts"], &said["disks"], &said["devices"]], [1, 2, 0], "{said}");
@@ -42,7 +42,7 @@ fn wait(ctl: &Ctl) {
     let _ = run(&mut ctl.command(["status", "--wait"]), b"", 10 * LIMIT).code(0);
 }
 
-/// Of `count` files, every tenth has blocks, and every hundredth has six.
+/// Stores `count` files. Every tenth file has blocks, and every hundredth has six blocks.
 fn store(ctl: &Ctl, folder: &Path, count: u64) {
     let size = |n: u64| {
         if n.is_multiple_of(100) {
@@ -64,7 +64,7 @@ fn store(ctl: &Ctl, folder: &Path, count: u64) {
     }
 }
 
-/// The requests for files or their spans that the shards of these hosts have answered.
+/// Returns the number of file and span requests that the shards of these hosts have served.
 fn asked(hosts: &Hosts, which: &[usize]) -> u64 {
     let pages = which.iter().map(|&host| get(hosts.address(host, "shard"), "/metrics").body);
     let counts = |line: &&str| {
@@ -75,7 +75,7 @@ fn asked(hosts: &Hosts, which: &[usize]) -> u64 {
     pages.map(|page| page.lines().filter(counts).map(number).sum::<u64>()).sum()
 }
 
-/// Of the processes together, in clock ticks.
+/// Returns the total CPU time of the processes, in clock ticks.
 fn cpu(processes: &[u32]) -> u64 {
     let ticks = |process: &u32| {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
@@ -85,7 +85,8 @@ fn cpu(processes: &[u32]) -> u64 {
     processes.iter().map(ticks).sum()
 }
 
-/// `EGGS_TEST_FILES` were stored before, and the cluster is idle for `EGGS_TEST_SECONDS`.
+/// `EGGS_TEST_FILES` sets the number of files stored beforehand, and `EGGS_TEST_SECONDS` how long the cluster
+/// stays idle.
 #[test]
 fn the_next_host_may_stop_when_status_has_waited() {
     seed();
@@ -136,7 +137,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     assert!(ctl.ok("stat /data/0").text().contains(" exposed ("));
     assert_eq!(json(hosts.address(0, "shuckle"), "/api/v1/status")["can_lose"]["exposed"][0]["files"], 20);
 
-    // With janitors from the moment that the host is back. They share the files.
+    // Repeat with janitors already running when the host returns. The janitors divide the files between them.
     hosts.stop_host(2);
     until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("no host").then_some(()));
     // This file stays open, and its writer pauses after three spans.

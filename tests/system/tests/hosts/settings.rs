@@ -1,4 +1,4 @@
-//! Settings that look right are read as they were meant, or refused.
+//! Checks that plausible-looking settings are either interpreted as intended or refused.
 
 use std::fs;
 
@@ -32,7 +32,7 @@ fn up_reads_its_filter_as_the_services_do() {
     let mut up = Up::ready(Process::spawn("up", command.env("EGGS_LOG", "warning")), &data);
     up.ctl().add_user("ann", "reader");
     assert!(!up.process().said().contains("audit:"), "the screen shows only warnings");
-    // Other commands go on, as they did in 0.2.0.
+    // Other commands only warn and continue, as they did in 0.2.0.
     let listed = run(up.ctl().command(["ls", "/"]).env("EGGS_LOG", "verbose"), b"", TOO_LONG).code(0);
     listed.says(&["warning", "EGGS_LOG", "'verbose'"]);
     up.stop();

@@ -198,7 +198,7 @@ fn what_is_left_of_an_old_tree_is_not_taken_for_a_new_one() {
     ctl.ok("publish /next /site");
     assert_is(&ctl, "/site", "newest");
     assert_eq!(ctl.names("/"), ["site"]);
-    // Without a new tree there is nothing to publish, but the old one goes.
+    // If no new tree is staged, the command fails but still removes the old tree.
     interrupt();
     ctl.refused("publish /next /site", &["/next", "no such file"]);
     assert_is(&ctl, "/site", "new");

@@ -1,13 +1,14 @@
-//! One shard does alone what is done in one tree, and new directories go where there is room.
+//! Tests that operations within one tree need only one shard, and that new directories are placed where there
+//! is capacity.
 
 use std::collections::BTreeSet;
 
 use eggs_tests::{Ctl, Up, get, runtime, scratch, until_upgraded};
 
-/// As many directories as are made to see where they go.
+/// Number of directories that are created to observe their placement.
 const DIRECTORIES: usize = 8;
 
-/// What clients have asked the coordinator to change.
+/// Returns the number of changes that clients have requested from the coordinator.
 pub fn asked(up: &Up) -> u64 {
     let text = get(up.address(), "/metrics").body;
     let changes = ["mkdir", "mkdir_path", "rmdir", "move", "exchange"].map(|op| format!("op=\"{op}\""));
@@ -50,7 +51,7 @@ fn in_one_tree_nobody_needs_the_coordinator() {
     assert_eq!(ctl.names("/tree"), ["a", "other"]);
     assert_eq!(asked(&up), before, "of all this the coordinator knows nothing");
 
-    // What has died is there as it would be otherwise, and directories move as ever.
+    // Deleted entries can still be undeleted, and directory moves work as usual.
     ctl.ok("undelete -r /tree/b");
     assert_eq!(ctl.ok("cat /tree/b/c/file").text(), "/tree/b/c/file");
     ctl.ok("mv /tree/b/c /tree/a/c");
@@ -60,7 +61,7 @@ fn in_one_tree_nobody_needs_the_coordinator() {
     up.stop();
 }
 
-/// The shards of directories.
+/// Returns the shard of each directory.
 pub fn shards(ctl: &Ctl, paths: &[String]) -> Vec<u64> {
     let shard = |path: &String| ctl.ok(&format!("stat --json {path}")).json()["shard"].as_u64();
     paths.iter().map(|path| shard(path).expect("a shard")).collect()
@@ -87,12 +88,12 @@ fn directories_stay_together_unless_somebody_spreads_them() {
     ctl.ok("mkdir --spread /d0/home");
     let homes = make("/d0/home");
     assert_eq!(different(shards(&ctl, &homes)), DIRECTORIES);
-    // Below them all stays where it is.
+    // One level further down, directories stay on their parent's shard.
     assert_eq!(shards(&ctl, &make(&homes[0])), [shards(&ctl, &homes[..1])[0]; DIRECTORIES]);
-    // One that is there already.
+    // Turn spreading on for an existing directory.
     ctl.ok("mkdir -p --spread /d0/d1");
     assert_eq!(different(shards(&ctl, &make("/d0/d1"))), DIRECTORIES);
-    // And back; twice, since there may be nothing to end.
+    // Turn spreading off again. Do it twice, because that must also work when it is already off.
     ctl.ok("mkdir --spread /d0/again");
     for _ in 0..2 {
         ctl.ok("mkdir -p --no-spread /d0/again");

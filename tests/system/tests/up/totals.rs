@@ -1,4 +1,4 @@
-//! Totals, `diff`, and who has deleted a name.
+//! Tests for totals, for `diff`, and for recording who deleted a name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn put(ctl: &Ctl, path: &str, size: usize) {
     ctl.run_with(["put", "-", path], &bytes(size, size as u64)).ok();
 }
 
-/// The bytes that dead entries own in the whole tree.
+/// Returns the number of bytes owned by deleted entries in the whole tree.
 async fn past_bytes(client: &Client) -> u64 {
     let mut waiting = vec![(InodeId::ROOT, true)];
     let mut sum = 0;
@@ -35,7 +35,7 @@ async fn past_bytes(client: &Client) -> u64 {
     sum
 }
 
-/// Everything that lives at an instant: path, and inode and mode.
+/// Returns the inode and mode of every path that exists at an instant.
 async fn tree(client: &Client, at: Time) -> BTreeMap<String, (InodeId, u32)> {
     let mut waiting = vec![(InodeId::ROOT, String::new())];
     let mut all = BTreeMap::new();
@@ -50,7 +50,7 @@ async fn tree(client: &Client, at: Time) -> BTreeMap<String, (InodeId, u32)> {
     all
 }
 
-/// Random changes. Directories below the root are on different shards. Many changes are refused.
+/// Makes random changes, many of which are rejected. Top-level directories are on different shards.
 async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::Rng, count: usize) {
     for _ in 0..count {
         let all = tree(client, Time::ZERO).await;
@@ -77,7 +77,7 @@ async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::Rng, count: usi
     }
 }
 
-/// Applying the lines of `diff` to the earlier tree gives the later one.
+/// Asserts that applying the output of `diff` to the earlier tree gives the later one.
 async fn assert_diff_is_right(client: &Client, ctl: &Ctl, from: Time, to: Time) {
     let before = tree(client, from).await;
     let after = tree(client, to).await;
@@ -148,7 +148,7 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
     runtime.block_on(async {
         let client = up.client().await;
         until_upgraded(&client).await;
-        // More directories than a page of children has.
+        // Create more directories than fit in one page of children.
         for n in 0..1100 {
             client.mkdir_all(format!("/wide/{n}")).await.unwrap();
             client.make(format!("/wide/{n}/f")).file(vec![0; 10]).await.unwrap();
@@ -156,8 +156,8 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
         let root = InodeId::ROOT;
         assert_eq!(client.census().await.unwrap().usage(root).await.unwrap().bytes, 11_000);
         until_propagated(&client).await;
-        // Clocks may differ, so a census also reads the directories that have changed just before it, and
-        // names them as changed.
+        // Because clocks may differ, a census also reads directories that changed shortly before it, and
+        // reports them as changed. Wait until that window has passed.
         let told = client.now();
         until("a tree that has rested", TOO_LONG, || {
             (client.now().since(told) > 2 * CLOCK_OFFSET_MAX).then_some(())
@@ -200,7 +200,7 @@ fn every_name_of_a_linked_file_follows_its_changes() {
     put(&ctl, "/a/f", 5000);
     put(&ctl, "/a/moved", 700);
     ctl.ok("mv /a/moved /c/moved");
-    // More than one operation marks.
+    // Create more links than a single operation can mark.
     for n in 0..140 {
         runtime.block_on(client.hard_link("/a/f", format!("/b/{n}"))).unwrap();
     }
@@ -306,8 +306,8 @@ fn stored_totals_have_every_change_up_to_their_age() {
     up.stop();
 }
 
-/// Such a child is counted with no bytes until the janitor comes, and the census has not heard that it is
-/// awaited.
+/// A child that arrives after the census is counted with zero bytes until the janitor updates it, and the
+/// census does not know that this update is pending.
 #[test]
 fn what_comes_after_a_census_has_its_size_if_it_is_counted() {
     let folder = scratch();
@@ -344,7 +344,7 @@ fn the_past_names_the_login_that_has_ended_a_name() {
     for path in ["/a/f", "/a/f", "/b/g"] {
         put(&ann, path, 10);
     }
-    // These two take the coordinator.
+    // These two operations go through the coordinator.
     bob.ok("mv /b/g /a/f");
     bob.ok("rmdir /c");
     ann.ok("rm /a/f");

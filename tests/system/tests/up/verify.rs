@@ -1,5 +1,5 @@
-//! What people ask about files: are they right, what are their sums, why was a read as it was, how are they
-//! stored.
+//! Tests for the commands that inspect files: their integrity, their checksums, how a read was served, and
+//! how they are stored.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,21 +10,22 @@ use eggs_tests::{
     until_hard_links_are_allowed,
 };
 
-/// What it prints holds all of `words`.
+/// Asserts that the standard output contains all of `words`.
 fn prints(outcome: &Outcome, words: &[&str]) {
     for word in words {
         assert!(outcome.text().contains(word), "no '{word}' in: {}", outcome.text());
     }
 }
 
-/// One bit of every block of a disk.
+/// Flips one bit in every block of a disk. Returns the number of blocks.
 fn flip(up: &Up, disk: &str) -> usize {
     let blocks = stored_blocks(&up.data().join("disks").join(disk));
     blocks.iter().for_each(flip_block);
     blocks.len()
 }
 
-/// A disk that is gone is read from until its daemon looks for it.
+/// Waits until `count` disks are marked as lost. A removed disk keeps serving reads until its daemon checks
+/// it.
 fn wait_for_lost(up: &Up, count: usize) {
     until("the lost disks are known", TOO_LONG, || {
         let disks = up.ctl().ok("status --json").json()["disks"].clone();
@@ -36,7 +37,7 @@ fn wait_for_lost(up: &Up, count: usize) {
 #[test]
 fn verify_finds_what_is_wrong_and_reports_it() {
     let folder = scratch();
-    // Nobody mends what is damaged here before it is looked at.
+    // Run without a janitor, so that the damage is not repaired before it is checked.
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6", "--no-janitor"]);
     let ctl = up.ctl();
     ctl.ok("mkdir -p /d/below");
@@ -82,7 +83,7 @@ fn verify_finds_what_is_wrong_and_reports_it() {
     assert!(found["findings"][0]["block"]["path"].as_str().unwrap().ends_with("disks/02"));
     assert_eq!(reported(), 1);
 
-    // Parity is looked at too: whichever disks have it.
+    // Parity blocks are verified too, whichever disks hold them.
     for disk in ["03", "04"] {
         remove_folder(up.data().join("disks").join(disk));
     }
@@ -92,7 +93,8 @@ fn verify_finds_what_is_wrong_and_reports_it() {
     up.stop();
 }
 
-/// Every way into history, so that whatever `status` counts as lost has a name to purge.
+/// Covers every way in which a file can enter history, so that everything `status` counts as lost has a name
+/// that can be purged.
 #[test]
 fn verify_names_what_is_lost_in_history() {
     let folder = scratch();
@@ -136,7 +138,7 @@ fn verify_names_what_is_lost_in_history() {
         let _ = ctl.run(["verify", "--history", path]).refused(&[path, "no such file or directory"]);
     }
 
-    // A pattern matches deleted names, but not /d/moved.
+    // A pattern matches deleted names, but not `/d/moved`.
     assert_eq!(lost("/d/[dmr]*"), "/d/deleted /d/replaced");
     assert_eq!(lost("/?/deleted"), "/d/deleted");
     let matched = ctl.run(["verify", "--history", "--json", "/d/[dm]*"]).code(1).json();
@@ -152,7 +154,7 @@ fn verify_names_what_is_lost_in_history() {
     assert_eq!(lost("/d/deleted"), "/d/deleted");
     ctl.ok("rm /d/deleted");
 
-    // A deleted name that looks like a pattern means itself.
+    // A deleted name that looks like a pattern is taken literally.
     ctl.run_with(["put", "-", "/d/delete[d]"], b"small").ok();
     ctl.ok("rm /d/delete[d]");
     for path in ["/d/delete[d]", "/?/delete[d]"] {
@@ -177,7 +179,7 @@ fn sums_are_those_of_other_tools() {
         &ctl.ok("checksum -a sha256 /abc"),
         &["ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad  /abc"],
     );
-    // Names that would break a line, as `sha256sum` has them: it checks what is printed.
+    // Names that would break a line are escaped as `sha256sum` does it, so it can check the output.
     let local = folder.path().join("local");
     fs::create_dir(&local).unwrap();
     ctl.ok(&format!("mkdir -p {}", local.display()));
@@ -218,13 +220,14 @@ fn why_tells_what_was_fetched_and_what_was_rebuilt() {
     );
     let fetches = span["fetches"].as_array().unwrap();
     assert!(fetches.iter().all(|fetch| fetch["end"] == "fetched" || fetch["end"] == "given up"), "{told}");
-    // A cell and no more. A read that was slow is hedged, and fetches from other disks too.
+    // A small read fetches only one cell. Retry, because a slow read is hedged and also fetches from other
+    // disks.
     eggs_tests::until("a small read with one fetch", TOO_LONG, || {
         let small = ctl.ok("why /f --offset 1000 --length 10 --json").json();
         (small["spans"][0]["fetches"].as_array().unwrap().len() == 1).then_some(())
     });
 
-    // The disk of the first data block goes.
+    // Remove the disk that holds the first data block.
     let first = span["blocks"][0]["path"].as_str().unwrap().to_owned();
     remove_folder(&first);
     wait_for_lost(&up, 1);
@@ -244,7 +247,7 @@ fn why_explains_a_read_that_fails_up_to_there() {
     ctl.ok("policy set / span=1M:2+1");
     ctl.run_with(["put", "-", "/f"], &bytes(4 << 20, 1)).ok();
     let spans = ctl.ok("stat /f --json").json()["spans"].clone();
-    // Two blocks of the second span; of the others none.
+    // Corrupt two blocks of the second span, and none of the other spans.
     for block in &spans[1]["blocks"].as_array().unwrap()[..2] {
         let disk = Path::new(block["path"].as_str().unwrap());
         let id = block["id"].as_str().unwrap();

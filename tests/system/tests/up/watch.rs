@@ -1,4 +1,4 @@
-//! `watch` hands out every change at least once, and fails where it cannot.
+//! Tests that `watch` delivers every change at least once, and fails when it cannot.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -10,11 +10,12 @@ use eggs_tests::{Ctl, Process, TOO_LONG, Up, now, odd_names, scratch, until, wri
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Stores its batch, and kills the watch before that can save its cursor if there is a file `kill`.
+/// Script that stores its batch. If a file named `kill` exists, the script then kills the watch before the
+/// watch can save its cursor.
 const STORE_BATCH: &str = r#"cat > "new.$$" && mv "new.$$" "batch.$EGGS_SINCE.$EGGS_AT.$$" &&
 if [ -e kill ]; then rm kill; kill -9 $PPID; fi"#;
 
-/// What is at each path.
+/// A description of the entry at each path.
 type Tree = BTreeMap<Vec<u8>, String>;
 
 fn tree_at(ctl: &Ctl, at: &str) -> Tree {
@@ -43,7 +44,7 @@ fn unescaped(field: &str) -> Vec<u8> {
     path
 }
 
-/// As the manual says: removes the old paths, and then fetches the new ones.
+/// Applies a batch as the manual describes: removes the old paths, then fetches the new ones.
 fn apply(copy: &mut Tree, lines: &[Vec<&str>], original: &Tree) {
     let is_within = |path: &[u8], top: &[u8]| path == top || path.starts_with(&[top, b"/"].concat());
     for line in lines {
@@ -59,7 +60,7 @@ fn apply(copy: &mut Tree, lines: &[Vec<&str>], original: &Tree) {
     }
 }
 
-/// The names and lines of the stored batches, in their order.
+/// Returns the names and contents of the stored batches, in order.
 fn batches(folder: &Path) -> BTreeMap<String, String> {
     let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let stored = names.filter(|name| name.starts_with("batch."));
@@ -83,7 +84,8 @@ fn batches_under_kills_give_the_tree_at_each_cursor() {
     let paths = names.iter().map(|name| [b"/d/odd/", name.as_bytes()].concat()).collect::<Vec<_>>();
     ctl.with("touch", &paths.iter().map(|path| OsStr::from_bytes(path)).collect::<Vec<_>>()).ok();
 
-    // The changes before each watch, and those while it runs. `brief` is gone when its batch is repeated.
+    // Each step has the changes made before the watch starts and those made while it runs. `brief` is already
+    // deleted when its batch is repeated.
     let steps: [[&[&str]; 2]; 4] = [
         [&["touch /d/brief /d/a/f /d/a/deep/g"], &[]],
         [&["rm /d/brief", "mv /d/a /d/b"], &["mv /d/b/f /d/f", "chmod 600 /d/b/deep/g", "touch /d/a"]],
@@ -163,7 +165,7 @@ fn a_watch_waits_for_its_cluster_and_ends_before_a_gap() {
     ctl.ok("touch /team/x/second");
     wait_for(&watch, "added\t/team/x/second");
 
-    // A watch stays with its path, where a grant does not.
+    // A watch stays on its path when the directory moves, whereas a grant moves with the directory.
     let options = ["watch", "/team/x", "--json", "--every", "100ms", "--from", &from];
     let owner = Process::spawn("watch", &mut ctl.command(options));
     wait_for(&owner, "at_ns");
@@ -175,7 +177,7 @@ fn a_watch_waits_for_its_cluster_and_ends_before_a_gap() {
     wait_for(&owner, r#"{"change":"added","path":"/team/x","#);
     drop(owner);
 
-    // A link whose directory has gone leads to nothing, and the watch goes on.
+    // When the target directory of a symlink disappears, the watch reports a removal and keeps running.
     ctl.ok("ln -s x /team/link");
     let linked = now(&up).to_string();
     ctl.ok("mv /team/x /team/y");

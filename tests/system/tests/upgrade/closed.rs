@@ -1,4 +1,4 @@
-//! The upgraded cluster is closed while clients use it.
+//! Closes the upgraded cluster while clients are using it.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,11 @@ use eggs_tests::{Ctl, Hosts, Load, LoadOptions, Network, TOO_LONG, until};
 use tokio::runtime::Runtime;
 
 const CLIENTS: usize = 4;
-/// A name that only these clients use, and nobody on the network reads.
+/// A name that only these clients use. It must never appear in plain text on the network.
 const NAME: &str = "unreadable";
 
-/// Clients that have logged in go on, and the others are refused. This thread and those of the runtime are
-/// where the clients are.
+/// Closes the cluster under load. Clients with a login keep working, and the others are rejected. This thread
+/// and the runtime's threads must be in the clients' network namespace.
 pub fn close_under_load(hosts: &Hosts, network: &Network, runtime: &Runtime) {
     let ctl = hosts.ctl();
     let stranger = Ctl::new(hosts.shuckles().join(","));

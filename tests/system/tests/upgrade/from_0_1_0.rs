@@ -83,7 +83,7 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
         until_placeholders_work(&hosts, &runtime);
         old_ctl.run_with(["put", "-", "/new/from-old"], b"still").ok();
         assert_eq!(old_ctl.ok("cat /new/from-old").text(), "still");
-        // To 0.1.0, a pipe is an empty file.
+        // Version 0.1.0 sees a pipe as an empty file.
         runtime.block_on(async {
             let directory = hosts.client().await.directory("/new").await.unwrap();
             let pipe = SpecialFile::Fifo;
@@ -101,7 +101,7 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
     });
 }
 
-/// Uses what waits until all hosts are upgraded.
+/// Exercises the features that are available only once all hosts are upgraded.
 fn the_new_level_works(ctl: &Ctl) {
     ctl.ok("mkdir /new");
     ctl.ok("mkdir /new/a /new/b");

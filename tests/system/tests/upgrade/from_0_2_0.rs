@@ -1,5 +1,5 @@
-//! The upgrade from 0.2.0, of a cluster that was closed from its beginning: hosts and clients of both
-//! versions encrypt, and accept each other's logins and passes.
+//! Tests the upgrade from 0.2.0 of a cluster that was created closed. Hosts and clients of both versions use
+//! encryption, and accept each other's logins and passes.
 
 use eggs_client::CreateOptions;
 use eggs_daemon::VERSION;

@@ -1,5 +1,5 @@
-//! The upgrade from 0.3.0. All that it can do works while versions are mixed, and its clients work after the
-//! switch to level 4.
+//! Tests the upgrade from 0.3.0. All features of 0.3.0 work while versions are mixed, and its clients work
+//! after the switch to level 4.
 
 use eggs_daemon::VERSION;
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
@@ -10,7 +10,8 @@ use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, with
 /// Large enough for a copy to share its contents.
 const SIZE: usize = 2 << 20;
 
-/// Fills a new directory with what the load does not use: shared contents, a hard link, a quota and a key.
+/// Fills a new directory using features that the load does not cover: shared contents, a hard link, a quota
+/// and a key.
 pub fn fill(ctl: &Ctl, directory: &str) {
     ctl.ok(&format!("mkdir {directory}"));
     ctl.ok(&format!("policy set {directory} share=on"));

@@ -1,5 +1,5 @@
-//! The upgrade from 0.4.0. All that it can do works while versions are mixed, and its clients work after the
-//! switch to level 5.
+//! Tests the upgrade from 0.4.0. All features of 0.4.0 work while versions are mixed, and its clients work
+//! after the switch to level 5.
 
 use eggs_daemon::VERSION;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -7,7 +7,7 @@ use eggs_tests::{Ctl, runtime, until_level, until_upgraded};
 
 use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_3_0, with_release};
 
-/// Fills a new directory with what the load does not use. 0.4.0 has added versions and their locks.
+/// Fills a new directory using features that the load does not cover. 0.4.0 added versions and object locks.
 pub fn fill(ctl: &Ctl, directory: &str) {
     from_0_3_0::fill(ctl, directory);
     ctl.ok(&format!("mkdir {directory}/versions"));

@@ -61,7 +61,8 @@ fn hosts_are_upgraded_one_by_one_under_load() {
     });
 }
 
-/// 0.5.0 closed a disk for good after it had been away, and called one copy of each file healthy.
+/// Version 0.5.0 permanently closed a disk that had been offline, and reported a single copy of each file as
+/// healthy.
 #[test]
 fn a_mirror_that_0_5_0_has_ended_is_reported_and_restored() {
     let folder = scratch();

@@ -1,7 +1,7 @@
-//! Clients of an earlier version: its `eggsctl`, a process for each thing they do.
+//! Clients of an earlier version. Each operation runs that version's `eggsctl` in a new process.
 //!
-//! Each client has paths of its own and does one thing at a time. So what was acknowledged last of a path is
-//! what must be there, however much later it is looked at.
+//! Each client uses its own paths and runs one operation at a time. The last acknowledged state of a path is
+//! therefore what the cluster must contain, however much later it is checked.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,10 +11,11 @@ use std::thread::JoinHandle;
 use eggs_client::Client;
 use eggs_tests::{Ctl, bytes, scratch};
 
-/// The files of a round: one is stored with the metadata, one in mirrored blocks, one in coded ones.
+/// File sizes used in each round: one is stored inline with the metadata, one in mirrored blocks, and one in
+/// erasure-coded blocks.
 const SIZES: [usize; 3] = [100, 20_000, 300_000];
 
-/// The size of a file, and the number that its bytes are made from.
+/// The size of a file, and the seed from which its contents are generated.
 type Contents = (usize, u64);
 
 /// Clients that work until they are told to stop.
@@ -22,21 +23,21 @@ type Contents = (usize, u64);
 pub struct OldClients {
     stop: Arc<AtomicBool>,
     rounds: Arc<AtomicU64>,
-    /// Clients read it during a round.
+    /// Lock for pausing the clients. Each client holds a read guard during a round.
     gate: Arc<RwLock<()>>,
     clients: Vec<JoinHandle<Known>>,
 }
 
-/// What was acknowledged, and what failed.
+/// The acknowledged state of each path, and the commands that failed.
 #[derive(Debug, Default)]
 pub struct Known {
-    /// `None`: the file was removed or moved away.
+    /// Expected contents by path. `None` means that the file was removed or moved away.
     files: BTreeMap<String, Option<Contents>>,
     pub failures: Vec<String>,
 }
 
 impl OldClients {
-    /// Starts clients that run `ctl`, each in a directory of its own in `root`.
+    /// Starts `count` clients that run `ctl`, each in its own directory under `root`.
     pub fn start(ctl: &Ctl, root: &str, count: u64) -> OldClients {
         let stop = Arc::<AtomicBool>::default();
         let rounds = Arc::<AtomicU64>::default();
@@ -66,17 +67,17 @@ impl OldClients {
         OldClients { stop, rounds, gate, clients }
     }
 
-    /// How many rounds all clients have ended.
+    /// Returns the total number of rounds that the clients have completed.
     pub fn rounds(&self) -> u64 {
         self.rounds.load(Ordering::Relaxed)
     }
 
-    /// Waits until all clients are idle. They go on when the guard is dropped.
+    /// Waits until all clients are idle. They resume when the guard is dropped.
     pub fn pause(&self) -> RwLockWriteGuard<'_, ()> {
         self.gate.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stops them. Returns what all of them know.
+    /// Stops the clients, and returns their combined results.
     pub fn finish(mut self) -> Known {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = Known::default();
@@ -90,7 +91,7 @@ impl OldClients {
 }
 
 impl Drop for OldClients {
-    /// A test that has failed leaves no clients behind.
+    /// Stops the clients, so that a failed test does not leave them running.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -101,7 +102,7 @@ impl Known {
         self.files.len()
     }
 
-    /// Each path that is not as the cluster has acknowledged.
+    /// Returns a message for each path whose contents differ from what the cluster acknowledged.
     pub async fn wrong(&self, client: &Client) -> Vec<String> {
         let mut wrong = Vec::new();
         for (path, expected) in &self.files {
@@ -132,7 +133,7 @@ struct OldClient {
 }
 
 impl OldClient {
-    /// Makes a directory with files, and changes them in many ways. Ends at the first command that fails.
+    /// Creates a directory with files, and changes them in many ways. Stops at the first command that fails.
     fn round(&mut self, round: u64) -> Result<(), String> {
         let home = self.home.clone();
         let here = format!("{}/{round}", self.home);
@@ -143,7 +144,7 @@ impl OldClient {
         let moved = format!("{home}/moved-{round}");
 
         self.run(&format!("mkdir {here}"), 0)?;
-        // It is replaced at once.
+        // This version is replaced immediately.
         self.put(&first, (10, small.1))?;
         self.put(&first, small)?;
         self.put(&second, mirrored)?;
@@ -160,7 +161,7 @@ impl OldClient {
         self.run(&format!("mkdir {here}/below"), 0)?;
         self.run(&format!("mv {here}/below {home}/below-{round}"), 0)?;
         self.run(&format!("rmdir {home}/below-{round}"), 0)?;
-        // Replicas store the words of refusals, so both versions must use the same ones.
+        // Replicas store the text of rejections, so both versions must use the same wording.
         self.run(&format!("mkdir {here}"), 1)?;
         self.run(&format!("mv -n {moved} {renamed}"), 1)?;
         self.run(&format!("rmdir {here}"), 1)
@@ -182,7 +183,8 @@ impl OldClient {
         if copy == bytes(size, number) { Ok(()) } else { Err(format!("get {path}: other bytes")) }
     }
 
-    /// Runs a command, and notes what it makes of files. If it fails, that is unknown.
+    /// Runs a command, and records the resulting state of `files`. If the command fails, their state becomes
+    /// unknown.
     fn change(
         &mut self,
         words: &str,
@@ -201,7 +203,7 @@ impl OldClient {
         self.run_with(words, b"", code)
     }
 
-    /// An error says that the command has ended with another code.
+    /// Runs a command, and returns an error if its exit code is not `code`.
     fn run_with(&self, words: &str, input: &[u8], code: i32) -> Result<(), String> {
         let outcome = self.ctl.run_with(words.split(' '), input);
         if outcome.code == Some(code) {

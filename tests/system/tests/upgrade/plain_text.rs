@@ -1,4 +1,4 @@
-//! Hosts of 0.1.0 cannot encrypt. The others speak plain text to them, and only to them.
+//! Hosts that run 0.1.0 cannot encrypt. Newer hosts use plain text with them, and only with them.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! What 0.2.0 does not know: locks and keys wait for the new level, and shared contents for an admin, too.
+//! Tests for features that 0.2.0 lacks. Locks and keys require the new level, and shared contents must also
+//! be enabled by an admin.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -16,7 +17,8 @@ pub fn is_refused_before_the_switch(ctl: &Ctl) {
     }
 }
 
-/// Programs of 0.2.0 read every file until an admin sets `share`. Then they are refused those with pieces.
+/// Checks that 0.2.0 clients can read every file until an admin sets `share`. After that, their reads of
+/// files with shared pieces are rejected.
 pub fn waits_for_an_admin(ctl: &Ctl, old: &Ctl, folder: &Path) {
     let old = old.in_folder(folder);
     let source = bytes(SIZE, 1);
@@ -40,7 +42,7 @@ pub fn waits_for_an_admin(ctl: &Ctl, old: &Ctl, folder: &Path) {
         }
         assert!(in_mount(&path).is_err(), "{path}");
     }
-    // Small files of a tree are read in another way.
+    // Small files in a tree are read through a different code path.
     drop(old.run(["get", "-r", "/site/after", "tree"]).code(1));
     assert!(!folder.join("refused").exists() && !folder.join("tree/small").exists());
     mount.stop();
@@ -51,7 +53,8 @@ pub fn waits_for_an_admin(ctl: &Ctl, old: &Ctl, folder: &Path) {
     old.assert_clean();
 }
 
-/// Makes files in a new directory, in the ways that may share contents. Returns their paths and contents.
+/// Creates files in a new directory, using each method that may share contents. Returns their paths and
+/// contents.
 fn copy_and_change(ctl: &Ctl, folder: &Path, name: &str) -> Vec<(String, Vec<u8>)> {
     ctl.ok(&format!("mkdir /site/{name}"));
     ctl.ok(&format!("cp /source /site/{name}/copy"));

@@ -17,15 +17,15 @@ use crate::client::tiering::in_cloud;
 use crate::nodes::{Asking, go_on};
 use crate::violation::Check;
 
-/// So short that a shard has several pages. The files of a page are copied at once.
+/// The page size, small enough that a shard has several pages. The files of a page are copied concurrently.
 const PAGE: u32 = 6;
-/// A span that repair changes during its copy is read again, this many times in all.
+/// The total number of attempts to copy a span that repair changes during the copy.
 const TRIES_MAX: usize = 3;
 
 type Work = Asking<Result<(), FileError>>;
 
 impl Line {
-    /// Copies the spans of the files that have changed in `period` or later, and were begun by its end.
+    /// Copies the spans of the files that changed during or after `period` and were created by its end.
     pub(super) async fn copy_contents(
         &self,
         shards: Vec<ShardId>,
@@ -37,7 +37,7 @@ impl Line {
         all(shards.into_iter().map(of_shard).collect()).await.map_err(|error| format!("{error:?}"))
     }
 
-    /// Whether one of the files that a copy would find may have been there since `instant`.
+    /// Returns whether any file that still needs copying may already have existed at `instant`.
     pub(super) async fn lacks_copies(
         &self,
         shards: Vec<ShardId>,
@@ -77,7 +77,7 @@ impl Line {
         }
     }
 
-    /// `None`: it is gone. Only planted bugs ask.
+    /// Returns a file's attributes, or `None` if the file is gone. Only planted bugs call this.
     async fn attributes(&self, file: InodeId) -> Result<Option<pb::Attributes>, FileError> {
         let op = Read::Stat(pb::Stat { inode: file.0, at: 0 });
         match self.calls.read(file.shard(), op, self.until()).await? {
@@ -159,7 +159,7 @@ impl Line {
     }
 }
 
-/// Runs all to their ends, and returns the first error.
+/// Runs all futures to completion and returns the first error.
 async fn all(mut work: Vec<Work>) -> Result<(), FileError> {
     let mut outcomes = Vec::new();
     poll_fn(|_| {

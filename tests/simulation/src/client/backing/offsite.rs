@@ -1,4 +1,4 @@
-//! The round of a bucket that gets the contents of the files, too, as in
+//! The backup round for a bucket that also receives the contents of files, as in
 //! `janitor/src/backups/{bucket,snapshot}.rs` (BK-6).
 
 use std::cell::Cell;
@@ -21,18 +21,20 @@ use crate::client::restriping::Gate;
 use crate::kernel::SECOND;
 
 const MADE_BY: &str = "backup";
-/// What people say. The registry takes no time that is short enough for a run, so writers have their own.
+/// The retention that the simulated operator configures. The registry rejects values short enough for a run,
+/// so the writers use their own retention.
 const KEEP: u64 = 7 * 24 * 3600 * SECOND;
 /// How often the logs are read while spans are copied.
 const FOLLOW_INTERVAL: u64 = SECOND;
-/// In percent: rounds that copy most spans before they make the snapshot.
+/// The percentage of rounds that copy most spans before taking the snapshot.
 const LONG_ROUNDS: u32 = 30;
-/// In percent: rounds in which the budget of the bucket allows no copy.
+/// The percentage of rounds in which the bucket's budget allows no copies.
 const SPENT_ROUNDS: u32 = 20;
-/// [`Bug::ChangedFileIsNew`] shows only in such a round that follows a complete one.
+/// A higher percentage for [`Bug::ChangedFileIsNew`], which shows only in a round without budget that follows
+/// a complete round.
 const SPENT_ROUNDS_FOR_BUG: u32 = 90;
 
-/// The error says why some spans have no copy.
+/// The result of copying spans. The error explains why some spans have no copy.
 type Copied<T> = Result<T, String>;
 
 pub(super) struct BucketRound<'a> {
@@ -54,12 +56,13 @@ impl<'a> BucketRound<'a> {
         BucketRound { line, leaders, writer, is_budget_spent }
     }
 
-    /// Makes a cut. It is complete to the same instant as the last one if some spans were not copied.
+    /// Makes a cut. If some spans were not copied, the cut is complete only up to the same instant as the
+    /// previous cut.
     pub async fn run(mut self, restripes: &Gate) -> Result<Copied<()>, BackupError> {
         let port = &self.line.calls.port;
         self.writer.follow(self.leaders).await?;
         if port.chance(LONG_ROUNDS) && !self.writer.has_contents(Time::ZERO) {
-            // The second pass reports what has failed.
+            // The second pass reports any failures.
             let _ = self.copy(port.time()).await?;
         }
         restripes.closed(port, self.copy_and_cut()).await
@@ -92,20 +95,21 @@ impl<'a> BucketRound<'a> {
         self.line.lacks_copies(shards, since, complete_at).await.map_err(|_| unanswered())
     }
 
-    /// Makes a snapshot, and gives the bucket all contents as of its instant.
+    /// Takes a snapshot and copies all contents as of its instant to the bucket.
     async fn complete(&mut self) -> Result<Copied<Time>, BackupError> {
         let instant = self.line.make_snapshot().await?;
         self.writer.read_until_closed(self.leaders, instant).await?;
         Ok(self.copy(instant).await?.map(|()| instant))
     }
 
-    /// Copies what the files lack that were begun by `until`, and follows the logs meanwhile.
+    /// Copies the uncopied spans of the files created by `until`, and keeps following the logs in the
+    /// meantime.
     async fn copy(&mut self, until: Time) -> Result<Copied<()>, BackupError> {
         let line = self.line;
         let is_done = Cell::new(false);
         let (since, shards) = self.writer.uncopied_since(self.writer.complete_at());
         let mut copying = pin!(line.copy_contents(shards, since..=until, self.is_budget_spent));
-        // A writer must not be interrupted, so this ends by itself.
+        // A writer must not be cancelled, so this future stops on its own once the copying is done.
         let mut following = pin!(async {
             loop {
                 let mut pause = pin!(line.calls.port.sleep(FOLLOW_INTERVAL));
@@ -136,15 +140,15 @@ impl<'a> BucketRound<'a> {
 }
 
 impl Line {
-    /// Makes the bucket a place, as people do.
+    /// Adds the bucket as a backup destination, as an operator would.
     pub(super) async fn add_bucket(&self, id: BlockServiceId) {
         let bucket = pb::BackupBucket { block_service: id.0, keep_ns: KEEP, added_at: 0 };
         let op = RegistryOp::ChangeBackups(pb::ChangeBackups { change: Some(Change::AddBucket(bucket)) });
-        // The next map shows whether it was heard.
+        // Ignore the reply. The next map shows whether the registry received the request.
         let _ = self.ask_registry(op).await;
     }
 
-    /// Returns its instant.
+    /// Takes a snapshot and returns its instant.
     async fn make_snapshot(&self) -> Result<Time, BackupError> {
         let instant = self.calls.port.time().0;
         let pin = pb::Pin {

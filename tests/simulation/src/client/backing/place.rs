@@ -1,4 +1,4 @@
-//! A place, as a janitor reaches it through the network.
+//! A backup destination that a janitor accesses over the network.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,9 +22,9 @@ const ATTEMPT_TIMEOUT: u64 = 600 * MILLISECOND;
 pub(super) struct RemotePlace {
     line: Line,
     id: BlockServiceId,
-    /// The janitor has given the place up.
+    /// Whether the janitor has abandoned this destination.
     is_cleared: bool,
-    /// [`Bug::ManifestFirst`]: the files that follow the next manifest.
+    /// The files that [`Bug::ManifestFirst`] holds back until after the next manifest.
     held_back: Rc<RefCell<Vec<pb::BackupFile>>>,
 }
 
@@ -37,7 +37,7 @@ impl RemotePlace {
         RemotePlace { is_cleared: true, ..RemotePlace::new(line, id) }
     }
 
-    /// [`Bug::StaleJanitorDeletes`]
+    /// Deletes all run files that `manifest` does not list, for [`Bug::StaleJanitorDeletes`].
     pub async fn delete_all_but(&self, manifest: &pb::BackupManifest) {
         let needed: BTreeSet<BackupFileName> =
             files::runs(manifest).flat_map(BackupFileName::of_run).collect();

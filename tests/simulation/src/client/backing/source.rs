@@ -1,4 +1,4 @@
-//! The leaders of the groups, as one round of a place reaches them.
+//! Access to the groups' leaders for one backup round of one destination.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,22 +21,23 @@ use crate::bug::Bug;
 use crate::client::calls::GaveUp;
 use crate::violation::Check;
 
-/// The error of a request that has taken too long.
+/// The error message for a request that timed out.
 pub(super) const UNANSWERED: &str = "no leader answers";
 
-/// In percent: requests before which a janitor waits a little, so that the groups are read at different
+/// The percentage of requests before which a janitor waits briefly, so that the groups are read at different
 /// times.
 const HESITATES: u32 = 10;
-/// The same once it has taken the instant of its cut, so that the groups go on meanwhile.
+/// The percentage of delayed requests after the janitor has chosen the instant of its cut. The delays let the
+/// groups advance in the meantime.
 const HESITATES_AFTER_CUT: u32 = 25;
-/// In percent: rounds that always ask one replica first, whoever leads.
+/// The percentage of rounds that always try the same replica first, regardless of which one leads.
 const STUBBORN: u32 = 30;
 
 pub(super) struct Leaders {
     line: Line,
-    /// Which replica of each group it asks first.
+    /// The index of the replica that is tried first in each group.
     favourite: Option<usize>,
-    /// [`Bug::NoSecondPass`]: how each log has ended when it was read.
+    /// The end of each log when it was last read, for [`Bug::NoSecondPass`].
     ends: RefCell<BTreeMap<u32, pb::LogEnd>>,
 }
 
@@ -59,7 +60,8 @@ impl Leaders {
         });
     }
 
-    /// No leader may refuse a janitor's request.
+    /// Returns the error for a failed request. If a leader did reply, this is recorded as a violation,
+    /// because no leader may reject a janitor's request.
     fn unanswered(&self, answer: Result<impl Debug, GaveUp>) -> String {
         if let Ok(answer) = answer {
             let what = format!("a read for a backup was answered {answer:?}");
@@ -84,7 +86,7 @@ impl Leaders {
         }
     }
 
-    /// [`Bug::NoSecondPass`]
+    /// Returns a fake reply without new entries, for [`Bug::NoSecondPass`].
     fn nothing_new(&self, op: &pb::ReadLog) -> pb::ReadLogReply {
         let part = |&pb::LogCursor { group, term, .. }: &pb::LogCursor| {
             let end = self.ends.borrow().get(&group).cloned();

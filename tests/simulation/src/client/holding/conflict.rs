@@ -1,5 +1,5 @@
-//! One end of a session: the holder stands still with two changes in its queue, and the rival saves the file
-//! that the first is about (HO-7, HO-8).
+//! One way to end a session: the holder stalls with two changes in its queue, and the competing client saves
+//! the file that the first change affects (HO-7, HO-8).
 
 use bytes::Bytes;
 use eggs_client_core::holds::Urgency;
@@ -51,7 +51,7 @@ impl Session<'_> {
         let directory = self.directory.0;
         let name = Bytes::from(CONTESTED);
         let op = match port.below(4) {
-            // In an older cluster, the shard may not have the level for the condition yet.
+            // In an older cluster, the shard may not yet have the level that the precondition needs.
             0 | 1 if port.cluster.founder == Release::Today => {
                 let replace = pb::Replace::File.into();
                 Op::Rename(pb::Rename { directory, old_name: DRAFT.into(), new_name: name, replace })
@@ -63,11 +63,11 @@ impl Session<'_> {
     }
 }
 
-/// A write as a holder with this bug sends it.
+/// Returns the write as a holder with this bug would send it.
 pub(super) fn with_bug(mut write: pb::Write, bug: Option<Bug>) -> pb::Write {
     match (bug, write.ops.first_mut().and_then(|first| first.op.as_mut())) {
         (Some(Bug::LateRenameWins), _) => write.unchanged = None,
-        // The file gets its own name in place of that for the dead map.
+        // Give the file its real name instead of the name intended for the dead map.
         (Some(Bug::ReplayGoesOn), Some(Op::PutSmall(put))) if put.name.starts_with(LATER) => {
             put.name = LATER.into();
         }

@@ -1,5 +1,5 @@
-//! What a leader keeps in memory for leases, as in `shard/src/leases.rs`: their timers, and the reads that
-//! wait for a change.
+//! A leader's in-memory lease state, as in `shard/src/leases.rs`: the lease timers, and the reads that wait
+//! for a change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::violation::Check;
 pub(super) struct Leases {
     timers: Timers,
     kept: Vec<KeptRead>,
-    /// When the next tick comes.
+    /// Time of the next scheduled tick.
     armed: Option<Duration>,
     led_since: BTreeMap<ShardId, Duration>,
 }
@@ -31,7 +31,7 @@ struct KeptRead {
     waiter: Waiter,
     shard: ShardId,
     op: pb::AwaitChange,
-    /// Zero once it is woken.
+    /// Time at which the read is answered. Set to zero when the read is woken.
     until: Duration,
 }
 
@@ -54,7 +54,7 @@ impl ShardStore {
         first.is_some_and(|rows| !rows.is_empty())
     }
 
-    /// Keeps a read that would find nothing new. Returns whether it has.
+    /// Parks a read that would return nothing new. Returns whether the read was parked.
     pub(super) fn keep(&mut self, kernel: &mut Kernel, waiter: Waiter, shard: ShardId, read: &Op) -> bool {
         let (Op::AwaitChange(op), Some(view)) = (read, self.view(shard)) else { return false };
         let found = eggs_shard_core::read(shard, view, read, Time::ZERO);
@@ -95,7 +95,7 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Answers the reads whose wait is over, and ends the leases that were not renewed.
+    /// Answers the reads that have finished waiting, and expires the leases that were not renewed.
     pub(super) fn tick_leases(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let now = self.me.now(kernel).monotonic;
         let over: Vec<KeptRead> = self.leases.kept.extract_if(.., |read| read.until <= now).collect();
@@ -113,7 +113,7 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Asks the holders of the directories that have kept a request from its answer to let go.
+    /// Recalls the write delegations on the directories that blocked a request.
     pub(super) fn recall(&mut self, kernel: &mut Kernel, answer: &pb::shard_reply::Result) {
         for directory in holds::wanted(answer) {
             let Some(command) =
@@ -126,7 +126,8 @@ impl ShardStore {
         }
     }
 
-    /// The half of LE-1 that no client can see.
+    /// Checks the part of LE-1 that clients cannot observe: a leader must not expire a lease before it has
+    /// led for the lease's lifetime.
     fn early_end(&self, shard: ShardId, op: &pb::ChosenOp, now: Duration) -> Option<String> {
         let Some(pb::write_op::Op::ExpireLease(op)) = op.op.as_ref()?.op else { return None };
         let row: pb::LeaseRow = schema::get(self.view(shard)?, &schema::lease_key(op.lease)).ok()??;
@@ -145,7 +146,7 @@ impl ShardStore {
         let Some(next) = leases.kept.iter().map(|read| read.until).chain(timers).min() else { return };
         if leases.armed.is_none_or(|armed| armed <= now || next < armed) {
             leases.armed = Some(next);
-            // In the time of the world, and never early.
+            // Convert the delay to simulation time, rounding up so that the tick is never early.
             let delay = next.saturating_sub(now).as_nanos() * 1_000_000 / (1_000_000 + self.me.drift) as u128;
             self.me.timer(kernel, delay as u64 + MICROSECOND, Timer::Tick);
         }

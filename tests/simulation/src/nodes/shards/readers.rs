@@ -1,4 +1,4 @@
-//! What a leader keeps in memory for shared holds, as in `shard/src/readers.rs`: the core, and the requests
+//! A leader's in-memory state for read delegations, as in `shard/src/readers.rs`: the core, and the requests
 //! that wait for it.
 
 use std::collections::BTreeMap;
@@ -19,17 +19,17 @@ use crate::nodes::encode;
 use crate::store::Waiter;
 use crate::violation::Check;
 
-/// A write that comes back later than this counts as a new one: its client was away, and others may have got
-/// new holds.
+/// A write that is retried after a longer gap counts as a new write, because other clients may have obtained
+/// new delegations in the meantime.
 const ATTEMPTS_APART_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Readers {
     pub holds: SharedHolds,
-    /// With the time at which each is answered.
+    /// Parked `AwaitRecall` requests, each with the time at which it is answered.
     kept: Vec<(Duration, Waiter, ShardId, pb::AwaitRecall)>,
     held_back: Vec<HeldBack>,
-    /// By the request that waits for it.
+    /// Writes in flight, keyed by the request that waits for each.
     flights: BTreeMap<(NodeId, u64), Flight>,
     led_since: BTreeMap<ShardId, Duration>,
     /// The first and the latest attempt of each write that was held back.
@@ -41,7 +41,7 @@ struct HeldBack {
     again_at: Duration,
 }
 
-/// Who calls the core, and when.
+/// The context in which the leader calls the core: its node and the current time.
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
     pub node: NodeId,
@@ -51,7 +51,8 @@ pub(super) struct Leader {
 
 impl Readers {
     fn lead(&mut self, shard: ShardId, view: &MemoryTable, leader: Leader) -> Result<(), TableError> {
-        // The generator of the run is left alone, so that workloads without readers keep their seeds.
+        // Avoid the run's random number generator, so that workloads without readers behave the same for a
+        // given seed.
         let session = || leader.now.as_nanos() as u64 ^ (leader.node.0 as u64) << 56;
         let since = match leader.bug {
             Some(Bug::NewLeaderForgetsReaders) => leader.now.saturating_sub(READER_LEASE),
@@ -82,7 +83,7 @@ impl Readers {
         self.holds.grant(shard, view, share, None, leader.now)
     }
 
-    /// `None`: a bug lets the command pass.
+    /// Admits a write. Returns `None` if a planted bug lets the command bypass the check.
     pub fn admit(
         &mut self,
         (shard, view): (ShardId, &MemoryTable),
@@ -103,7 +104,8 @@ impl Readers {
         }
     }
 
-    /// A copy of a request leaves the flight of the first, which lands earlier.
+    /// Records a write in flight. A duplicate request keeps the flight of the first one, which completes
+    /// earlier.
     pub fn proposed(&mut self, waiter: Waiter, flight: Flight) {
         self.flights.entry((waiter.from, waiter.tag)).or_insert(flight);
     }
@@ -117,7 +119,8 @@ impl Readers {
         self.kept.iter().map(|(until, ..)| *until).chain(writes).chain(self.holds.next()).min()
     }
 
-    /// A write waits for one lifetime, and before that for the readers of an earlier leader (HO-12).
+    /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime, after first waiting out
+    /// the readers of an earlier leader.
     fn waits_too_long(&mut self, writing: &Writing, until: Duration, now: Duration) -> Option<Duration> {
         self.attempts.retain(|_, (_, latest)| now - *latest < ATTEMPTS_APART_MAX);
         let (first, latest) =
@@ -134,7 +137,8 @@ impl ShardStore {
         Leader { node: self.me.id, now: self.me.now(kernel).monotonic, bug: self.cluster.bug }
     }
 
-    /// Keeps a write that waits for readers, or refuses it as busy once it was kept for long.
+    /// Parks a write that must wait for readers, or refuses it as busy once it has waited for
+    /// `WRITE_WAIT_MAX`.
     pub(super) fn hold_back(
         &mut self,
         kernel: &mut Kernel,
@@ -155,7 +159,7 @@ impl ShardStore {
         None
     }
 
-    /// Renews a lease, now that this leader is confirmed. `None`: the request is kept.
+    /// Renews a reader's lease after leadership has been confirmed. Returns `None` if the request is parked.
     pub(super) fn renew_reader(
         &mut self,
         kernel: &mut Kernel,
@@ -191,7 +195,7 @@ impl ShardStore {
         }
     }
 
-    /// What is woken goes on with the next tick.
+    /// Marks woken requests as due, so that they resume on the next tick.
     pub(super) fn take_wakes(&mut self) {
         let Readers { holds, kept, held_back, .. } = &mut self.readers;
         for wake in holds.take_wakes() {
@@ -206,11 +210,11 @@ impl ShardStore {
         }
     }
 
-    /// Goes on with the requests whose wait is over, and ends the leases that were not renewed.
+    /// Resumes the requests that have finished waiting, and expires the leases that were not renewed.
     pub(super) fn tick_readers(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let leader = self.leader(kernel);
         let now = leader.now;
-        // A leader that nobody asks must end leases too.
+        // A leader must expire leases even if it receives no requests.
         for shard in self.leases.led() {
             if let Some(view) = self.store.view(shard.into()) {
                 self.readers.lead(shard, view, leader).map_err(storage)?;

@@ -1,4 +1,5 @@
-//! fsck mends loans that are wrong, and leaves alone those that only change while it looks.
+//! Checks that fsck repairs incorrect shared references (loans), and ignores those that merely change while
+//! it runs.
 
 use eggs_proto::pb;
 use eggs_tests::{Vandal, bytes, rounds, until};
@@ -35,7 +36,7 @@ fn missing_loans_are_made_again_and_late_ones_are_returned() {
 fn loans_that_come_and_go_are_no_findings() {
     let mut cluster = Cluster::start();
     let ctl = cluster.ctl.clone();
-    // fsck looks at shards in their order, so it comes to these at different times.
+    // fsck checks the shards in order, so it reaches these directories at different times.
     ctl.ok("mkdir --spread /c/far");
     let directories = (0..120).map(|n| format!("/c/far/{n}")).collect::<Vec<_>>();
     ctl.ok(&format!("mkdir {}", directories.join(" ")));

@@ -10,7 +10,7 @@ use super::{Cluster, LIMIT};
 
 /// Changes in one run of fsx.
 const CHANGES: &str = "600";
-/// Every fifth step publishes the file, or drops what the kernel has of it.
+/// The fsx configuration. Every fifth step publishes the file or drops it from the kernel's cache.
 const FSX: &str = "
 flen = 3000000
 

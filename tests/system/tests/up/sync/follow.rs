@@ -1,4 +1,5 @@
-//! `sync --source-login` copies between two clusters, and with `--follow` keeps a second site.
+//! Tests for `sync --source-login`, which copies between two clusters, and for `--follow`, which keeps a
+//! second site up to date.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use serde_json::Value;
 
 /// The size of the files that must not be sent twice.
 const LARGE: usize = 100_000;
-/// The files that no round after the first ones must compare.
+/// Number of files that never change. Only the first rounds may compare them.
 const STILL_FILES: u64 = 40;
 
 struct Site {
@@ -28,7 +29,7 @@ impl Site {
         Site { ctl: up.ctl(), up }
     }
 
-    /// Returns the file with the login of a new user.
+    /// Adds a user, and returns the path of the user's login file.
     fn login(&self, name: &str, role: &str) -> PathBuf {
         let file = self.up.data().with_extension(name);
         write_private(&file, &self.ctl.add_user(name, role));
@@ -39,14 +40,14 @@ impl Site {
         commands.iter().for_each(|command| drop(self.ctl.ok(command)));
     }
 
-    /// Returns the instant at which the file got its name.
+    /// Writes a file, and returns the instant at which it got its name.
     fn put(&self, path: &str, size: usize) -> u64 {
         let number = path.bytes().map(u64::from).sum();
         self.ctl.run_with(["put", "-", path], &bytes(size, number)).ok();
         self.ctl.ok(&format!("stat --json {path}")).json()["created_at_ns"].as_u64().unwrap()
     }
 
-    /// The attributes of all that is in `/data`, and for each file the first of its names.
+    /// Returns the attributes of every entry in `/data`, and the first name of each file.
     fn tree(&self, options: &str) -> BTreeMap<String, String> {
         let Value::Array(mut rows) = self.ctl.ok(&format!("find --json {options} /data")).json() else {
             panic!()
@@ -84,7 +85,7 @@ impl Site {
         })
     }
 
-    /// A follower must end with a question, and change nothing.
+    /// Asserts that a follower exits asking for `--yes`, without changing anything.
     fn assert_asks(&self, login: &Path, words: &str) {
         let before = self.tree("");
         let mut follower = self.follow(login, "--every 1s");
@@ -149,14 +150,14 @@ fn a_follower_sends_what_has_changed_and_another_one_takes_over() {
     until("a round skips what has not changed", TOO_LONG, || {
         (catch_up(&follower)["same_files"].as_u64().unwrap() < STILL_FILES).then_some(())
     });
-    // The directories with the other two names do not change by this.
+    // Adding this link does not change the directories that have the other two names.
     first.change(&["ln /data/links/x/f /data/links/z/f", "rm /data/link"]);
     catch_up(&follower);
     assert_eq!(second.tree(""), first.tree(""));
     assert!(copied_bytes(&follower) - sent < LARGE, "{}", follower.said());
     stop(&mut follower);
 
-    // At this rate the round lasts for minutes.
+    // The bandwidth limit makes this round last for minutes.
     first.change(&["mv /data/new /data/newer", "touch /data/logs/brief"]);
     first.put("/data/slow", 16 << 20);
     let mut slow = second.follow(&login, "--every 200ms --bwlimit 100K");
@@ -168,7 +169,7 @@ fn a_follower_sends_what_has_changed_and_another_one_takes_over() {
     second.change(&["rm /data/still/0"]);
     slow.kill();
     first.change(&["rm /data/logs/brief", "mv /data/newer /data/newest"]);
-    // This saves the wait until the key expires.
+    // Remove the key to avoid waiting for it to expire.
     second.ctl.run(["key", "rm", "/data/.follower"]);
     catch_up(&standby);
     assert_eq!(second.tree(""), first.tree(""));
@@ -220,7 +221,7 @@ fn the_copy_survives_the_loss_of_its_source_and_takes_its_place() {
     assert_eq!(second.tree(""), complete);
     second.put("/data/newer", LARGE);
 
-    // A cluster that is restored from a backup has a new id, as this one has.
+    // A new cluster stands in for one that was restored from a backup, because both have a new ID.
     let restored = Site::start(folder.path(), "restored");
     restored.change(&["mkdir /data", "touch /data/older"]);
     second.assert_asks(&restored.login("site", "reader"), "the copy may be newer");
@@ -240,7 +241,7 @@ fn a_follower_continues_with_a_renewed_login() {
     let mut follower = second.follow(&login, "--every 1s");
     round_after(&follower, 0);
 
-    // A follower ends if it finds no valid login, so it is paused until the file has the new one.
+    // A follower exits if it has no valid login, so pause it until the file contains the new one.
     follower.hold();
     let runtime = runtime();
     let old = runtime.block_on(Client::builder().login(Login::load(&login).unwrap()).connect()).unwrap();

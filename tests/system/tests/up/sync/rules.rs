@@ -1,4 +1,4 @@
-//! Which files count as the same, and how paths and patterns are read.
+//! Tests for which files count as unchanged, and for how paths and patterns are interpreted.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -20,7 +20,7 @@ fn set_time(path: &Path, nanos: u64) {
 fn within_the_cluster_checksums_are_compared() {
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
-    // Two trees that differ only in what a file and a link have in them.
+    // Create two trees that differ only in the contents of a file and the target of a symlink.
     for tree in ["good", "evil"] {
         fs::create_dir(at(tree)).unwrap();
         write_at(&at(tree).join("file"), tree.as_bytes(), 1000);
@@ -62,7 +62,7 @@ fn rounded_times_cause_no_copy_and_hide_no_change() {
     assert_eq!(counts(&sync(&ctl, "eggs:/d disk")), [0, 4, 0, 0]);
     sync(&ctl, "disk eggs:/round");
 
-    // Neither this disk nor the cluster rounds times, so a change within the same step is one.
+    // Neither this disk nor the cluster rounds times, so a change within one rounding step is detected.
     write_all("two", TIME + 1);
     for words in ["source eggs:/d", "eggs:/d disk", "source eggs:/round"] {
         assert_eq!(counts(&sync(&ctl, words)), [4, 0, 0, 0], "{words}");
