@@ -9,7 +9,7 @@ servers:
 paths:
   /session:
     get:
-      summary: Who the caller is. 401 if a login is needed.
+      summary: Returns the caller's session, or 401 if a login is required.
       x-role: none
       responses:
         '200':
@@ -17,7 +17,7 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/Session'}}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Exchanges a login, or once the token of a link, for a cookie.
+      summary: Exchanges a login or a single-use link token for a session cookie.
       x-role: anybody
       requestBody:
         required: true
@@ -27,7 +27,7 @@ paths:
               type: object
               properties:
                 token: {type: string}
-                login: {type: string, description: As `eggsctl user add` prints it. Instead of a token.}
+                login: {type: string, description: The login printed by `eggsctl user add`. Send either this or `token`.}
       responses:
         '200':
           description: OK
@@ -43,7 +43,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /links:
     post:
-      summary: Makes the token of a link, as `eggsctl dashboard` does. A session cannot.
+      summary: Creates a login link token, as `eggsctl dashboard` does. Not allowed with a session cookie.
       x-role: none
       requestBody:
         required: true
@@ -52,7 +52,7 @@ paths:
             schema:
               type: object
               properties:
-                role: {type: [string, 'null'], enum: [reader, writer, admin, null], description: 'Default: that of the caller, which is the highest.'}
+                role: {type: [string, 'null'], enum: [reader, writer, admin, null], description: 'Defaults to the caller''s role, and cannot be higher.'}
       responses:
         '200':
           description: OK
@@ -62,7 +62,7 @@ paths:
                 type: object
                 required: [token, user, role, seconds, fingerprint, self_signed]
                 properties:
-                  token: {type: [string, 'null'], description: Null if an open cluster needs none.}
+                  token: {type: [string, 'null'], description: Null if the cluster is open and no token is needed.}
                   user: {type: [string, 'null']}
                   role: {$ref: '#/components/schemas/Role'}
                   seconds: {type: integer, description: The token must be used within this time.}
@@ -80,17 +80,17 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files:
     get:
-      summary: A page of a directory.
+      summary: Lists one page of a directory.
       x-role: reader
       x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
-      - {name: deleted, in: query, description: 'Also names that were deleted before `at`, with the last death of each.', schema: {type: boolean}}
-      - {name: sort, in: query, description: 'With it, directories come first and the names are counted.', schema: {type: string, enum: [name, size, modified]}}
+      - {name: deleted, in: query, description: 'Also lists entries deleted before `at`, with the most recent deletion of each.', schema: {type: boolean}}
+      - {name: sort, in: query, description: 'If set, directories are listed first and the entries are counted.', schema: {type: string, enum: [name, size, modified]}}
       - {name: descending, in: query, schema: {type: boolean}}
-      - {name: prefix, in: query, description: Only names that begin so. Written like a path., schema: {type: string}}
-      - {name: after, in: query, description: '`next` of the page before.', schema: {type: string}}
+      - {name: prefix, in: query, description: Lists only names with this prefix. Encoded like a path., schema: {type: string}}
+      - {name: after, in: query, description: The `next` value from the previous page., schema: {type: string}}
       - {name: limit, in: query, description: 'Default 200, at most 1000.', schema: {type: integer}}
       responses:
         '200':
@@ -98,7 +98,7 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/Listing'}}}
         default: {$ref: '#/components/responses/Error'}
     delete:
-      summary: Deletes a name, or a directory with all in it.
+      summary: Deletes a file, or a directory and its contents.
       x-role: writer
       x-grant: true
       parameters:
@@ -118,12 +118,12 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/timeline:
     get:
-      summary: When a directory has changed, and its snapshots.
+      summary: Lists the times at which a directory changed, and its snapshots.
       x-role: reader
       x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
-      - {name: at, in: query, description: Finds a directory that was deleted since., schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: at, in: query, description: 'Resolves the path at this time, to find a directory that has since been deleted.', schema: {$ref: '#/components/schemas/Instant'}}
       responses:
         '200':
           description: OK
@@ -131,12 +131,12 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/versions:
     get:
-      summary: The versions of a name.
+      summary: Lists the versions of a file.
       x-role: reader
       x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
-      - {name: at, in: query, description: Finds a directory that was deleted since., schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: at, in: query, description: 'Resolves the path at this time, to find a directory that has since been deleted.', schema: {$ref: '#/components/schemas/Instant'}}
       - {name: limit, in: query, description: 'Default 100, at most 1000.', schema: {type: integer}}
       responses:
         '200':
@@ -164,12 +164,12 @@ paths:
           content:
             '*/*': {}
     put:
-      summary: Stores the body as a file, whole or not at all. Over HTTP/2, 411 without `Content-Length`.
+      summary: Stores the request body as a file, atomically. Over HTTP/2, returns 411 if `Content-Length` is missing.
       x-role: writer
       x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
-      - {name: replace, in: query, description: Otherwise 409 if the name exists., schema: {type: boolean}}
+      - {name: replace, in: query, description: 'Replaces an existing entry. If not set, an existing name results in 409.', schema: {type: boolean}}
       requestBody:
         required: true
         content:
@@ -201,7 +201,7 @@ paths:
               required: [path]
               properties:
                 path: {$ref: '#/components/schemas/Path'}
-                parents: {type: boolean, description: 'Also makes those above it, and it may exist.'}
+                parents: {type: boolean, description: 'Creates missing parent directories, and succeeds if the directory already exists.'}
       responses:
         '200':
           description: OK
@@ -209,7 +209,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/move:
     post:
-      summary: Moves or renames, in order, and replaces nothing. A refusal does not stop the other moves.
+      summary: Moves or renames entries in order, without overwriting. If one move is refused, the others still run.
       x-role: writer
       x-grant: true
       requestBody:
@@ -228,14 +228,14 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/zip:
     get:
-      summary: A directory as a zip of at most 100,000 entries. A failure cuts the connection.
+      summary: Downloads a directory as a zip of at most 100,000 entries. The connection is closed if an error occurs during the download.
       x-role: reader
       x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
-      - {name: names, in: query, description: 'Only these names of the directory, joined by `/`. Written like a path.', schema: {type: string}}
-      - {name: check, in: query, description: 'Answers with JSON: what the zip would have.', schema: {type: boolean}}
+      - {name: names, in: query, description: 'Includes only these entries of the directory, separated by `/`. Encoded like a path.', schema: {type: string}}
+      - {name: check, in: query, description: Returns a JSON summary of the contents instead of the zip., schema: {type: boolean}}
       responses:
         '200':
           description: OK
@@ -248,7 +248,7 @@ paths:
       x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
-      - {name: text, in: query, required: true, description: 'A part of the name, in any case. With `*` or `?`, a pattern for all of it.', schema: {type: string}}
+      - {name: text, in: query, required: true, description: 'A case-insensitive substring of the name. If it contains `*` or `?`, it is a pattern that must match the whole name.', schema: {type: string}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
       - {name: limit, in: query, description: 'Default 200, at most 1000.', schema: {type: integer}}
       responses:
@@ -258,7 +258,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/restore:
     post:
-      summary: Brings back a deleted name, a tree or an old version. What it replaces stays in history.
+      summary: Restores a deleted file, a directory tree or an old version. Anything that it replaces stays in history.
       x-role: writer
       x-grant: true
       requestBody:
@@ -270,10 +270,9 @@ paths:
               required: [path]
               properties:
                 path: {$ref: '#/components/schemas/Path'}
-                at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'Restores what had the path then. Default: what was deleted
-                    last.'}
+                at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: Restores the entry that was at the path at this time. Defaults to the most recently deleted entry.}
                 to: {oneOf: [{$ref: '#/components/schemas/Path'}, {type: 'null'}], description: Restores it under this path.}
-                replace: {type: boolean, description: Otherwise 409 if the name is taken.}
+                replace: {type: boolean, description: 'Replaces an existing entry. If not set, an existing name results in 409.'}
       responses:
         '200':
           description: OK
@@ -281,7 +280,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/diff:
     get:
-      summary: What has changed below a directory between two instants.
+      summary: Lists the changes in a directory tree between two points in time.
       x-role: reader
       x-grant: true
       parameters:
@@ -296,7 +295,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /policies:
     get:
-      summary: The policies that hold in a directory.
+      summary: Lists the policies that apply to a directory.
       x-role: reader
       x-grant: true
       parameters:
@@ -307,7 +306,7 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/Policies'}}}
         default: {$ref: '#/components/responses/Error'}
     put:
-      summary: Sets and unsets policies. Sharing and how long the past is kept need an admin of the directory.
+      summary: Sets and unsets policies. Only an admin of the directory can change the `share` and retention policies.
       x-role: writer
       x-grant: true
       requestBody:
@@ -321,7 +320,7 @@ paths:
                 path: {$ref: '#/components/schemas/Path'}
                 set: {type: array, items: {type: string}, description: 'As for `eggsctl policy set`, such as `keep=30d`.'}
                 unset: {type: array, items: {type: string}, description: Names of policies.}
-                at_once: {type: boolean, description: 'Otherwise a policy that keeps less takes effect a day later.'}
+                at_once: {type: boolean, description: 'Applies the change immediately. Otherwise, a change that reduces retention takes effect after one day.'}
       responses:
         '200':
           description: OK
@@ -333,19 +332,19 @@ paths:
       x-role: reader
       x-grant: true
       parameters:
-      - {name: path, in: query, description: 'Those of this directory and above it. Default: all that the caller may see.', schema: {$ref: '#/components/schemas/Path'}}
+      - {name: path, in: query, description: Lists the snapshots of this directory and its ancestors. Defaults to all snapshots that the caller may see., schema: {$ref: '#/components/schemas/Path'}}
       responses:
         '200':
           description: OK
           content: {application/json: {schema: {$ref: '#/components/schemas/Snapshots'}}}
         default: {$ref: '#/components/responses/Error'}
     delete:
-      summary: Removes a snapshot. What only it has kept is soon removed for good. A writer can remove only its own.
+      summary: Removes a snapshot. Data kept only by this snapshot is permanently deleted soon afterwards. Writers can remove only their own snapshots.
       x-role: writer
       x-grant: true
       parameters:
       - {name: name, in: query, required: true, schema: {type: string}}
-      - {name: inode, in: query, required: true, description: That of the snapshot., schema: {type: string}}
+      - {name: inode, in: query, required: true, description: The `inode` field of the snapshot., schema: {type: string}}
       responses:
         '200':
           description: OK
@@ -387,7 +386,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /quota:
     get:
-      summary: The quotas that hold in a directory, with their use.
+      summary: Lists the quotas that apply to a directory, with their usage.
       x-role: reader
       x-grant: true
       parameters:
@@ -411,9 +410,9 @@ paths:
                 path: {$ref: '#/components/schemas/Path'}
                 bytes: {type: [integer, 'null']}
                 files: {type: [integer, 'null']}
-                limit_history_bytes: {type: [integer, 'null'], description: 'As in Usage. If it is left out, it stays as it is.'}
-                min_parity: {type: [integer, 'null'], description: Likewise.}
-                removes_history: {type: boolean, description: 'Sets a new limit on history although the directory has more. Without it, that is 409.'}
+                limit_history_bytes: {type: [integer, 'null'], description: 'See `Usage`. If omitted, the current value is kept.'}
+                min_parity: {type: [integer, 'null'], description: 'See `Usage`. If omitted, the current value is kept.'}
+                removes_history: {type: boolean, description: 'Confirms a new history limit that is below the current size of the history. Without this flag, such a limit results in 409.'}
       responses:
         '200':
           description: OK
@@ -445,7 +444,7 @@ paths:
               properties:
                 action: {type: string, enum: [drain_host, undrain_host, drain_disk, undrain_disk, remove_disk, forget_disk]}
                 target: {type: string}
-                accepted_warning: {type: [string, 'null'], description: 'The warning of the effect, word for word. 409 if the effect has another one now.'}
+                accepted_warning: {type: [string, 'null'], description: The exact `warning` returned by `/actions/effect`. Returns 409 if the warning has changed since.}
       responses:
         '200':
           description: OK
@@ -467,7 +466,7 @@ paths:
                   users: {type: array, items: {$ref: '#/components/schemas/User'}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Adds a user. Its login is shown only here.
+      summary: Adds a user. The login is returned only once, in this response.
       x-role: admin
       requestBody:
         required: true
@@ -517,7 +516,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /users/expiry:
     put:
-      summary: Sets when a user expires, and keeps its login. A user that has expired is let in again.
+      summary: Sets when a user expires, without changing the login. This can reactivate an expired user.
       x-role: admin
       requestBody:
         required: true
@@ -528,7 +527,7 @@ paths:
               required: [name]
               properties:
                 name: {type: string}
-                seconds: {type: integer, description: 'From now. Without it, the user never expires.'}
+                seconds: {type: integer, description: 'Seconds from now. If omitted, the user never expires.'}
       responses:
         '200':
           description: OK
@@ -536,7 +535,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /users/login:
     post:
-      summary: Gives a user a new login, which is shown only here. The old one ends.
+      summary: Issues a new login for a user and revokes the old one. The login is returned only once, in this response.
       x-role: admin
       requestBody:
         required: true
@@ -568,7 +567,7 @@ paths:
                   groups: {type: array, items: {$ref: '#/components/schemas/UserGroup'}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Changes the members of a group. A group that is missing is made.
+      summary: Changes the members of a group. Creates the group if it does not exist.
       x-role: admin
       requestBody:
         required: true
@@ -598,7 +597,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /grants:
     get:
-      summary: The grants of all users for an admin, and else those of the caller.
+      summary: Lists the caller's grants, or all grants if the caller is an admin.
       x-role: none
       parameters:
       - {name: managed, in: query, description: The grants that the caller may revoke., schema: {type: boolean}}
@@ -615,7 +614,7 @@ paths:
                   now: {$ref: '#/components/schemas/Instant'}
         default: {$ref: '#/components/responses/Error'}
     put:
-      summary: Gives a user or a group a role in a directory. It does not wait until the tree is marked.
+      summary: Gives a user or a group a role in a directory. Returns before the grant has been applied to the whole tree.
       x-role: admin
       x-grant: true
       requestBody:
@@ -642,7 +641,7 @@ paths:
       parameters:
       - {name: user, in: query, schema: {type: string}}
       - {name: group, in: query, description: Instead of a user., schema: {type: string}}
-      - {name: inode, in: query, required: true, description: That of the grant. Several grants can have the same path., schema: {type: string}}
+      - {name: inode, in: query, required: true, description: The `inode` field of the grant. Several grants can have the same path., schema: {type: string}}
       responses:
         '200':
           description: OK
@@ -650,7 +649,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /shares:
     get:
-      summary: The share links that have not ended, all for an admin, and else those of the caller.
+      summary: Lists the caller's active share links, or all active links if the caller is an admin.
       x-role: reader
       x-grant: true
       responses:
@@ -665,7 +664,7 @@ paths:
                   links: {type: array, items: {$ref: '#/components/schemas/ShareLink'}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Makes a link that shows a file or a directory without a login. Its address is shown only here.
+      summary: Creates a link that gives read access to a file or directory without a login. The URL is returned only once, in this response.
       x-role: reader
       x-grant: true
       requestBody:
@@ -679,7 +678,7 @@ paths:
                 path: {$ref: '#/components/schemas/Path'}
                 seconds: {type: integer, description: 'How long the link works, up to 366 days.'}
                 at: {$ref: '#/components/schemas/Instant'}
-                password: {type: boolean, description: 'Whether the link gets a random password. A host of 0.4.0 ignores this, so check that the answer has one.'}
+                password: {type: boolean, description: 'Whether to protect the link with a random password. Hosts running 0.4.0 ignore this, so check that the response contains a password.'}
       responses:
         '200':
           description: OK
@@ -691,9 +690,9 @@ paths:
                 properties:
                   id: {type: string}
                   url: {type: string, description: 'Begins with `/s/`. It works on every host of the registry.'}
-                  password: {type: [string, 'null'], description: 'Holders send it by basic authentication, with any user name.'}
+                  password: {type: [string, 'null'], description: 'Sent with HTTP basic authentication, with any user name.'}
                   expires_at: {$ref: '#/components/schemas/Instant'}
-                  kept_until: {type: [string, 'null'], description: 'An instant. Set if history may end then, before the link does.'}
+                  kept_until: {type: [string, 'null'], description: 'A timestamp. Set if the shared version may expire from history at that time, before the link expires.'}
         default: {$ref: '#/components/responses/Error'}
     delete:
       summary: Revokes a share link.
@@ -708,7 +707,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /access-keys:
     get:
-      summary: The access keys of S3 without their secrets, all for an admin, and else those of the caller.
+      summary: Lists the caller's S3 access keys, or all keys if the caller is an admin. Secrets are not included.
       x-role: none
       responses:
         '200':
@@ -722,7 +721,7 @@ paths:
                   keys: {type: array, items: {$ref: '#/components/schemas/AccessKey'}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Makes an access key. Its secret is shown only here. Only an admin can name another user or an owner.
+      summary: Creates an access key. The secret is returned only once, in this response. Only an admin can specify another user or a file owner.
       x-role: reader
       x-grant: true
       requestBody:
@@ -737,8 +736,8 @@ paths:
                 root: {$ref: '#/components/schemas/Path'}
                 read_only: {type: boolean}
                 umask: {type: integer, description: 'The permission bits that new files do not get. Default: 18, which is octal 022.'}
-                uid: {type: integer, description: 'The owner of new files. Default: that of the user.'}
-                gid: {type: integer, description: Their group.}
+                uid: {type: integer, description: The owner of new files. Defaults to the user's uid.}
+                gid: {type: integer, description: The group of new files.}
       responses:
         '200':
           description: OK
@@ -753,7 +752,7 @@ paths:
                   endpoint: {type: [string, 'null'], description: The URL of the S3 gateway that runs in the same process. The cluster does not know others.}
         default: {$ref: '#/components/responses/Error'}
     delete:
-      summary: Removes an access key. Only an admin can remove those of others.
+      summary: Removes an access key. Only an admin can remove other users' keys.
       x-role: none
       parameters:
       - {name: id, in: query, required: true, schema: {type: string}}
@@ -764,7 +763,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /activity:
     get:
-      summary: Traffic, operations and latency, step by step until now.
+      summary: Time series of traffic, operations and latency, up to the present.
       x-role: reader
       parameters:
       - {name: range, in: query, description: 'Default: hour.', schema: {type: string, enum: [hour, month]}}
@@ -784,7 +783,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /growth:
     get:
-      summary: The space of the disks over a month, and when they will be full.
+      summary: Disk usage over the last month, and a forecast of when the disks will be full.
       x-role: reader
       responses:
         '200':
@@ -796,7 +795,7 @@ paths:
       summary: What has happened to the cluster, the newest first.
       x-role: reader
       parameters:
-      - {name: before, in: query, description: '`next` of the page before.', schema: {type: string}}
+      - {name: before, in: query, description: The `next` value from the previous page., schema: {type: string}}
       - {name: limit, in: query, description: 'Default 50, at most 500.', schema: {type: integer}}
       responses:
         '200':
@@ -805,7 +804,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /problems/since:
     get:
-      summary: Since when each present problem has lasted, the oldest first.
+      summary: Lists the start time of each current problem, oldest first.
       x-role: reader
       responses:
         '200':
@@ -817,7 +816,7 @@ paths:
       summary: Who has changed the cluster, the newest first.
       x-role: admin
       parameters:
-      - {name: before, in: query, description: '`next` of the page before.', schema: {type: string}}
+      - {name: before, in: query, description: The `next` value from the previous page., schema: {type: string}}
       - {name: limit, in: query, description: 'Default 50, at most 500.', schema: {type: integer}}
       responses:
         '200':
@@ -862,7 +861,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /stores:
     get:
-      summary: The stores of metadata.
+      summary: Lists the metadata stores.
       x-role: reader
       responses:
         '200':
@@ -877,7 +876,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /hosts:
     get:
-      summary: The hosts with stores.
+      summary: Lists the hosts that have metadata stores.
       x-role: reader
       responses:
         '200':
@@ -938,7 +937,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /janitor:
     get:
-      summary: Repairs, collection and other maintenance.
+      summary: Repairs, garbage collection and other maintenance.
       x-role: reader
       responses:
         '200':
@@ -1033,14 +1032,14 @@ components:
   schemas:
     Instant: {type: string, pattern: '^[0-9]+$', description: 'Nanoseconds since 1970, as text.'}
     Path: {type: string, description: An absolute path. `%` and bytes that are not UTF-8 are written as `%XX`.}
-    Role: {type: string, enum: [none, reader, writer, admin], description: In the cluster.}
+    Role: {type: string, enum: [none, reader, writer, admin], description: A cluster-wide role.}
     GrantedRole: {type: string, enum: [reader, writer, admin]}
     Kind: {type: string, enum: [file, directory, symlink, special]}
     Error:
       type: object
       required: [error]
       properties:
-        error: {type: string, description: 'For people. With the code `quota`, it says whether a quota or the cluster is full.'}
+        error: {type: string, description: 'A human-readable message. With the code `quota`, it says whether a quota or the cluster is full.'}
         code: {type: string, enum: [invalid, length_required, login, forbidden, not_found, not_kept, exists, refused, quota, busy, unavailable]}
     Done:
       type: object
@@ -1054,10 +1053,9 @@ components:
         closed: {type: boolean}
         user: {type: [string, 'null'], description: Null without a login in an open cluster.}
         role: {$ref: '#/components/schemas/Role'}
-        login: {type: string, enum: [link, local, pass, none], description: 'How the caller is known. `link` is any session with a cookie, and only that can log out.'}
+        login: {type: string, enum: [link, local, pass, none], description: How the caller was authenticated. `link` means any session with a cookie. Only those sessions can log out.}
         can: {$ref: '#/components/schemas/Abilities'}
-        why_no_files: {type: [string, 'null'], description: 'Set if an open cluster is asked without a login, under a name that it does not know. Then only
-            the answer and what the cluster map has are shown.'}
+        why_no_files: {type: [string, 'null'], description: 'The reason why files are hidden. Set if an open cluster is accessed without a login, through a host name that it does not recognize. Only the health status and the cluster map are then available.'}
         cluster_id: {type: string}
         version: {type: string}
     Abilities:
@@ -1067,18 +1065,18 @@ components:
         write: {type: boolean, description: 'Upload, mkdir, delete, restore and snapshots.'}
         set_quota: {type: boolean}
         administer: {type: boolean, description: 'Hosts, disks, users and the audit log.'}
-        grant: {type: boolean, description: In some directory.}
-        keys: {type: boolean, description: Own access keys.}
+        grant: {type: boolean, description: Whether the caller can grant access to at least one directory.}
+        keys: {type: boolean, description: Whether the caller can manage their own access keys.}
         share: {type: boolean, description: Share links.}
     CanStore:
       type: object
-      description: The room for large files by the policies of `/`. Sizes are as files are read, without redundancy.
+      description: Usable capacity for large files under the policies of `/`. Sizes are logical, excluding redundancy.
       required: [text, bytes, capacity_bytes, layout]
       properties:
-        text: {type: string, description: 'For people, as in "1.2 TiB more, now as 4+2".'}
+        text: {type: string, description: 'Human-readable text, such as "1.2 TiB more, now as 4+2".'}
         bytes: {type: integer}
-        capacity_bytes: {type: integer, description: The same if the disks were empty.}
-        layout: {type: [string, 'null'], description: That of the next large file. Null if none can be stored.}
+        capacity_bytes: {type: integer, description: The usable capacity if the disks were empty.}
+        layout: {type: [string, 'null'], description: The layout that the next large file would get. Null if no large file can be stored.}
     CanLose:
       type: object
       required: [text, hosts, disks, devices, metadata_devices, is_on_one_device, restore_age_ms, exposed]
@@ -1086,10 +1084,10 @@ components:
         text: {type: string}
         hosts: {type: [integer, 'null']}
         disks: {type: [integer, 'null']}
-        devices: {type: [integer, 'null'], description: Physical devices with blocks. One may have several disks.}
-        metadata_devices: {type: [integer, 'null'], description: The devices that the metadata can lose without a restore.}
+        devices: {type: [integer, 'null'], description: The number of physical devices holding blocks that can be lost. One device may contain several disks.}
+        metadata_devices: {type: [integer, 'null'], description: The number of devices that can be lost before the metadata must be restored from a backup.}
         is_on_one_device: {type: boolean, description: One device has all disks and all metadata.}
-        restore_age_ms: {type: [integer, 'null'], description: Of the backup that would bring all files back if the metadata's device were lost.}
+        restore_age_ms: {type: [integer, 'null'], description: The age of the backup that would restore all files if the metadata device were lost.}
         exposed: {type: array, items: {$ref: '#/components/schemas/Exposed'}}
     Exposed:
       type: object
@@ -1103,8 +1101,8 @@ components:
       required: [text, age_seconds, overdue, places, drill]
       properties:
         text: {type: string}
-        age_seconds: {type: [integer, 'null'], description: Of the newest backup.}
-        overdue: {type: boolean, description: No disk has got a backup for an hour.}
+        age_seconds: {type: [integer, 'null'], description: The age of the newest backup.}
+        overdue: {type: boolean, description: No backup has been written to any disk for an hour.}
         places: {type: array, items: {$ref: '#/components/schemas/BackupPlace'}}
         drill: {oneOf: [{$ref: '#/components/schemas/BackupDrill'}, {type: 'null'}]}
     BackupPlace:
@@ -1117,10 +1115,10 @@ components:
         host: {type: [string, 'null']}
         path: {type: string}
         encrypted: {type: boolean}
-        age_seconds: {type: [integer, 'null'], description: The changes of this last time may be missing. Null if it has no backup yet.}
+        age_seconds: {type: [integer, 'null'], description: The age of the newest backup here. Later changes may be missing. Null if there is no backup yet.}
         late: {type: boolean}
         cut_ns: {type: [integer, 'null']}
-        cut: {type: [string, 'null'], description: The instant of its newest backup.}
+        cut: {type: [string, 'null'], description: The point in time captured by the newest backup here.}
         oldest_cut_ns: {type: [integer, 'null']}
         oldest_cut: {type: [string, 'null']}
         complete_at_ns: {type: [integer, 'null']}
@@ -1148,7 +1146,7 @@ components:
         can_lose: {oneOf: [{$ref: '#/components/schemas/CanLose'}, {type: 'null'}]}
         backups: {oneOf: [{$ref: '#/components/schemas/Backups'}, {type: 'null'}], description: Null until all hosts are upgraded.}
         problems: {type: array, items: {$ref: '#/components/schemas/Problem'}, description: The worst first.}
-        is_empty: {type: boolean, description: No name was ever stored.}
+        is_empty: {type: boolean, description: True if nothing has ever been stored.}
         now: {$ref: '#/components/schemas/Instant'}
     Problem:
       type: object
@@ -1157,12 +1155,12 @@ components:
         id: {type: string, description: Stays the same while the problem lasts.}
         kind: {type: string, description: 'As in `eggsctl doctor --json`, such as full, nearly_full, low_parity, layout_too_wide, too_few_drives or slow_disk.'}
         severity: {type: string, enum: [critical, warning, note]}
-        title: {type: string, description: Short. It leaves the ids and directories of disks to `where`.}
-        what: {type: string, description: As `eggsctl doctor` says it.}
+        title: {type: string, description: A short summary. Disk ids and directories are in `where`.}
+        what: {type: string, description: The description that `eggsctl doctor` prints.}
         where: {type: array, items: {$ref: '#/components/schemas/Place'}}
         since: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
-        next: {type: [string, 'null'], description: What the cluster does by itself.}
-        advice: {type: string, description: What people can do. Commands are in backticks or on indented lines.}
+        next: {type: [string, 'null'], description: What the cluster will do automatically.}
+        advice: {type: string, description: What an administrator can do. Commands are in backticks or on indented lines.}
         command: {type: [string, 'null'], description: The command to begin with.}
         action: {oneOf: [{$ref: '#/components/schemas/Action'}, {type: 'null'}]}
         progress: {oneOf: [{$ref: '#/components/schemas/Progress'}, {type: 'null'}]}
@@ -1171,8 +1169,8 @@ components:
       required: [host, disk, path]
       properties:
         host: {type: string}
-        disk: {type: [string, 'null'], description: Its id.}
-        path: {type: [string, 'null'], description: Its directory.}
+        disk: {type: [string, 'null'], description: The id of the disk.}
+        path: {type: [string, 'null'], description: The directory of the disk.}
     Progress:
       type: object
       required: [bytes_done, bytes_total, seconds_left]
@@ -1192,25 +1190,25 @@ components:
       properties:
         title: {type: string}
         effects: {type: array, items: {type: string}, description: One sentence each.}
-        warning: {type: [string, 'null'], description: 'If set, the action needs it as `accepted_warning`.'}
+        warning: {type: [string, 'null'], description: 'If set, pass this text as `accepted_warning` to run the action.'}
         refusal: {type: [string, 'null'], description: 'If set, the action is not possible now.'}
         bytes_to_move: {type: integer}
-        command: {type: string, description: Does the same in a terminal.}
+        command: {type: string, description: The equivalent command line.}
     Entry:
       type: object
       required: [name, path, kind, size, modified_at, created_at, died_at, deleted, moved, restored, replaced, by, at, preview]
       properties:
-        name: {type: string, description: To show.}
-        path: {$ref: '#/components/schemas/Path', description: To send back.}
+        name: {type: string, description: 'The name, for display.'}
+        path: {$ref: '#/components/schemas/Path', description: The path to use in requests.}
         kind: {$ref: '#/components/schemas/Kind'}
         size: {type: [integer, 'null'], description: Null for directories.}
         modified_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
-        created_at: {$ref: '#/components/schemas/Instant', description: When it got the name.}
-        died_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'When it lost the name. Unless it is `deleted`, that was after the instant of the listing.'}
-        deleted: {type: boolean, description: The name was deleted or moved away before the instant of the listing.}
-        moved: {type: boolean, description: 'It lost the name, but lives on under another one.'}
+        created_at: {$ref: '#/components/schemas/Instant', description: When the entry got this name.}
+        died_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'When the entry was deleted, replaced or moved away. Unless `deleted` is set, this is later than the listed time.'}
+        deleted: {type: boolean, description: The entry was deleted or moved away before the listed time.}
+        moved: {type: boolean, description: 'The entry was moved or renamed, and still exists under another name.'}
         restored: {type: boolean, description: 'It was deleted, and was restored since.'}
-        replaced: {type: boolean, description: 'It lost the name, and something has that name now.'}
+        replaced: {type: boolean, description: 'The entry was deleted, replaced or moved away, and its name is now in use.'}
         by: {type: [string, 'null'], description: The login that deleted or replaced it.}
         at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'Pass it as `at` to read, list or restore this entry. Null: now.'}
         preview: {type: [string, 'null'], enum: [image, text, null], description: Guessed from the name.}
@@ -1219,20 +1217,20 @@ components:
       required: [path, at, role, entries, next, sorted, total, directories]
       properties:
         path: {$ref: '#/components/schemas/Path'}
-        at: {$ref: '#/components/schemas/Instant', description: The instant that was listed.}
-        entries: {type: array, items: {$ref: '#/components/schemas/Entry'}, description: 'Unless `sorted`, by the bytes of their names.'}
-        role: {$ref: '#/components/schemas/Role', description: The caller's in this directory.}
+        at: {$ref: '#/components/schemas/Instant', description: The point in time that was listed.}
+        entries: {type: array, items: {$ref: '#/components/schemas/Entry'}, description: 'In byte order of the names, unless `sorted` is true.'}
+        role: {$ref: '#/components/schemas/Role', description: The caller's role in this directory.}
         sorted: {type: boolean, description: 'False without `sort`, and for more than 10,000 names.'}
-        total: {type: [integer, 'null'], description: 'The entries of all pages. Without `sorted`, only the first page of the present may have it.'}
+        total: {type: [integer, 'null'], description: 'The number of entries on all pages. If `sorted` is false, this can be set only on the first page of a listing of the current state.'}
         directories: {type: [integer, 'null'], description: How many of them are directories.}
         next: {type: [string, 'null'], description: Pass it as `after`. A page before the last may be short or empty.}
     Snapshot:
       type: object
       required: [name, inode, path, instant, until, locked_until, made_by]
       properties:
-        inode: {type: string, description: Of its directory.}
+        inode: {type: string, description: The inode of the snapshot's directory.}
         name: {type: string}
-        path: {type: string, description: 'Of its directory, to show.'}
+        path: {type: string, description: 'The path of the snapshot''s directory, for display.'}
         instant: {$ref: '#/components/schemas/Instant'}
         until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
         locked_until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: Until then no login can remove it.}
@@ -1255,7 +1253,7 @@ components:
       properties:
         moved: {type: integer}
         refused: {type: array, items: {$ref: '#/components/schemas/RefusedMove'}}
-        notes: {type: array, items: {type: string}, description: 'For people: the expiry and the share links that the files have come under.'}
+        notes: {type: array, items: {type: string}, description: Human-readable notes on expiry policies and share links that now apply to the moved files.}
     RefusedMove:
       type: object
       required: [path, error, code]
@@ -1274,7 +1272,7 @@ components:
       type: object
       required: [name, path, directory, kind, size, modified_at, at, preview]
       properties:
-        name: {type: string, description: To show.}
+        name: {type: string, description: 'The name, for display.'}
         path: {$ref: '#/components/schemas/Path'}
         directory: {$ref: '#/components/schemas/Path'}
         kind: {$ref: '#/components/schemas/Kind'}
@@ -1286,21 +1284,21 @@ components:
       type: object
       required: [entries, complete]
       properties:
-        entries: {type: array, items: {$ref: '#/components/schemas/Match'}, description: By path.}
+        entries: {type: array, items: {$ref: '#/components/schemas/Match'}, description: Sorted by path.}
         complete: {type: boolean, description: 'False: there may be more.'}
     Policy:
       type: object
       required: [name, text, own]
       properties:
         name: {type: string}
-        text: {type: string, description: '`name=text` sets it.'}
-        own: {type: boolean, description: It is not inherited.}
+        text: {type: string, description: 'The policy''s value, in the form used to set it with `name=text`.'}
+        own: {type: boolean, description: 'True if the policy is set on this directory, not inherited.'}
     Policies:
       type: object
       required: [policies, warnings]
       properties:
         policies: {type: array, items: {$ref: '#/components/schemas/Policy'}}
-        warnings: {type: array, items: {type: string}, description: 'About a change, one sentence each.'}
+        warnings: {type: array, items: {type: string}, description: 'Warnings about the change, one sentence each.'}
     QuotaUse:
       type: object
       required: [path, quota, bytes, entries]
@@ -1319,11 +1317,10 @@ components:
       required: [now, oldest, changes, complete, snapshots]
       properties:
         now: {$ref: '#/components/schemas/Instant'}
-        oldest: {$ref: '#/components/schemas/Instant', description: 'The left end of a slider. The directory is not older, or its history is not kept longer.'}
-        changes: {type: array, items: {$ref: '#/components/schemas/Moment'}, description: 'Of the names directly in the directory, oldest first.'}
+        oldest: {$ref: '#/components/schemas/Instant', description: 'The start of the timeline: the directory''s creation time or the start of its retained history, whichever is later.'}
+        changes: {type: array, items: {$ref: '#/components/schemas/Moment'}, description: 'Changes to the directory''s direct entries, oldest first.'}
         complete: {type: boolean, description: 'False: the directory has too many names, and `changes` covers only the first ones.'}
-        snapshots: {type: array, items: {$ref: '#/components/schemas/Snapshot'}, description: 'Of this directory and of those above it, oldest first. Some
-            may be before `oldest`.'}
+        snapshots: {type: array, items: {$ref: '#/components/schemas/Snapshot'}, description: 'Snapshots of this directory and its ancestors, oldest first. Some may be older than `oldest`.'}
     Moment:
       type: object
       required: [at, before, added, removed]
@@ -1349,7 +1346,7 @@ components:
       required: [versions, more, former_directory]
       properties:
         versions: {type: array, items: {$ref: '#/components/schemas/Version'}, description: Newest first.}
-        more: {type: boolean, description: There are older ones than `limit` allows.}
+        more: {type: boolean, description: True if older versions were omitted because of `limit`.}
         former_directory: {type: boolean, description: 'The directory was moved or deleted after `at`. These are the versions in that directory, so at
             other instants the path may lead to another file.'}
     Change:
@@ -1357,9 +1354,9 @@ components:
       required: [change, name, path, from, kind, size, by]
       properties:
         change: {type: string, enum: [added, removed, changed, moved]}
-        name: {type: string, description: 'The path, to show.'}
+        name: {type: string, description: 'The path, for display.'}
         path: {$ref: '#/components/schemas/Path'}
-        from: {type: [string, 'null'], description: 'Where it was moved from, to show.'}
+        from: {type: [string, 'null'], description: 'The path before the move, for display.'}
         kind: {$ref: '#/components/schemas/Kind'}
         size: {type: [integer, 'null']}
         by: {type: [string, 'null']}
@@ -1398,10 +1395,10 @@ components:
         bytes: {type: integer, description: Live data.}
         past_files: {type: integer}
         past_bytes: {type: integer, description: Includes `snapshot_bytes`.}
-        snapshot_bytes: {type: integer, description: What only snapshots keep.}
-        next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When its policy frees its history. Null for children.}
+        snapshot_bytes: {type: integer, description: Bytes kept only by snapshots.}
+        next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When the retention policy next frees history in this directory. Null for entries in `children`.}
         quota: {oneOf: [{$ref: '#/components/schemas/Quota'}, {type: 'null'}]}
-        limit_history_bytes: {type: [integer, 'null'], description: 'Beyond it, the oldest history that no snapshot keeps is removed permanently.'}
+        limit_history_bytes: {type: [integer, 'null'], description: 'When history exceeds this size, the oldest history that no snapshot keeps is removed permanently.'}
         min_parity: {type: [integer, 'null'], description: The fewest parity blocks that writers may choose.}
     DirectorySpace:
       type: object
@@ -1409,7 +1406,7 @@ components:
       properties:
         directory: {$ref: '#/components/schemas/Usage'}
         children: {type: array, items: {$ref: '#/components/schemas/Usage'}, description: The largest subdirectories first.}
-        more: {type: integer, description: Subdirectories that are left out.}
+        more: {type: integer, description: The number of subdirectories omitted.}
         current_to: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: The totals include all changes up to this instant.}
     User:
       type: object
@@ -1439,11 +1436,11 @@ components:
       required: [user, group, inode, path, role, ready, found]
       properties:
         user: {type: string}
-        group: {type: [string, 'null'], description: Set if the grant is that of a group.}
+        group: {type: [string, 'null'], description: Set if the grant belongs to a group.}
         inode: {type: string}
         path: {$ref: '#/components/schemas/Path'}
         role: {$ref: '#/components/schemas/GrantedRole'}
-        ready: {type: boolean, description: The whole tree is marked.}
+        ready: {type: boolean, description: True once the grant has been applied to the whole tree.}
         found: {$ref: '#/components/schemas/PathFound'}
     PathFound:
       type: [boolean, 'null']
@@ -1455,7 +1452,7 @@ components:
         id: {type: string}
         path: {$ref: '#/components/schemas/Path'}
         user: {type: [string, 'null'], description: 'Null: made by the local user, or with the cluster secret.'}
-        at: {type: [string, 'null'], description: 'The instant that it shows. Null: always the present.'}
+        at: {type: [string, 'null'], description: The point in time that the link shows. Null if it always shows the current state.}
         made_at: {$ref: '#/components/schemas/Instant'}
         expires_at: {$ref: '#/components/schemas/Instant'}
     AccessKey:
@@ -1580,7 +1577,7 @@ components:
         at: {$ref: '#/components/schemas/Instant'}
         kind: {type: string}
         severity: {type: string, enum: [info, warning, critical]}
-        ended: {type: boolean, description: 'The problem of this kind, host and disk is over.'}
+        ended: {type: boolean, description: 'True if this event marks the end of the problem with this kind, host and disk.'}
         host: {type: [string, 'null']}
         disk: {type: [string, 'null']}
         text: {type: string}
@@ -1613,7 +1610,7 @@ components:
         address: {type: [string, 'null']}
         operation: {type: string}
         object: {type: string}
-        reported: {type: boolean, description: Operation and object are the words of the user's program.}
+        reported: {type: boolean, description: True if `operation` and `object` were reported by the client.}
     Summary:
       type: object
       required: [version, cluster_id, created_at_ns, created_at_ms, uptime_ms, replicas, health, can_lose, access, registry, hosts, shard_counts, block_service_counts,

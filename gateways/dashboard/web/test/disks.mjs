@@ -34,7 +34,7 @@ await run(browser, faults, {
     assert.equal(await page.locator(".bay.good").count(), 7);
     assert.deepEqual(await page.locator(".bay").allInnerTexts(), ["00", "01", "02", "03", "04", "05", "06"]);
     assert.equal(await page.locator(".answer.plain .icon-info").count(), 1, "one device gets no green tick");
-    await until(async () => assert.equal(await page.locator('[aria-label="Places of backups"] tbody tr').count(), 3));
+    await until(async () => assert.equal(await page.locator('[aria-label="Backup locations"] tbody tr').count(), 3));
   },
 
   async "a drain says its effect first, and Cancel changes nothing"() {
@@ -112,9 +112,9 @@ await run(browser, faults, {
     });
     await assertAccessible(page);
     await open(page, "#/space");
-    assert.match(await card("On the disks").innerText(), /Can store\s+[\d.,]+\s\w+\s+more, now as 4\+2/);
+    assert.match(await card("Disk capacity").innerText(), /Can store\s+[\d.,]+\s\w+\s+more, with the current 4\+2 layout/);
     // At least the reserve of each disk.
-    assert.match(await card("On the disks").innerText(), / not available/);
+    assert.match(await card("Disk capacity").innerText(), / not available/);
     await open(page, "#/activity");
     await until(async () => {
       const { total } = await api(page, "/activity");
@@ -169,7 +169,7 @@ await run(browser, faults, {
 
   async "a server that does not answer is not called safe"() {
     await page.context().setOffline(true);
-    await page.getByRole("heading", { name: "The server does not answer." }).waitFor();
+    await page.getByRole("heading", { name: "The server is not responding." }).waitFor();
     await page.context().setOffline(false);
     await answered(/^safe$/);
     // Chromium logs each request that failed.

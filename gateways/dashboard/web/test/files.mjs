@@ -197,7 +197,7 @@ await run(browser, faults, {
     await dialog.getByLabel("History").fill("0");
     await dialog.getByLabel(/^Permanently remove/).waitFor();
     await dialog.getByLabel("History").fill("1");
-    await dialog.getByLabel("Least parity").fill("1");
+    await dialog.getByLabel("Minimum parity").fill("1");
     await button("Save", dialog).click();
     await until(async () => assert.equal(await figure(page, "Quota"), "2.0 GiB"));
     const { quota, limit_history_bytes, min_parity } = (await api(page, "/space?path=/docs")).directory;
@@ -210,7 +210,7 @@ await run(browser, faults, {
   async "an admin grants a directory and makes a key, and the user starts at that directory"() {
     const tom = addUser("tom", "none");
     await open(page, "#/users");
-    await button("Grant a directory").click();
+    await button("Grant directory access").click();
     assert.equal(await dialog.getByLabel("User").inputValue(), "");
     await dialog.getByLabel("User").selectOption("tom");
     await dialog.getByLabel("Directory").fill("/docs");

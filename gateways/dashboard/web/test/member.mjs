@@ -223,10 +223,10 @@ await run(browser, faults, {
     await button("Make a key").click();
     await button("Make key").click();
     await dialog.getByText(/^[0-9a-f]{40}$/).waitFor();
-    await dialog.getByText("The directories in /. So /a/b.txt is s3://a/b.txt.").waitFor();
+    await dialog.getByText("Each directory in / is a bucket. For example, /a/b.txt is s3://a/b.txt.").waitFor();
     await button("Close").click();
     await page.getByRole("table", { name: "Access keys" }).getByText("/", { exact: true }).waitFor();
-    await button("Grant a directory").click();
+    await button("Grant directory access").click();
     await dialog.getByLabel("User").fill("leo");
     await dialog.getByLabel("Directory").fill(`${HOME}/protocols`);
     await button("Grant").click();

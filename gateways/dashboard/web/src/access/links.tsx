@@ -25,16 +25,19 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
   if (made) {
     return (
       <Dialog title={title} onClose={onClose}>
-        <p>The link is shown only now. It works until {moment(toMs(made.expires_at))}, unless you revoke it under Access.</p>
+        <p>The link is shown only once. It works until {moment(toMs(made.expires_at))}, unless you revoke it under Access.</p>
         <Command line={location.origin + made.url} />
         {made.password && (
           <>
-            <p>Send its password another way. Any user name works with it.</p>
+            <p>Send the password separately. Any user name works with it.</p>
             <Command line={made.password} />
           </>
         )}
         {made.kept_until && (
-          <p class="notice warn">The history that it shows may end sooner, on {moment(toMs(made.kept_until))}. A snapshot would keep it.</p>
+          <p class="notice warn">
+            The shared version may expire from history before the link does, on {moment(toMs(made.kept_until))}. Create a snapshot to keep
+            it.
+          </p>
         )}
       </Dialog>
     );
@@ -48,9 +51,9 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
     <Ask title={title} verb="Make link" act={share} onClose={onClose} onDone={() => {}}>
       <p>
         Everybody who has the link can read this without a login, {at ? `as it was on ${moment(toMs(at))}` : "with all later changes"}. The
-        link shows nothing else, and ends with your own rights.
+        link shows nothing else, and stops working if you lose access.
       </p>
-      <Lifetime label="Works for" />
+      <Lifetime label="Expires after" />
       <label class="check">
         <input type="checkbox" name="password" />
         Add a password
@@ -68,7 +71,7 @@ export function ShareLinks() {
   };
   const maker: Column<Link>[] = useCan().administer ? [["User", (link) => link.user && <b>{link.user}</b>]] : [];
   return (
-    <Card title="Share links" note="With a link, people read a file or a directory without a login.">
+    <Card title="Share links" note="Anyone with a link can read the shared file or directory without logging in.">
       <Await of={links}>
         {({ links }) => (
           <Table
@@ -76,13 +79,13 @@ export function ShareLinks() {
             rows={links}
             first={50}
             id={(link) => link.id}
-            empty="There are no links. To make one, select a name under Files and press Share."
+            empty="There are no links. To make one, select a file or directory under Files and press Share."
             columns={[
               ["Path", (link) => <bdi>{pathText(link.path)}</bdi>, "wide"],
               ...maker,
-              ["Shows", (link) => (link.at ? moment(toMs(link.at)) : "the present")],
-              ["Made", (link) => <Since at={link.made_at} />],
-              ["Ends", (link) => moment(toMs(link.expires_at))],
+              ["Shows", (link) => (link.at ? moment(toMs(link.at)) : "latest version")],
+              ["Created", (link) => <Since at={link.made_at} />],
+              ["Expires", (link) => moment(toMs(link.expires_at))],
               [
                 "Actions",
                 (link) => <End verb="Revoke" what={`the link to ${nameOf(link.path)}`} onClick={() => setEnding(link)} />,

@@ -34,11 +34,11 @@ function Charts({ activity }: { activity: Reply<"/activity"> }) {
       <dl class="figures">
         <Figure label="Read" value={bytes(total.read_bytes)} note="from disks" />
         <Figure label="Written" value={bytes(total.written_bytes)} note="to disks, with parity" />
-        <Figure label="Operations" value={count(total.operations)} note={`in ${roughly(total.seconds * SECOND)} on record`} />
+        <Figure label="Operations" value={count(total.operations)} note={`in ${roughly(total.seconds * SECOND)} of recorded activity`} />
         <Figure
-          label="Slowest 1 %"
+          label="p99 latency"
           value={or(total.metadata_p99_ms, latency)}
-          note={`of metadata; of blocks ${or(total.block_p99_ms, latency)}`}
+          note={`for metadata; for blocks: ${or(total.block_p99_ms, latency)}`}
         />
       </dl>
       <Card title="Reads and writes">
@@ -57,7 +57,7 @@ function Charts({ activity }: { activity: Reply<"/activity"> }) {
             lines={pair("Metadata", series.metadata_operations_per_second, "Blocks", series.block_operations_per_second)}
           />
         </Card>
-        <Card title="Slowest 1 %">
+        <Card title="p99 latency">
           <Chart time={activity} words={latency} lines={pair("Metadata", series.metadata_p99_ms, "Blocks", series.block_p99_ms)} />
         </Card>
         {hasCaches && (
@@ -66,7 +66,7 @@ function Charts({ activity }: { activity: Reply<"/activity"> }) {
               time={activity}
               words={rate}
               isBinary
-              lines={pair("Own host", series.cache_bytes_per_second, "Peers", series.peer_bytes_per_second)}
+              lines={pair("Local host", series.cache_bytes_per_second, "Peers", series.peer_bytes_per_second)}
             />
           </Card>
         )}
@@ -82,7 +82,7 @@ function Charts({ activity }: { activity: Reply<"/activity"> }) {
         )}
       </div>
       {!(hasCaches && hasCloud) && (
-        <small>No {joined([!hasCaches && "cache", !hasCloud && "bucket in a cloud"], " and no ")} was used in this time.</small>
+        <small>No {joined([!hasCaches && "cache", !hasCloud && "cloud bucket"], " and no ")} was used in this period.</small>
       )}
     </>
   );
@@ -104,7 +104,7 @@ function Busiest({ hasUsers }: { hasUsers: boolean }) {
           rows={clients}
           first={5}
           id={(_, index) => index}
-          empty="No mount or program has reported any work."
+          empty="No mount or program has reported any activity."
           columns={[["Name", (one) => one.name, "wide"], ["Host", (one) => one.host], ["User", (one) => one.user], ...WORK]}
         />
       </Card>
@@ -115,7 +115,7 @@ function Busiest({ hasUsers }: { hasUsers: boolean }) {
             rows={users}
             first={5}
             id={(_, index) => index}
-            empty="No user has reported any work."
+            empty="No user has reported any activity."
             columns={[["User", (one) => one.user, "wide"], ...WORK]}
           />
         </Card>

@@ -20,7 +20,7 @@ export class Failure extends Error {
 
 export const failure = (error: unknown) => (error instanceof Failure ? error : new Failure(String(error), "unknown"));
 
-const unreachable = () => new Failure("the server does not answer", "unreachable");
+const unreachable = () => new Failure("the server is not responding", "unreachable");
 
 /** Sends "ended" when the server no longer knows this browser. */
 export const sessionEvents = new EventTarget();

@@ -53,12 +53,13 @@ async function download({ targets, at, isAll }: Wish, first: Target) {
   const names = isAll ? undefined : targets.map(({ path }) => lastName(path)).join("/");
   const query = isOne && first.kind === "directory" ? { path: first.path, at } : { path: parent(first.path), at, names };
   const address = url("/files/zip", query);
-  if (address.length > ADDRESS_LENGTH_MAX) throw new Failure("these are too many names for one zip: select fewer, or all", "invalid");
+  if (address.length > ADDRESS_LENGTH_MAX)
+    throw new Failure("too many items are selected for one zip: select fewer, or the whole directory", "invalid");
   say("Preparing the zip…");
   // A browser would show a refusal only as a failed download.
   const size = await get("/files/zip", { ...query, check: true });
   save(address);
-  say(`Downloading ${counted(size.files, "file")} with ${bytes(size.bytes)} as a zip.`);
+  say(`Downloading ${counted(size.files, "file")} (${bytes(size.bytes)}) as a zip.`);
 }
 
 /** Works through the targets while the dialog is open. After a failure, the next try has only those that are left. */

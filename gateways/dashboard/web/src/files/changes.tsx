@@ -49,7 +49,7 @@ export function Changes({ path, between: [from, to], restore }: { path: string; 
               first={50}
               isPlain
               id={(change) => `${change.change} ${change.path}`}
-              empty="Nothing has changed between these instants."
+              empty="Nothing has changed between these two times."
               columns={[
                 ["Path", name, "wide"],
                 ["Change", ({ change }) => <Tag mark={[LEVELS[change], change]} />],
@@ -58,7 +58,7 @@ export function Changes({ path, between: [from, to], restore }: { path: string; 
                 ["Undo", undo, "number"],
               ]}
             />
-            <p class="counts quiet">{joined([...summary(changes), more && "and more: choose a shorter time or a subdirectory"])}</p>
+            <p class="counts quiet">{joined([...summary(changes), more && "and more: choose a shorter period or a subdirectory"])}</p>
           </>
         )}
       </Await>

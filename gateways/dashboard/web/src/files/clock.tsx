@@ -40,7 +40,7 @@ function Jump({ timeline, at, onPick, onClose }: { timeline: Timeline; at?: Inst
     return "";
   };
   return (
-    <Ask title="Go to an instant" verb="Go" act={act} onClose={onClose}>
+    <Ask title="Go to a point in time" verb="Go" act={act} onClose={onClose}>
       <label>
         Date and time
         <input name="time" type="datetime-local" step="1" required min="1970-01-02T00:00" max={last} defaultValue={first} />
@@ -93,7 +93,7 @@ export function Clock({ timeline, when, onMove }: Props) {
           <button type="button" aria-label="Before the previous change" title="Before the previous change" onClick={() => step("earlier")}>
             <Icon name="left" />
           </button>
-          <button type="button" aria-label="Go to an instant" title="Go to an instant" onClick={() => setJumping(true)}>
+          <button type="button" aria-label="Go to a point in time" title="Go to a point in time" onClick={() => setJumping(true)}>
             <Icon name="clock" />
           </button>
           <button
@@ -114,7 +114,7 @@ export function Clock({ timeline, when, onMove }: Props) {
           Now
         </button>
       </div>
-      {timeline?.complete === false && <small>This directory is large: the slider marks the changes of its first names only.</small>}
+      {timeline?.complete === false && <small>This directory is large: the slider shows changes for only its first entries.</small>}
       {isJumping && timeline && <Jump timeline={timeline} at={when.at} onPick={go} onClose={() => setJumping(false)} />}
     </div>
   );

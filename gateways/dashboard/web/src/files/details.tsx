@@ -98,7 +98,7 @@ function Versions({ path, at, here, restore, act, of, isCurrent }: Props & { of:
         {shown ? (
           <Preview key={`${shown.created_at} ${shown.died_at} ${shown.size}`} path={path} version={shown} at={instantOf(shown)} />
         ) : (
-          <Empty>This name did not exist yet.</Empty>
+          <Empty>This file did not exist at that time.</Empty>
         )}
       </div>
       <div class="apart">

@@ -63,7 +63,7 @@ function History({ path, when, onMove }: { path: string; when: When; onMove: (wh
   return (
     <>
       <Clock timeline={timeline.data} when={when} onMove={onMove} />
-      {!timeline.data && timeline.error && <small>There is no slider: {timeline.error.message}</small>}
+      {!timeline.data && timeline.error && <small>The history slider is unavailable: {timeline.error.message}</small>}
     </>
   );
 }
@@ -77,8 +77,8 @@ function Finder({ text, onInput, onSearch }: { text: string; onInput: (text: str
   return (
     <form class="finder" onSubmit={submit}>
       <Filter label="Search" value={text} onInput={onInput} />
-      <button type="submit" class={text ? "small" : "bare"} aria-label="Search below" title="Search below">
-        {text ? "Search below" : <Icon name="search" />}
+      <button type="submit" class={text ? "small" : "bare"} aria-label="Search subdirectories" title="Search subdirectories">
+        {text ? "Search subdirectories" : <Icon name="search" />}
       </button>
     </form>
   );

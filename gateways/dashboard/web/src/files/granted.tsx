@@ -20,7 +20,7 @@ const REFRESH_MS = 10 * SECOND;
 /** The state of a grant's directory, or of a key's. */
 export function DirectoryState({ found, ready = true }: { found: Grant["found"]; ready?: boolean }) {
   if (!found) return <Tag mark={["warn", found === null ? "path not checked" : "moved or deleted"]} />;
-  return <Tag mark={ready ? ["good", "ready"] : ["warn", "being marked"]} />;
+  return <Tag mark={ready ? ["good", "ready"] : ["warn", "being applied"]} />;
 }
 
 const covers = (grant: Grant, path: string) => `${path}/`.startsWith(grant.path.replace(/\/?$/, "/"));
@@ -53,10 +53,10 @@ function Directories({ tab, grants }: { tab: string; grants: Grant[] }) {
         first={20}
         isPlain
         id={(grant) => `${grant.inode} ${grant.group}`}
-        empty="No directory was granted to you yet. Ask an admin for one."
+        empty="You do not have access to any directory yet. Ask an admin to grant you access."
         columns={[
           ["Directory", directory, "wide"],
-          ["Role", (grant) => <Tag mark={["plain", grant.group ? `${grant.role}, as one of ${grant.group}` : grant.role]} />],
+          ["Role", (grant) => <Tag mark={["plain", grant.group ? `${grant.role}, via group ${grant.group}` : grant.role]} />],
           ["Quota", state, "short"],
         ]}
       />

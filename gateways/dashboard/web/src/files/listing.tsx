@@ -154,7 +154,7 @@ function counts({ total, directories, sorted, query }: Page, entries: Entry[], i
       gone && `${count(gone)} deleted or moved`,
     ]);
   }
-  const all = total === null ? `${counted(entries.length, "name")} so far` : kinds(total, directories ?? 0);
+  const all = total === null ? `${counted(entries.length, "item")} loaded so far` : kinds(total, directories ?? 0);
   if (sorted) return joined([all, query.deleted && "deleted ones included"]);
   return `${all}. This directory is too large to sort: scroll on, or type the beginning of a name.`;
 }
@@ -176,7 +176,7 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
   const mayAdd = useCan().write && !query.at;
 
   if (entries.length === 0 && next === null) {
-    if (query.prefix) return <Empty>No name here begins with “{query.prefix}”. Press Enter to search below.</Empty>;
+    if (query.prefix) return <Empty>No name here begins with “{query.prefix}”. Press Enter to search subdirectories.</Empty>;
     return (
       <Empty>{`This directory ${query.at ? "was" : "is"} empty.${mayAdd ? " Drop files or directories here to upload them." : ""}`}</Empty>
     );
@@ -219,7 +219,7 @@ export function Listing(props: Props) {
       {code === "not_found" && (
         <Empty>{query.at ? "This directory did not exist at that time." : "This directory does not exist now."}</Empty>
       )}
-      {code === "not_kept" && <Empty>This instant is no longer kept. Choose a later one, or a snapshot.</Empty>}
+      {code === "not_kept" && <Empty>History for this time is no longer kept. Choose a later time or a snapshot.</Empty>}
       {code !== "not_found" && code !== "not_kept" && <Await of={first}>{(first) => <Rows first={first} {...props} />}</Await>}
     </div>
   );

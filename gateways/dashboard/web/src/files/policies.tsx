@@ -17,21 +17,21 @@ type Policy = Reply<"/policies">["policies"][number];
 
 /** Only the directory's admins may set these. */
 const HISTORY: Field[] = [
-  ["keep", "Keep history for", "As in 12h, 30d or all"],
+  ["keep", "Keep history for", "For example 12h, 30d or all"],
   ["versions", "Versions per file", "A number, or all"],
   ["daily", "Daily snapshots", "How many are kept"],
   ["weekly", "Weekly snapshots", "How many are kept"],
 ];
 const LIFETIMES: Field[] = [
-  ["expire", "Delete files at the age of", "As in 90d, or never"],
+  ["expire", "Delete files older than", "For example 90d, or never"],
   ["versioning", "S3 versioning", "on, or suspended"],
-  ["noncurrent", "Keep S3 versions for", "As in 30d, or all"],
-  ["object-lock", "Object lock", "on, or a time for all uploads"],
+  ["noncurrent", "Keep noncurrent S3 versions for", "For example 30d, or all"],
+  ["object-lock", "Object lock", "on, or a default retention period for S3 uploads"],
 ];
 const STORAGE: Field[] = [
-  ["span", "Redundancy by size", "As in 4+2 or 64K:mirror3,64M:4+2"],
-  ["block", "Kind of disks", "As in 1M:FLASH,HDD"],
-  ["stripe", "Size of cells", "As in 256K"],
+  ["span", "Redundancy by size", "For example 4+2 or 64K:mirror3,64M:4+2"],
+  ["block", "Storage class by block size", "For example 1M:FLASH,HDD"],
+  ["stripe", "Stripe cell size", "The unit of checksums and caching, for example 256K"],
 ];
 
 const ownText = (policy?: Policy) => (policy?.own ? policy.text : "");
@@ -99,8 +99,10 @@ export function Policies({ path, onClose }: { path: string; onClose: () => void 
         {({ policies }) => (
           <>
             <p class="quiet">
-              They hold here and below. An empty field is inherited from above.{" "}
-              {isAdmin ? "Keeping less takes effect a day later." : "Only an admin of this directory changes what is kept."}
+              Policies apply to this directory and everything in it. Empty fields are inherited from the parent directory.{" "}
+              {isAdmin
+                ? "Changes that reduce retention take effect after one day."
+                : "Only an admin of this directory can change retention."}
             </p>
             <div class="pairs">
               <Fields of={HISTORY} policies={policies} isOpen={isAdmin} />

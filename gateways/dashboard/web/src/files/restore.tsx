@@ -45,7 +45,7 @@ export function useRestore(): [Restore, ComponentChildren] {
       run(field("name") ? { ...wish, to: child(parent(wish.path), field("name")) } : { ...wish, replace: true });
     return (
       <Ask title={`Restore ${nameOf(wish.path)}`} verb="Restore" act={act} onClose={() => setTaken(undefined)}>
-        <p>This name is in use. The current entry is replaced. It stays in history, so you can restore it later.</p>
+        <p>This name is in use. Restoring replaces the current version, which stays in history, so you can restore it later.</p>
         <label>
           Or keep both, and restore it under this name
           <input name="name" pattern="[^\/]+" title="A name without a slash" autocomplete="off" />
@@ -54,7 +54,7 @@ export function useRestore(): [Restore, ComponentChildren] {
     );
   };
   const report = troubles.length > 0 && (
-    <Dialog title="Not all was restored" onClose={() => setTroubles([])}>
+    <Dialog title="Some items could not be restored" onClose={() => setTroubles([])}>
       {troubles.map((text) => (
         <Trouble key={text} text={text} />
       ))}

@@ -34,8 +34,8 @@ export function Search({ path, text, at }: { path: string; text: string; at?: In
         {({ entries, complete }) => (
           <>
             <p role="status">
-              <b>{counted(entries.length, "name")}</b> with “{text}” in <bdi>{path === "/" ? "all files" : nameOf(path)}</bdi> and below.
-              {!complete && " There may be more: search for more letters, or in a subdirectory."}
+              <b>{counted(entries.length, "result")}</b> for “{text}” in <bdi>{path === "/" ? "all files" : nameOf(path)}</bdi> and below.
+              {!complete && " There may be more: use a longer search term, or search in a subdirectory."}
             </p>
             <Table
               label="Found"
@@ -46,7 +46,7 @@ export function Search({ path, text, at }: { path: string; text: string; at?: In
               empty="Search for a part of a name, or for a pattern such as *.csv."
               columns={[
                 ["Name", name, "wide"],
-                ["In", place, "wide"],
+                ["Directory", place, "wide"],
                 ["Modified", ({ modified_at }) => modified_at && <Since at={modified_at} />, "number"],
                 ["Size", ({ size }) => size !== null && bytes(size), "number"],
               ]}

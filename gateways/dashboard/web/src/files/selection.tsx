@@ -116,7 +116,7 @@ export function Head({ page, selection, onAll, here }: Props) {
         <input
           ref={box}
           type="checkbox"
-          aria-label={isAny ? "Select nothing" : "Select all"}
+          aria-label={isAny ? "Clear selection" : "Select all"}
           checked={isAny && isAll}
           indeterminate={isAny && !isAll}
           onChange={isAny ? selection.clear : onAll}

@@ -71,7 +71,7 @@ export function Snapshots({ path, onClose }: { path: string; onClose: () => void
             empty="No snapshot covers this directory."
             columns={[
               ["Name", about, "wide"],
-              ["Instant", ({ instant }) => moment(toMs(instant)), "number"],
+              ["Time", ({ instant }) => moment(toMs(instant)), "number"],
               ["Actions", (one) => mayRemove(one) && <End verb="Remove" what={one.name} onClick={() => setStep(one)} />, "number"],
             ]}
           />

@@ -64,7 +64,7 @@ addEventListener("beforeunload", (event) => isRunning && event.preventDefault())
 
 function add(directory: string, sources: Source[]) {
   if (waiting.size + failed.size + sources.length > SOURCES_MAX) {
-    return say(`Nothing was added: at most ${count(SOURCES_MAX)} files can wait for their upload.`);
+    return say(`Nothing was added: at most ${count(SOURCES_MAX)} files can be queued for upload.`);
   }
   for (const { path, file } of sources)
     waiting.add({ file, path: child(directory, path), replace: false, sent: 0, stop: new AbortController() });

@@ -15,7 +15,7 @@ const WORDS: Record<Action["action"], [verb: string, done: string]> = {
   drain_disk: ["Drain disk", "The disk is being drained."],
   undrain_disk: ["Use disk again", "The disk is in use again."],
   remove_disk: ["Replace disk", "The disk was removed, and its blocks are being rebuilt. You can put a new one in."],
-  forget_disk: ["Forget disk", "The disk is off the list."],
+  forget_disk: ["Forget disk", "The disk was removed from the list."],
 };
 
 function Effect({ action, onClose }: { action: Action; onClose: () => void }) {

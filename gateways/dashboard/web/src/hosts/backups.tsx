@@ -23,12 +23,12 @@ export function BackupsCard({ backups }: { backups: Backups }) {
   return (
     <Card title="Backups" note={`The metadata is backed up: ${backups.text}.`}>
       <Table
-        label="Places of backups"
+        label="Backup locations"
         rows={backups.places}
         id={(place) => place.block_service}
-        empty="No place has a backup yet."
+        empty="There are no backups yet."
         columns={[
-          ["Place", (place) => joined([place.name, place.encrypted && "encrypted"]), "wide"],
+          ["Location", (place) => joined([place.name, place.encrypted && "encrypted"]), "wide"],
           ["State", (place) => <State place={place} />],
           ["Age", (place) => place.age_seconds !== null && duration(place.age_seconds * SECOND), "number"],
           ["Size", (place) => bytes(place.bytes), "number"],
@@ -37,7 +37,7 @@ export function BackupsCard({ backups }: { backups: Backups }) {
       />
       <Facts
         of={[
-          ["Last drill", drillWords(backups.drill)],
+          ["Last restore test", drillWords(backups.drill)],
           ["Try a restore", <Command key="drill" line="eggsctl backup verify" />],
         ]}
       />

@@ -21,7 +21,7 @@ function Class({ name, alive, writable, disks }: { name: string; alive: number; 
     return (
       <div class="stack">
         <h3>{name}</h3>
-        <p class="quiet">{`${bytes(space.used)} used · ${count(alive)} of ${counted(disks.length, "bucket")} reached`}</p>
+        <p class="quiet">{`${bytes(space.used)} used · ${count(alive)} of ${counted(disks.length, "bucket")} reachable`}</p>
       </div>
     );
   }
@@ -34,7 +34,7 @@ function Class({ name, alive, writable, disks }: { name: string; alive: number; 
     <div class="stack">
       <div class="apart">
         <h3>{name}</h3>
-        <span class="quiet">{`${count(alive)} of ${counted(disks.length, "disk")} alive, ${count(writable)} taking new blocks`}</span>
+        <span class="quiet">{`${count(alive)} of ${counted(disks.length, "disk")} online, ${count(writable)} writable`}</span>
       </div>
       <RoomBar disks={disks} />
       <Legend of={legend} />
@@ -48,13 +48,13 @@ const NEARLY_FULL_PARTS = 10;
 export function Storable({ of }: { of: CanStore }) {
   if (of.layout === null) return <Figure label="Can store" value="No large files" note={of.text} level="bad" />;
   const isNearlyFull = of.bytes < of.capacity_bytes / NEARLY_FULL_PARTS;
-  const note = joined([`more, now as ${of.layout}`, isNearlyFull && "nearly full"]);
+  const note = joined([`more, with the current ${of.layout} layout`, isNearlyFull && "nearly full"]);
   return <Figure label="Can store" value={bytes(of.bytes)} note={note} level={isNearlyFull ? "warn" : "plain"} />;
 }
 
 export function Capacity({ cluster }: { cluster: Cluster }) {
   return (
-    <Card title="On the disks" note="The bars include parity and copies.">
+    <Card title="Disk capacity" note="The bars include parity and copies.">
       {cluster.can_store && cluster.classes.length > 0 && (
         <dl class="figures">
           <Storable of={cluster.can_store} />

@@ -20,7 +20,7 @@ export function diskMark(disk: Disk): Mark {
   if (disk.state === "failing") return ["warn", "failing"];
   if (isLeaving(disk)) return disk.emptying === "empty" ? ["plain", "empty"] : ["warn", "draining"];
   if (disk.read_only) return ["plain", "read-only"];
-  if (disk.state === "restricted") return ["plain", disk.flags.includes("NO_WRITE") ? "closed to writes" : "closed to reads"];
+  if (disk.state === "restricted") return ["plain", disk.flags.includes("NO_WRITE") ? "writes disabled" : "reads disabled"];
   return isFull(disk) ? ["warn", "full"] : ["good", "ok"];
 }
 
@@ -58,7 +58,7 @@ export function room(disks: Disk[]): Room {
     }
   }
   const reasons = [...shut].map(([word, [number, size]]) => `${counted(number, "disk")} ${word} (${bytes(size)})`);
-  const why = joined([...reasons, reserve > 0 && `other data and reserve${shut.size > 0 ? ` (${bytes(reserve)})` : ""}`]);
+  const why = joined([...reasons, reserve > 0 && `non-EggsFS data and reserved space${shut.size > 0 ? ` (${bytes(reserve)})` : ""}`]);
   const level = free >= open / 10 ? "plain" : free >= open / 20 ? "warn" : "bad";
   return { capacity, used, free, closed: Math.max(0, capacity - used - free), why, level };
 }

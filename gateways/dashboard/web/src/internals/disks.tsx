@@ -31,7 +31,7 @@ function Where({ disk }: { disk: Disk }) {
       {disk.path}
       <small>{joined([disk.host, disk.address, disk.failure_domain, disk.class_name])}</small>
       <small>
-        <Sentence text={joined([disk.problem, isOver(disk) ? "nothing is on it any more" : disk.repair], "; ")} />
+        <Sentence text={joined([disk.problem, isOver(disk) ? "the disk holds no data" : disk.repair], "; ")} />
       </small>
     </>
   );
@@ -42,7 +42,7 @@ export function Disks({ cluster }: { cluster: Cluster }) {
   const rows = cluster.block_services
     .filter((disk) => matches(filter, diskWords(disk)))
     .sort((a, b) => rank(diskMark(a)[0]) - rank(diskMark(b)[0]) || byName(a.host, b.host) || byName(a.path, b.path));
-  const dead = (disk: Disk) => (disk.dead_bytes > 0 ? `${bytes(disk.dead_bytes)} not erased yet` : "");
+  const dead = (disk: Disk) => (disk.dead_bytes > 0 ? `${bytes(disk.dead_bytes)} waiting to be freed` : "");
   return (
     <Card title="Disks" tools={<Filter label="Id, host, path or flag" value={filter} onInput={setFilter} />}>
       <Table
@@ -77,7 +77,7 @@ export function Domains({ cluster }: { cluster: Cluster }) {
         empty="None yet."
         columns={[
           ["Domain", (domain) => domain.name],
-          ["Disks alive", (domain) => <Tag mark={[away(domain) ? "warn" : "plain", `${domain.alive} of ${domain.block_services}`]} />],
+          ["Disks online", (domain) => <Tag mark={[away(domain) ? "warn" : "plain", `${domain.alive} of ${domain.block_services}`]} />],
           ["Space", (domain) => <Space disks={disks(domain.name)} />, "wide"],
         ]}
       />
@@ -101,7 +101,7 @@ export function Mounts({ cluster }: { cluster: Cluster }) {
           ["Mountpoint", (mount) => joined([mount.mountpoint, mount.last_error], ": "), "wide"],
           ["Source", (mount) => <code>{mount.source}</code>, "wide"],
           ["Version", (mount) => mount.version, "short"],
-          ["Waiting", (mount) => count(mount.waiting), "number"],
+          ["Pending requests", (mount) => count(mount.waiting), "number"],
           ["Errors", (mount) => count(mount.errors), "number"],
           ["Last seen", (mount) => lastSeen(mount.last_seen_ms_ago), "number"],
         ]}

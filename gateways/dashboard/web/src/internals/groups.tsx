@@ -32,10 +32,14 @@ export function change(cluster: Cluster, group: Group): string {
   const coming = group.coming.map((store) => hostOf(cluster, store)).join(", ");
   const leaving = joined(group.replicas.map((replica) => replica.leaving && hostOf(cluster, replica.store)));
   const move =
-    coming && leaving ? `moves from ${leaving} to ${coming}` : coming ? `gets a replica on ${coming}` : leaving && `leaves ${leaving}`;
+    coming && leaving
+      ? `moving from ${leaving} to ${coming}`
+      : coming
+        ? `adding a replica on ${coming}`
+        : leaving && `removing the replica on ${leaving}`;
   // A preferred host that is away leads again once it is back, so nothing changes before.
   const next = group.preferred !== group.leader && cluster.stores.find(({ id, alive }) => id === group.preferred && alive);
-  return joined([move, next && `${next.host} is about to lead`], "; ");
+  return joined([move, next && `${next.host} is about to become the leader`], "; ");
 }
 
 function Replicas({ cluster, group }: { cluster: Cluster; group: Group }) {
@@ -64,7 +68,7 @@ export function Groups({ cluster }: { cluster: Cluster }) {
   return (
     <Card
       title="Replicas"
-      note={`${cluster.replicas} of each group.`}
+      note={`Replicas per metadata group: ${cluster.replicas}.`}
       tools={<Filter label="Shard, host or state" value={filter} onInput={setFilter} />}
     >
       <Table
@@ -79,7 +83,7 @@ export function Groups({ cluster }: { cluster: Cluster }) {
           ["Replicas", (group) => <Replicas cluster={cluster} group={group} />, "wide"],
           ["Changes", (group) => change(cluster, group), "wide"],
           ["Term", (group) => count(group.term), "number"],
-          ["Applied", (group) => count(group.applied_index), "number"],
+          ["Applied index", (group) => count(group.applied_index), "number"],
           ["Log", (group) => bytes(group.log_bytes), "number"],
           ["Leader seen", (group) => lastSeen(group.last_seen_ms_ago), "number"],
         ]}

@@ -16,8 +16,14 @@ import "./internals.css";
 function spread({ janitor: { under_spread: near } }: Cluster): string {
   if (!near?.spans) return "";
   // Until all hosts are upgraded, the two kinds are not counted apart.
-  const kinds = joined([near.exposed && `${count(near.exposed)} exposed`, near.crowded && `${count(near.crowded)} crowded`], " and ");
-  return `; spans: ${kinds || `${count(near.spans)} under-spread`} of ${count(near.of)}`;
+  const kinds = joined(
+    [
+      near.exposed && `${count(near.exposed)} at risk if one domain fails`,
+      near.crowded && `${count(near.crowded)} safe but with blocks sharing a domain`,
+    ],
+    " and ",
+  );
+  return `; file spans: ${kinds || `${count(near.spans)} with blocks sharing a domain`}, out of ${count(near.of)}`;
 }
 
 function Glance({ cluster }: { cluster: Cluster }) {
@@ -86,7 +92,7 @@ function Coordinator({ cluster: { crossdir, registry, access, ...cluster } }: { 
           ["Registry's leader", registry.here ? "this host" : registry.leader || "none"],
           ["Coordinator's leader", crossdir.address ? `${crossdir.address}, ${crossdir.alive ? "serving" : "down"}` : "none"],
           ["Access", joined([counted(access.users, "user"), counted(access.invitations, "open invitation")])],
-          ["In plain text", plain > 0 && counted(plain, "connection")],
+          ["Unencrypted", plain > 0 && counted(plain, "connection")],
         ]}
       />
       <Table
@@ -98,7 +104,7 @@ function Coordinator({ cluster: { crossdir, registry, access, ...cluster } }: { 
           ["Transaction", (one) => <code>{one.transaction}</code>],
           ["Kind", (one) => one.kind],
           ["Age", (one) => duration(one.age_ms), "number"],
-          ["Doing or waiting for", (one) => one.step, "wide"],
+          ["Current step", (one) => one.step, "wide"],
         ]}
       />
     </Card>

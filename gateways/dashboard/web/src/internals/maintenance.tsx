@@ -13,25 +13,25 @@ export const isDiskRepair = (task: Task) => task.kind === "repair" && task.about
 export const isDone = (task: Task) => isDiskRepair(task) && task.least_redundancy === null;
 
 function janitorWords({ host, alive, janitors, last_seen_ms_ago }: Janitor): string {
-  const idle = "nothing is repaired, checked or erased";
-  if (!host) return `No janitor has registered: ${idle}.`;
-  if (!alive) return `The janitor on ${host} was last seen ${lastSeen(last_seen_ms_ago)}: ${idle}.`;
-  if (janitors.length < 2) return `Janitor on ${host}.`;
+  const idle = "repair, scrubbing and garbage collection are not running";
+  if (!host) return `No janitor (maintenance service) has registered: ${idle}.`;
+  if (!alive) return `The janitor (maintenance service) on ${host} was last seen ${lastSeen(last_seen_ms_ago)}: ${idle}.`;
+  if (janitors.length < 2) return `The janitor (maintenance service) runs on ${host}.`;
   const hosts = (all: typeof janitors) => (all.length > HOSTS_NAMED_MAX ? counted(all.length, "host") : joined(all.map((one) => one.host)));
   const stuck = hosts(janitors.filter((one) => one.stuck));
-  return `Janitors on ${hosts(janitors.filter((one) => one.shares))}${stuck && `; repairs fail or are slow on ${stuck}`}.`;
+  return `Janitors (maintenance services) run on ${hosts(janitors.filter((one) => one.shares))}${stuck && `; repairs fail or are slow on ${stuck}`}.`;
 }
 
 function collectionWords({ collection }: Janitor): string {
   if (!collection) return "";
   const words = joined([
     `${bytes(collection.freed_bytes)} freed`,
-    `${bytes(collection.due_bytes)} due`,
+    `${bytes(collection.due_bytes)} waiting to be freed`,
     collection.pinned_bytes > 0 && `${bytes(collection.pinned_bytes)} kept only by snapshots`,
     collection.falls_behind && `${duration(collection.seconds_late * SECOND)} behind`,
     collection.paused ? "paused" : collection.seconds_left && `done in ${duration(collection.seconds_left * SECOND)}`,
   ]);
-  return `Space of deleted files: ${words}.`;
+  return `Garbage collection: ${words}.`;
 }
 
 export function Progress({ task }: { task: Task }) {
@@ -61,8 +61,8 @@ function state(task: Task): string {
   if (task.state) return task.state;
   if (isDone(task)) return "the disk is empty";
   const collects = task.kind === "collect";
-  if (task.spans_total > 0) return `${count(task.spans_done)} of ${counted(task.spans_total, collects ? "name" : "span")}`;
-  return collects ? "nothing is due" : "scanning the disk";
+  if (task.spans_total > 0) return `${count(task.spans_done)} of ${counted(task.spans_total, collects ? "item" : "file span")}`;
+  return collects ? "nothing to free" : "scanning the disk";
 }
 
 export function Maintenance({ cluster: { janitor, block_services } }: { cluster: Cluster }) {
@@ -77,9 +77,9 @@ export function Maintenance({ cluster: { janitor, block_services } }: { cluster:
         empty="The janitor has no task."
         columns={[
           ["Task", (task) => <Tag mark={[isDone(task) ? "good" : isDiskRepair(task) ? "warn" : "plain", task.kind]} />],
-          ["About", about, "wide"],
+          ["Target", about, "wide"],
           ["Progress", (task) => task.bytes_done + task.spans_total > 0 && <Progress task={task} />, "wide"],
-          ["Can lose", canLose, "number"],
+          ["Redundancy left", canLose, "number"],
           ["State", state, "wide"],
         ]}
       />

@@ -14,7 +14,7 @@ function balance(shards: Group[]): string {
   const mean = sum(led, (shard) => shard.weight) / led.length;
   if (!mean) return "";
   const fullest = led.reduce((most, shard) => (shard.weight > most.weight ? shard : most));
-  const times = fullest.weight > ROOM ? `: ${(fullest.weight / mean).toFixed(1)} times the mean` : "";
+  const times = fullest.weight > ROOM ? `: ${(fullest.weight / mean).toFixed(1)} times the average` : "";
   const average = `A shard holds ${counted(Math.round(mean), "directory", "directories")} on average (16 files count as one directory).`;
   return `${average} The fullest is shard ${fullest.shard}, which holds ${count(fullest.weight)}${times}.`;
 }

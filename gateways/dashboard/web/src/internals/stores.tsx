@@ -18,9 +18,9 @@ function Clock({ of }: { of: Host | Store }) {
 
 export function hostMark(host: Host): Mark {
   if (!host.alive) return ["bad", "down"];
-  if (host.stores_alive < host.stores) return ["bad", `${host.stores_alive} of ${host.stores} stores`];
+  if (host.stores_alive < host.stores) return ["bad", `${host.stores_alive} of ${host.stores} metadata stores up`];
   if (host.draining) return host.drain ? ["warn", "draining"] : ["plain", "drained"];
-  return isClockOff(host) ? ["warn", "clock is off"] : ["good", "ok"];
+  return isClockOff(host) ? ["warn", "clock skew"] : ["good", "ok"];
 }
 
 function storeMark(store: Store): Mark {
@@ -56,10 +56,10 @@ export function Leaders({ cluster }: { cluster: Cluster }) {
         columns={[
           ["Host", (host) => host.name],
           ["State", (host) => <Tag mark={hostMark(host)} />],
-          ["Leads", (host) => joined([leads(host), host.drain], "; "), "wide"],
+          ["Leader of", (host) => joined([leads(host), host.drain], "; "), "wide"],
           ["Replicas", (host) => count(host.replicas), "number"],
           ["Log", (host) => bytes(sum(led(host), (group) => group.log_bytes)), "number"],
-          ["Clock", (host) => <Clock of={host} />, "number"],
+          ["Clock offset", (host) => <Clock of={host} />, "number"],
           ["Last seen", seen, "number"],
         ]}
       />
@@ -69,7 +69,7 @@ export function Leaders({ cluster }: { cluster: Cluster }) {
 
 export function Stores({ cluster }: { cluster: Cluster }) {
   return (
-    <Card title="Stores" note="Data directories that hold replicas.">
+    <Card title="Stores" note="Data directories that hold metadata replicas.">
       <Table
         label="Stores"
         rows={cluster.stores.toSorted((a, b) => rank(storeMark(a)[0]) - rank(storeMark(b)[0]))}
@@ -82,8 +82,8 @@ export function Stores({ cluster }: { cluster: Cluster }) {
           ["Address", (store) => joined([store.address, store.problem], ": "), "wide"],
           ["Id", (store) => <code>{store.id}</code>, "short"],
           ["Replicas", (store) => count(store.replicas), "number"],
-          ["Leads", (store) => count(store.leaders), "number"],
-          ["Clock", (store) => <Clock of={store} />, "number"],
+          ["Leader of", (store) => count(store.leaders), "number"],
+          ["Clock offset", (store) => <Clock of={store} />, "number"],
           ["Last seen", (store) => lastSeen(store.last_seen_ms_ago), "number"],
         ]}
       />

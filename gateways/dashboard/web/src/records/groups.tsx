@@ -64,7 +64,7 @@ export function Groups({ users }: { users: User[] }) {
   );
   const add = <Add onClick={() => setStep({ to: "change" })}>Add a group</Add>;
   return (
-    <Card title="Groups" note="The members of a group have its grants." tools={add}>
+    <Card title="Groups" note="Members inherit the directory access granted to their group." tools={add}>
       <Await of={groups}>
         {({ groups }) => (
           <Table

@@ -36,7 +36,7 @@ function NewGrant({ users, directories, onClose }: Props & { onClose: () => void
     return `${field("name")} has the role ${field("role")} in ${field("path")} now.`;
   };
   return (
-    <Ask title="Grant a directory" verb="Grant" act={add} onClose={onClose}>
+    <Ask title="Grant directory access" verb="Grant" act={add} onClose={onClose}>
       <div class="pairs">
         <label>
           To
@@ -56,7 +56,7 @@ function NewGrant({ users, directories, onClose }: Props & { onClose: () => void
       </div>
       <PathInput label="Directory" of={directories?.map(pathText)} />
       <Select label="Role" name="role" of={["reader", "writer", "admin"]} />
-      {users && <p class="quiet">What is granted to {ANONYMOUS} is open to everybody who reaches an S3 gateway.</p>}
+      {users && <p class="quiet">Directories granted to {ANONYMOUS} are open to anyone who can reach an S3 gateway.</p>}
     </Ask>
   );
 }
@@ -74,8 +74,8 @@ export function Grants({ users, directories }: Props) {
   return (
     <Card
       title="Grants"
-      note="A grant applies to a directory and everything in it."
-      tools={<Add onClick={() => setStep("add")}>Grant a directory</Add>}
+      note="A grant gives a user or group a role in a directory and everything in it."
+      tools={<Add onClick={() => setStep("add")}>Grant directory access</Add>}
     >
       <Await of={grants}>
         {({ grants }) => (
@@ -117,13 +117,13 @@ function NewKey({ made: { id, secret, endpoint, root }, onClose }: { made: MadeK
   const example = `${root.replace(/\/+$/, "")}/a/b.txt`;
   return (
     <Dialog title="The new access key" onClose={onClose}>
-      <p>The secret is shown only now. Pass it on like a password.</p>
+      <p>The secret key is shown only once. Treat it like a password.</p>
       <Facts
         of={[
-          ["Endpoint", endpoint ? <Command key="endpoint" line={endpoint} /> : "Not known here. Ask who runs your S3 gateway."],
-          ["Id", <Command key="id" line={id} />],
-          ["Secret", <Command key="secret" line={secret} />],
-          ["Buckets", <bdi key="root">{`The directories in ${root}. So ${example} is s3://a/b.txt.`}</bdi>],
+          ["Endpoint", endpoint ? <Command key="endpoint" line={endpoint} /> : "Unknown. Ask the administrator of your S3 gateway."],
+          ["Access key", <Command key="id" line={id} />],
+          ["Secret key", <Command key="secret" line={secret} />],
+          ["Buckets", <bdi key="root">{`Each directory in ${root} is a bucket. For example, ${example} is s3://a/b.txt.`}</bdi>],
         ]}
       />
     </Dialog>
@@ -149,7 +149,7 @@ export function AccessKeys({ users, directories = [] }: Props) {
   const user: Column<AccessKey>[] = users ? [["User", (key) => <b>{key.user}</b>]] : [];
   const tools = <Add onClick={() => setStep("add")}>Make a key</Add>;
   return (
-    <Card title="Access keys" note={`With a key, programs act as ${users ? "its user" : "you"} through S3.`} tools={tools}>
+    <Card title="Access keys" note={`S3 clients that use a key have ${users ? "its user's" : "your"} permissions.`} tools={tools}>
       <Await of={keys}>
         {({ keys }) => (
           <Table
@@ -162,7 +162,7 @@ export function AccessKeys({ users, directories = [] }: Props) {
               ...user,
               ["Id", (key) => <code>{key.id}</code>],
               ["Buckets in", (key) => <bdi>{pathText(key.root)}</bdi>, "wide"],
-              ["Access", (key) => (key.read_only ? "read-only" : "as the user")],
+              ["Access", (key) => (key.read_only ? "read-only" : "same as the user")],
               ["Owner", (key) => `${key.uid}:${key.gid}`],
               ["State", (key) => <DirectoryState found={key.found} />],
               ["Added", (key) => <Since at={key.added_at} />],
@@ -175,7 +175,7 @@ export function AccessKeys({ users, directories = [] }: Props) {
         <Ask title="Make an access key" verb="Make key" act={add} onClose={close}>
           {users && <Select label="User" name="user" of={namesOf(users)} />}
           <PathInput label="The directory whose subdirectories are the buckets" of={["/", ...directories.map(pathText)]} />
-          {users && <Owner otherwise="that of the user" />}
+          {users && <Owner otherwise="same as the user" />}
           <label class="check">
             <input type="checkbox" name="read_only" />
             Read-only
@@ -185,7 +185,7 @@ export function AccessKeys({ users, directories = [] }: Props) {
       )}
       {step && step !== "add" && (
         <Ask title={`Remove ${step.id}`} verb="Remove" isRisky act={() => remove(step)} onClose={close}>
-          <p>Gateways refuse this key of {step.user} within ten seconds. No file is deleted.</p>
+          <p>S3 gateways will stop accepting {step.user}'s key within ten seconds. No file is deleted.</p>
         </Ask>
       )}
       {added && !step && <NewKey made={added} onClose={() => setAdded(undefined)} />}

@@ -20,7 +20,7 @@ import { AccessKeys, Grants } from "./rights";
 const REFRESH_MS = 10 * SECOND;
 
 const ROLES: Record<Role, string> = {
-  none: "has only the directories that are granted",
+  none: "can access only directories granted to the user",
   reader: "reads all files and their history",
   writer: "also writes, deletes and restores",
   admin: "also manages users, hosts, disks and quotas",
@@ -56,7 +56,7 @@ function Expire({ name, onClose }: { name: string; onClose: () => void }) {
   };
   return (
     <Ask title={`Expiry of ${name}`} verb="Save" act={act} onClose={onClose}>
-      <p>Then the login, the access keys and the links of {name} stop working. A later expiry makes them work again.</p>
+      <p>When {name} expires, the user's login, access keys and share links stop working. Extending the expiry makes them work again.</p>
       <Lifetime label="Expires after" endless="never" />
     </Ask>
   );
@@ -70,8 +70,8 @@ function Renew({ name, onAdded, onClose }: DialogProps & { name: string }) {
   return (
     <Ask title={`New login for ${name}`} verb="Make login" isRisky act={act} onClose={onClose}>
       <p>
-        The old login ends, also for mounts and programs that use it now. So do the share links and access keys that this user has created.
-        The role and the grants stay.
+        The old login stops working, even for mounts and programs that are using it. So do the share links and access keys that this user
+        has created. The user's role and grants are unchanged.
       </p>
     </Ask>
   );
@@ -118,7 +118,10 @@ function UserDialog({ step, onAdded, onClose }: DialogProps & { step: Step }) {
     </Ask>
   ) : (
     <Ask title={`Remove ${name}`} verb="Remove" isRisky act={remove} onClose={onClose}>
-      <p>The login, the grants and the access keys of {name} end, also for mounts and programs that use them now. No file is deleted.</p>
+      <p>
+        The login, the grants and the access keys of {name} are revoked, even for mounts and programs that are using them. No file is
+        deleted.
+      </p>
     </Ask>
   );
 }
@@ -150,7 +153,7 @@ function Logins({ users }: { users: Loaded<{ users: User[] }> }) {
     </button>
   );
   return (
-    <Card title="Users" note="A role holds for the whole cluster." tools={add}>
+    <Card title="Users" note="A role applies to the whole cluster." tools={add}>
       <Await of={users}>
         {({ users }) => (
           <Table
@@ -175,8 +178,8 @@ function Logins({ users }: { users: Loaded<{ users: User[] }> }) {
       {added && !step && (
         <Dialog title={`The login of ${added.name}`} onClose={() => setAdded(undefined)}>
           <p>
-            It is shown only now. Pass it on like a password: {added.name} pastes it into this dashboard, or into <code>eggsctl login</code>
-            .
+            This login is shown only once. Treat it like a password: {added.name} pastes it into this dashboard, or into{" "}
+            <code>eggsctl login</code>.
           </p>
           <Command line={added.login} />
         </Dialog>

@@ -64,7 +64,7 @@ function ProblemCard({ problem }: { problem: Problem }) {
         of={[
           ["Where", where.length > 0 && <Places key="where" places={where} />],
           ["Began", since && <Since key="since" at={since} />],
-          ["Next", next && <Sentence key="next" text={capital(next)} />],
+          ["What happens next", next && <Sentence key="next" text={capital(next)} />],
           ["Progress", progress && progress.bytes_total > 0 && <Repair key="progress" of={progress} />],
         ]}
       />
@@ -96,8 +96,8 @@ function iconOf({ data, error }: Loaded<Answer>): IconName {
 }
 
 function headline({ data, error }: Loaded<Answer>): [Level, string, string] {
-  if (!error) return data ? [levelOf(data), data.headline, data.detail] : ["plain", "Asking the cluster…", ""];
-  const title = error.code === "unreachable" ? "The server does not answer." : "The state of the cluster is not known.";
+  if (!error) return data ? [levelOf(data), data.headline, data.detail] : ["plain", "Checking cluster status…", ""];
+  const title = error.code === "unreachable" ? "The server is not responding." : "The state of the cluster is not known.";
   const reason = error.code !== "unreachable" && `${capital(error.message)}.`;
   return ["plain", title, joined([reason, data && `What you see is from ${timeOfDay(toMs(data.now))}.`, "The page keeps trying."], " ")];
 }
@@ -145,11 +145,12 @@ export function TheAnswer({ of }: { of: Loaded<Answer> }) {
 
 export function OpenCluster() {
   const ending =
-    "To end that, type on one of its hosts `eggsctl user add NAME --role writer` for each person and program, then `eggsctl close`.";
+    "To require authentication, run `eggsctl user add NAME --role writer` on one of its hosts for each person and program, then `eggsctl close`.";
   return (
     <div class="notice warn">
       <p>
-        <b>This cluster is open.</b> Everybody who reaches it may read, change and delete every file. <Sentence text={ending} />
+        <b>This cluster is open: it requires no authentication.</b> Anyone who can reach it can read, change and delete every file.{" "}
+        <Sentence text={ending} />
       </p>
     </div>
   );
@@ -158,7 +159,7 @@ export function OpenCluster() {
 const STEPS = [
   ["Store something", "Upload a file below, or copy a directory:", "eggsctl put -r photos /photos"],
   ["Mount it", "Then every program can use its files:", "mkdir eggs && eggsctl mount eggs"],
-  ["Delete it, and get it back", "Then drag the slider below to the time before:", "eggsctl rm -r /photos"],
+  ["Delete it, and get it back", "Run this, then drag the slider below to a time before the deletion:", "eggsctl rm -r /photos"],
 ] as const;
 
 export function FirstSteps() {

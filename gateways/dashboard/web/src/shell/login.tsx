@@ -37,7 +37,7 @@ export function LoginForm() {
       <label>
         Your login
         <input name="login" type="password" required autocomplete="current-password" autofocus />
-        <small>Paste the line that your admin gave you.</small>
+        <small>Paste the login string that your admin gave you.</small>
       </label>
       {trouble && <Trouble text={trouble} />}
       <button type="submit" class="primary" aria-disabled={isBusy}>

@@ -170,7 +170,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         <span>
           EggsFS {session.version} · cluster <code>{session.cluster_id}</code>
         </span>
-        <nav aria-label="For programs">
+        <nav aria-label="API and metrics">
           <a href="/api/v1/openapi.yaml">API</a>
           {!isLimited && <a href="/api/v1/status">Status as JSON</a>}
           {!isLimited && <a href="/metrics">Metrics</a>}

@@ -21,7 +21,7 @@ export function Growth() {
   return (
     <Card title={title} note={note}>
       <Await of={growth}>
-        {(growth) => <Chart time={growth} lines={[["Used on the disks", "living", growth.series.used_bytes]]} words={bytes} isBinary />}
+        {(growth) => <Chart time={growth} lines={[["Disk space used", "living", growth.series.used_bytes]]} words={bytes} isBinary />}
       </Await>
     </Card>
   );

@@ -52,8 +52,8 @@ export function QuotaDialog({ usage, onClose }: { usage: Usage; onClose: () => v
   return (
     <Ask title={`Quota of ${nameOf(path)}`} verb="Save" isRisky={removed > 0} act={act} onClose={onClose}>
       <p>
-        It holds {bytes(usage.bytes)} in {counted(usage.entries, "file or directory", "files and directories")}. Above a limit, programs
-        cannot write, but can always delete. An empty field is no limit.
+        This directory holds {bytes(usage.bytes)} in {counted(usage.entries, "file or directory", "files and directories")}. When a limit is
+        exceeded, writes fail, but files can still be deleted. Leave a field empty for no limit.
       </p>
       {sizeFields}
       <label>
@@ -62,7 +62,8 @@ export function QuotaDialog({ usage, onClose }: { usage: Usage; onClose: () => v
       </label>
       {historyFields}
       <small>
-        It has {bytes(past_bytes)} of deleted and replaced files. Above the limit, the oldest that no snapshot keeps are removed.
+        History holds {bytes(past_bytes)} of deleted and replaced files. When it exceeds the limit, the oldest files that are not in a
+        snapshot are permanently removed.
       </small>
       {removed > 0 && (
         <label class="check">
@@ -71,9 +72,9 @@ export function QuotaDialog({ usage, onClose }: { usage: Usage; onClose: () => v
         </label>
       )}
       <label>
-        Least parity of new files
+        Minimum parity for new files
         <input name="parity" type="number" min="0" max={PARITY_MAX} defaultValue={`${usage.min_parity ?? ""}`} />
-        <small>Both 4+2 and mirror3 have 2.</small>
+        <small>For example, both 4+2 and mirror3 have a parity of 2.</small>
       </label>
     </Ask>
   );

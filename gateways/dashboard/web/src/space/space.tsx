@@ -118,7 +118,7 @@ function Totals({ usage }: { usage: Usage }) {
         note={`${counted(usage.files, "file")} in ${counted(usage.directories, "directory", "directories")}`}
       />
       <Figure label="History" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
-      <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="kept only by them" />
+      <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="used only by snapshots" />
       <Figure label="Quota" value={limits || "None"} note={joined([mark?.[1], others]) || "no limit is set here"} level={mark?.[0]} />
     </dl>
   );
@@ -142,7 +142,7 @@ export function Space({ params }: { params: Params }) {
   const [isSetting, setSetting] = useState(false);
   return (
     <>
-      <section class="card" aria-label="Space of directories" aria-busy={!space.isCurrent}>
+      <section class="card" aria-label="Space usage by directory" aria-busy={!space.isCurrent}>
         <div class="card-head">
           <Crumbs path={path} to={(path) => link("space", { path })} />
           <div class="tools">

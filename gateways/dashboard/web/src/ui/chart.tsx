@@ -100,8 +100,7 @@ export function Chart(props: Props) {
 
   const value = (number: number | null | undefined) => (number === null || number === undefined ? "–" : words(number));
   const latest = (values: Line[2]) => values.findLast((number) => number !== null);
-  const summary = ([name, , values]: Line) =>
-    `${name}: ${value(latest(values))} last, ${words(Math.max(0, ...values.map(Number)))} at most`;
+  const summary = ([name, , values]: Line) => `${name}: latest ${value(latest(values))}, peak ${words(Math.max(0, ...values.map(Number)))}`;
   return (
     <div class="chart">
       <p class="legend">
