@@ -10,7 +10,7 @@ use eggs_backup_core::{BackupStorage, files};
 use eggs_machine::{Batch, MemoryTable};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{GroupId, Message as _, ShardId, Time, pb};
-use eggs_shuckle_core::restored::{self, Contents};
+use eggs_shuckle_core::restored::{self, BackupContents};
 use tokio::sync::mpsc;
 
 use crate::error::{Error, Result, blocking};
@@ -26,7 +26,7 @@ pub(crate) struct LoadedBackup {
     pub manifest: pb::BackupManifest,
     /// The registry's rows. They fit in memory, because the registry service also keeps them there.
     pub registry: MemoryTable,
-    pub contents: Contents,
+    pub contents: BackupContents,
 }
 
 /// A temporary file with the records of one group: first its base snapshot, then its part of the log.

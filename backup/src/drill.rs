@@ -17,7 +17,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_daemon::CancellationToken;
 use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, ClusterId, Time, pb};
-use eggs_shuckle_core::backups::{self, Backups};
+use eggs_shuckle_core::backups::{self, BackupSummary};
 use futures_util::future::LocalBoxFuture;
 
 pub use self::blocks::SpanCounts;
@@ -103,13 +103,13 @@ impl DrillOptions {
         })
     }
 
-    fn places(&self, map: &pb::ClusterMapReply) -> Result<Vec<backups::Place>> {
-        let backups = Backups::of(map).ok_or(Error::NotUpgraded)?;
+    fn places(&self, map: &pb::ClusterMapReply) -> Result<Vec<backups::BackupLocationStatus>> {
+        let backups = BackupSummary::of(map).ok_or(Error::NotUpgraded)?;
         if !backups.is_reported {
             return Err(Error::NoJanitor);
         }
-        let has_backup = |place: &&backups::Place| !place.cut.is_unset();
-        let places: Vec<&backups::Place> = match self.place {
+        let has_backup = |place: &&backups::BackupLocationStatus| !place.cut.is_unset();
+        let places: Vec<&backups::BackupLocationStatus> = match self.place {
             Some(id) => backups.places.iter().filter(|place| place.id == id).filter(has_backup).collect(),
             None => backups
                 .disks()
@@ -157,7 +157,7 @@ impl DrillRun<'_> {
         Ok(all)
     }
 
-    async fn one_place(&self, place: &backups::Place, drilled: &mut DrillOutcome) -> Result {
+    async fn one_place(&self, place: &backups::BackupLocationStatus, drilled: &mut DrillOutcome) -> Result {
         let upkeep = Upkeep::new(self.client);
         let files = upkeep.backup_place(place.id);
         self.progress.begin(RestoreStage::Searching, 0);

@@ -31,7 +31,7 @@ use eggs_blockd::DiskOwner;
 use eggs_daemon::CancellationToken;
 use eggs_proto::Time;
 use eggs_proto::limits::RESTORES_MAX;
-use eggs_shuckle_core::restored::{Contents, Disk};
+use eggs_shuckle_core::restored::{BackupContents, BackedUpDisk};
 use futures_util::future::{LocalBoxFuture, try_join_all};
 
 use self::data::{OldSecret, RestoreDirectory};
@@ -97,7 +97,7 @@ struct RestoreAttempts<'a> {
 /// The result of successfully rebuilding the stores from one backup.
 struct RebuiltBackup {
     folder: Arc<WorkFolder>,
-    contents: Contents,
+    contents: BackupContents,
     old_hosts: OldHosts,
     unreadable: UnreadableFiles,
 }
@@ -269,7 +269,7 @@ impl<'a> RestoreAttempts<'a> {
         Ok(RebuiltBackup { folder, contents, old_hosts, unreadable })
     }
 
-    fn old_hosts(&self, contents: &Contents) -> OldHosts {
+    fn old_hosts(&self, contents: &BackupContents) -> OldHosts {
         let owners = self.given.iter().map(|one| one.owner.cluster);
         let addresses = self.found.iter().flat_map(|found| &found.manifest.addresses);
         OldHosts {
@@ -286,7 +286,7 @@ impl<'a> RestoreAttempts<'a> {
         rebuilt: &RebuiltBackup,
         mut notes: Vec<RestoreNote>,
     ) -> RestorePlan {
-        let is_missing = |disk: &&Disk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
+        let is_missing = |disk: &&BackedUpDisk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
         let taken = self.given.iter().find(|one| one.owner.restores > chosen.manifest.restores);
         notes.extend(
             taken.filter(|_| !self.options.is_read_only).map(|one| RestoreNote::TakenOver(one.name.clone())),

@@ -10,7 +10,7 @@ use eggs_backup_core::place::DELETE_MAX;
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, pb};
 
-use crate::bucket::Bucket;
+use crate::bucket::BucketBlockService;
 use crate::disk::Refusal;
 use crate::limits::{BACKUP_NAMES_MAX, TRANSFER_MAX};
 use crate::service::{Service, reply_header};
@@ -20,7 +20,7 @@ use crate::transfer::outcome;
 
 /// The outcome of storing a backup file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Put {
+pub(crate) enum BackupPutOutcome {
     /// The file was stored, either now or by an earlier attempt.
     Stored,
     /// A file with the same name but different contents exists, and is kept.
@@ -29,15 +29,15 @@ pub(crate) enum Put {
 
 /// A request whose names and sizes are valid.
 #[derive(Debug)]
-enum Request {
+enum ValidatedBackupRequest {
     Put(BackupFileName, Bytes),
     Get(BackupFileName),
     List { page: String },
     Delete(Vec<BackupFileName>),
 }
 
-impl Request {
-    fn parse(op: Option<Op>) -> Result<Request, Refusal> {
+impl ValidatedBackupRequest {
+    fn parse(op: Option<Op>) -> Result<ValidatedBackupRequest, Refusal> {
         let malformed = |what: &str| Refusal::new(BlockError::Malformed, what);
         let name =
             |text: &str| BackupFileName::parse(text).ok_or_else(|| malformed("backups have no such name"));
@@ -46,12 +46,12 @@ impl Request {
             Op::Put(file) if crc32fast::hash(&file.data) != file.crc => {
                 Err(Refusal::new(BlockError::WrongCrc, "a file of a backup"))
             }
-            Op::Put(file) => Ok(Request::Put(name(&file.name)?, file.data)),
-            Op::Get(text) => Ok(Request::Get(name(&text)?)),
-            Op::List(page) => Ok(Request::List { page }),
+            Op::Put(file) => Ok(ValidatedBackupRequest::Put(name(&file.name)?, file.data)),
+            Op::Get(text) => Ok(ValidatedBackupRequest::Get(name(&text)?)),
+            Op::List(page) => Ok(ValidatedBackupRequest::List { page }),
             Op::Delete(delete) if delete.names.len() > DELETE_MAX => Err(malformed("too many names")),
             Op::Delete(delete) => {
-                delete.names.iter().map(|text| name(text)).collect::<Result<_, _>>().map(Request::Delete)
+                delete.names.iter().map(|text| name(text)).collect::<Result<_, _>>().map(ValidatedBackupRequest::Delete)
             }
         }
     }
@@ -70,15 +70,15 @@ impl Service {
 
     async fn try_backup_files(&self, sent: pb::BackupFilesRequest) -> Result<pb::BackupFilesReply, Refusal> {
         self.check_request(sent.header.as_ref())?;
-        let request = Request::parse(sent.op)?;
+        let request = ValidatedBackupRequest::parse(sent.op)?;
         if let Some(bucket) = self.bucket(sent.block_service) {
             return Box::pin(in_bucket(bucket, request)).await;
         }
         let disk = self.disk(sent.block_service)?;
         let store = disk.store()?;
         let slot = match request {
-            Request::Put(..) | Request::Delete(_) => self.acquire_write_slot(&disk).await?,
-            Request::Get(_) | Request::List { .. } => self.acquire_read_slot(&disk).await?,
+            ValidatedBackupRequest::Put(..) | ValidatedBackupRequest::Delete(_) => self.acquire_write_slot(&disk).await?,
+            ValidatedBackupRequest::Get(_) | ValidatedBackupRequest::List { .. } => self.acquire_read_slot(&disk).await?,
         };
         let what = || format!("disk {}", disk.path().display());
         let prefix = what();
@@ -93,14 +93,14 @@ impl Service {
     }
 }
 
-fn on_disk(store: &Store, request: Request) -> Result<pb::BackupFilesReply, StoreError> {
+fn on_disk(store: &Store, request: ValidatedBackupRequest) -> Result<pb::BackupFilesReply, StoreError> {
     let mut reply = pb::BackupFilesReply::default();
     match request {
-        Request::Put(name, bytes) => {
-            reply.has_other_bytes = store.put_backup(name, &bytes)? == Put::HasOtherBytes;
+        ValidatedBackupRequest::Put(name, bytes) => {
+            reply.has_other_bytes = store.put_backup(name, &bytes)? == BackupPutOutcome::HasOtherBytes;
         }
-        Request::Get(name) => reply.data = store.get_backup(name)?,
-        Request::List { page } => {
+        ValidatedBackupRequest::Get(name) => reply.data = store.get_backup(name)?,
+        ValidatedBackupRequest::List { page } => {
             // The page token is the last name of the previous page.
             let after = BackupFileName::parse(&page);
             if after.is_none() && !page.is_empty() {
@@ -110,24 +110,24 @@ fn on_disk(store: &Store, request: Request) -> Result<pb::BackupFilesReply, Stor
             reply.names = later.by_ref().take(BACKUP_NAMES_MAX).map(|name| name.to_string()).collect();
             reply.next_page = later.next().and(reply.names.last().cloned()).unwrap_or_default();
         }
-        Request::Delete(names) => store.delete_backups(&names)?,
+        ValidatedBackupRequest::Delete(names) => store.delete_backups(&names)?,
     }
     Ok(reply)
 }
 
-async fn in_bucket(bucket: &Bucket, request: Request) -> Result<pb::BackupFilesReply, Refusal> {
+async fn in_bucket(bucket: &BucketBlockService, request: ValidatedBackupRequest) -> Result<pb::BackupFilesReply, Refusal> {
     let mut reply = pb::BackupFilesReply::default();
     match request {
-        Request::Put(name, bytes) => {
-            reply.has_other_bytes = bucket.put_backup(name, bytes).await? == Put::HasOtherBytes;
+        ValidatedBackupRequest::Put(name, bytes) => {
+            reply.has_other_bytes = bucket.put_backup(name, bytes).await? == BackupPutOutcome::HasOtherBytes;
         }
-        Request::Get(name) => reply.data = bucket.get_backup(name).await?,
-        Request::List { page } => {
+        ValidatedBackupRequest::Get(name) => reply.data = bucket.get_backup(name).await?,
+        ValidatedBackupRequest::List { page } => {
             let listed = bucket.list_backups(Some(page).filter(|page| !page.is_empty())).await?;
             reply.names = listed.names;
             reply.next_page = listed.next.unwrap_or_default();
         }
-        Request::Delete(names) => bucket.delete_backups(names).await?,
+        ValidatedBackupRequest::Delete(names) => bucket.delete_backups(names).await?,
     }
     Ok(reply)
 }

@@ -17,7 +17,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, TryFutureExt as _, stream};
 use tokio::time::timeout;
 
-use crate::bucket::Bucket;
+use crate::bucket::BucketBlockService;
 use crate::disk::{Disk, Refusal};
 use crate::limits::{
     BATCH_BLOCKS_MAX, BATCH_BYTES_MAX, BUCKET_BATCH_MAX, CHECK_REQUEST_MAX, TRANSFER_MAX, WAIT_MAX,
@@ -38,11 +38,11 @@ type Answer<T> = Result<T, Refusal>;
 /// The results from a disk's thread. An element is `None` if time ran out before its block was processed.
 type Answers<T> = Vec<Option<Result<T, StoreError>>>;
 /// The equivalent operation for one block of a bucket.
-type InBucket<I, T> = for<'a> fn(&'a Bucket, I) -> BoxFuture<'a, Answer<T>>;
+type InBucket<I, T> = for<'a> fn(&'a BucketBlockService, I) -> BoxFuture<'a, Answer<T>>;
 
 /// The kind of work on a disk. Each kind has its own concurrency slots.
 #[derive(Debug, Clone, Copy)]
-enum Work {
+enum DiskWorkKind {
     Write,
     Read,
     Check,
@@ -64,7 +64,7 @@ impl Service {
             };
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.write_whole(block));
             Ok(all(self
-                .by_disk(request.blocks, |block| block.block_service, Work::Write, work, in_bucket)
+                .by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Write, work, in_bucket)
                 .await))
         };
         let (error, results) = measured("write_many", Some(&self.meter().blocks), answers, proven).await;
@@ -94,7 +94,7 @@ impl Service {
                 )
             };
             Ok(all(self
-                .by_disk(request.ranges, |range| range.block_service, Work::Read, work, in_bucket)
+                .by_disk(request.ranges, |range| range.block_service, DiskWorkKind::Read, work, in_bucket)
                 .await))
         };
         let (error, results) = measured("fetch_many", Some(&self.meter().blocks), answers, fetched).await;
@@ -107,7 +107,7 @@ impl Service {
             self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.erase(block));
             Ok(all(self
-                .by_disk(request.blocks, |block| block.block_service, Work::Write, erase_blocks, in_bucket)
+                .by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Write, erase_blocks, in_bucket)
                 .await))
         };
         let (error, results) = measured("erase", None, answers, proven).await;
@@ -123,7 +123,7 @@ impl Service {
             let work = move |store: &Arc<Store>, blocks| check_blocks(store, blocks, deadline);
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.check(block));
             let answers =
-                self.by_disk(request.blocks, |block| block.block_service, Work::Check, work, in_bucket).await;
+                self.by_disk(request.blocks, |block| block.block_service, DiskWorkKind::Check, work, in_bucket).await;
             Ok(answers.into_iter().map_while(|answer| answer).collect())
         };
         let checked = |answer: Answer<()>| pb::CheckedBlock { error: answer.err().map(Into::into) };
@@ -153,7 +153,7 @@ impl Service {
         &self,
         items: Vec<I>,
         disk_of: fn(&I) -> u64,
-        kind: Work,
+        kind: DiskWorkKind,
         work: impl Fn(&Arc<Store>, Vec<I>) -> Answers<T> + Clone + Send + 'static,
         in_bucket: InBucket<I, T>,
     ) -> Vec<Option<Answer<T>>> {
@@ -193,31 +193,31 @@ impl Service {
         &self,
         service: u64,
         items: Vec<I>,
-        kind: Work,
+        kind: DiskWorkKind,
         work: impl Fn(&Arc<Store>, Vec<I>) -> Answers<T> + Send + 'static,
     ) -> Result<Vec<Option<Answer<T>>>, Refusal> {
         let disk = self.disk(service)?;
         let store = disk.store()?;
         let checking = match kind {
-            Work::Check => Some(check_place(&disk).await?),
-            Work::Read | Work::Write => None,
+            DiskWorkKind::Check => Some(acquire_check_slot(&disk).await?),
+            DiskWorkKind::Read | DiskWorkKind::Write => None,
         };
         let place = match kind {
-            Work::Write => self.acquire_write_slot(&disk).await?,
-            Work::Read | Work::Check => self.acquire_read_slot(&disk).await?,
+            DiskWorkKind::Write => self.acquire_write_slot(&disk).await?,
+            DiskWorkKind::Read | DiskWorkKind::Check => self.acquire_read_slot(&disk).await?,
         };
         let path = disk.path().display().to_string();
         let task = tokio::task::spawn_blocking(move || {
             let _places = (place, checking);
             let answers = work(&store, items);
-            let is_write = matches!(kind, Work::Write);
+            let is_write = matches!(kind, DiskWorkKind::Write);
             if is_write && answers.iter().flatten().any(Result::is_ok) {
                 store.note_change();
             }
             let refusal = |error| match kind {
-                Work::Write => disk.write_fault(&error),
-                Work::Read => disk.fault(&error),
-                Work::Check => as_verdict(disk.fault(&error)),
+                DiskWorkKind::Write => disk.write_fault(&error),
+                DiskWorkKind::Read => disk.fault(&error),
+                DiskWorkKind::Check => unreadable_as_corrupt(disk.fault(&error)),
             };
             Ok(answers.into_iter().map(|answer| answer.map(|answer| answer.map_err(refusal))).collect())
         });
@@ -227,7 +227,7 @@ impl Service {
 
 /// Reports an I/O error as corruption, because a block that a working disk cannot read must be rebuilt like a
 /// corrupt one.
-fn as_verdict(refusal: Refusal) -> Refusal {
+fn unreadable_as_corrupt(refusal: Refusal) -> Refusal {
     match refusal.code {
         BlockError::Io => Refusal { code: BlockError::Corrupt, ..refusal },
         _ => refusal,
@@ -236,7 +236,7 @@ fn as_verdict(refusal: Refusal) -> Refusal {
 
 /// Waits for one of the disk's few slots for block checks. The janitor's checks queue here, so that they do
 /// not hold up readers.
-async fn check_place(disk: &Disk) -> Result<tokio::sync::OwnedSemaphorePermit, Refusal> {
+async fn acquire_check_slot(disk: &Disk) -> Result<tokio::sync::OwnedSemaphorePermit, Refusal> {
     let busy = || Refusal::new(BlockError::Busy, "its blocks are being checked already");
     let place = timeout(WAIT_MAX, Arc::clone(&disk.checks).acquire_owned()).await;
     place.map_err(|_| busy())?.map_err(|_| busy())

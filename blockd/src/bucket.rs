@@ -51,16 +51,16 @@ const CRC: &str = "crc32";
 type Answer<T> = Result<T, Refusal>;
 
 #[derive(Debug)]
-pub(crate) struct Bucket {
+pub(crate) struct BucketBlockService {
     objects: eggs_cloud::Bucket,
     identity: OnceLock<Identity>,
     expected: OnceLock<ExpectedIdentity>,
     /// The object encoding, set once the `identity` object has been read.
     coding: OnceLock<Coding>,
     registry: OnceLock<Registry>,
-    state: Mutex<State>,
+    state: Mutex<BucketServiceState>,
     /// The start time and outcome of the last ownership check.
-    owner_look: tokio::sync::Mutex<Option<(Instant, Result<(), Unusable>)>>,
+    owner_check: tokio::sync::Mutex<Option<(Instant, Result<(), Unusable>)>>,
     /// Limits the bytes that streamed writes buffer until the bucket has stored them.
     uploads: Semaphore,
     requests: Semaphore,
@@ -68,7 +68,7 @@ pub(crate) struct Bucket {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct BucketServiceState {
     /// The reason why no requests are currently sent to the bucket.
     problem: Option<String>,
     /// Usage according to the last listing, adjusted for this host's writes and erases since then.
@@ -78,8 +78,8 @@ struct State {
     /// this time.
     refused_until: Option<Instant>,
     /// The fingerprints of this cluster's registry.
-    birthmarks: BTreeSet<u64>,
-    reigns: Vec<pb::Reign>,
+    fingerprints: BTreeSet<u64>,
+    leader_epochs: Vec<pb::Reign>,
     /// The contents of the `identity` object at the last check.
     seen: Option<BucketIdentity>,
     /// The reason why this cluster does not own the bucket and may only read it.
@@ -94,13 +94,13 @@ fn path(block: u64) -> String {
 }
 
 /// A block that is being uploaded to the bucket.
-struct Sending {
+struct BlockUpload {
     admission: WriteAdmission,
     encoder: Encoder,
     upload: Upload,
 }
 
-impl Sending {
+impl BlockUpload {
     async fn write(&mut self, piece: Bytes) -> eggs_cloud::Result<()> {
         for bytes in self.encoder.push(piece)? {
             self.upload.write(bytes).await?;
@@ -109,18 +109,18 @@ impl Sending {
     }
 }
 
-impl Bucket {
-    pub fn new(objects: eggs_cloud::Bucket, meter: Arc<Meter>) -> Arc<Bucket> {
+impl BucketBlockService {
+    pub fn new(objects: eggs_cloud::Bucket, meter: Arc<Meter>) -> Arc<BucketBlockService> {
         let uploads = Semaphore::new(for_memory(BUCKET_UPLOADS_BYTES_MAX));
         let requests = Semaphore::new(for_memory(BUCKET_REQUESTS_MAX));
-        Arc::new(Bucket {
+        Arc::new(BucketBlockService {
             objects,
             identity: OnceLock::new(),
             expected: OnceLock::new(),
             coding: OnceLock::new(),
             registry: OnceLock::new(),
             state: Mutex::default(),
-            owner_look: tokio::sync::Mutex::default(),
+            owner_check: tokio::sync::Mutex::default(),
             uploads,
             requests,
             meter,
@@ -199,21 +199,21 @@ impl Bucket {
         self.finish(sending, receiving).await
     }
 
-    fn begin(&self, start: &pb::WriteStart) -> Answer<Sending> {
+    fn begin(&self, start: &pb::WriteStart) -> Answer<BlockUpload> {
         let admission = WriteAdmission::decide(self.identity()?, start)
             .map_err(|error| self.refusal(error, "a block"))?;
         self.check_owner()?;
         let coding = self.coding()?;
         let path = path(start.block);
         let size = u64::from(start.size);
-        let metadata = Metadata::from([(CRC.to_owned(), coding.noted_crc(&path, start.crc))]);
+        let metadata = Metadata::from([(CRC.to_owned(), coding.metadata_crc(&path, start.crc))]);
         let upload = self.objects.upload(&path, coding.stored_size(size), metadata);
         let upload = upload.map_err(|error| self.failure(&error))?;
-        Ok(Sending { admission, encoder: coding.encoder(&path, size), upload })
+        Ok(BlockUpload { admission, encoder: coding.encoder(&path, size), upload })
     }
 
-    async fn finish(&self, sending: Sending, receiving: Receiving) -> Answer<mac::Mac> {
-        let Sending { admission, upload, .. } = sending;
+    async fn finish(&self, sending: BlockUpload, receiving: Receiving) -> Answer<mac::Mac> {
+        let BlockUpload { admission, upload, .. } = sending;
         receiving.finish().map_err(|error| self.refusal(error, admission.block))?;
         let _place = self.take(&self.requests, 1).await?;
         match upload.finish_new().await {
@@ -260,13 +260,13 @@ impl Bucket {
         Ok(bytes.into())
     }
 
-    /// Streams a range of a block to `give`, which returns whether the reader is still listening.
+    /// Streams a range of a block to `deliver`, which returns whether the reader is still listening.
     async fn read<F: Future<Output = bool>>(
         &self,
         block: u64,
         offset: u32,
         length: u32,
-        mut give: impl FnMut(Bytes) -> F,
+        mut deliver: impl FnMut(Bytes) -> F,
     ) -> Answer<u32> {
         let service = self.identity()?.service;
         let range = u64::from(offset)..u64::from(offset) + u64::from(length);
@@ -298,7 +298,7 @@ impl Bucket {
                 hasher.update(&bytes);
                 sent += bytes.len();
                 while !bytes.is_empty() {
-                    if !give(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES))).await {
+                    if !deliver(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES))).await {
                         return Err(self.refusal(BlockError::Busy, "the reader does not keep up"));
                     }
                 }
@@ -344,7 +344,7 @@ impl Bucket {
         };
         // A tool that has copied the bucket may have left the metadata out.
         let has_other_crc =
-            found.metadata.get(CRC).is_some_and(|crc| *crc != coding.noted_crc(&path, expected.crc));
+            found.metadata.get(CRC).is_some_and(|crc| *crc != coding.metadata_crc(&path, expected.crc));
         if found.size == coding.stored_size(expected.size.into()) && !has_other_crc {
             Ok(())
         } else {

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 
-use crate::bucket::Bucket;
+use crate::bucket::BucketBlockService;
 use crate::counters::LastReport;
 use crate::disk::{Disk, DiskConfig, Refusal};
 use crate::limits::{
@@ -60,7 +60,7 @@ struct BlockServiceInner {
     disks: Vec<Arc<Disk>>,
     /// Whether the disks remain closed until [`Service::take_over_disks`] is called.
     is_waiting: AtomicBool,
-    buckets: Vec<Arc<Bucket>>,
+    buckets: Vec<Arc<BucketBlockService>>,
     meter: Arc<Meter>,
     writes: Arc<Semaphore>,
     reads: Arc<Semaphore>,
@@ -141,7 +141,7 @@ impl Service {
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
                 is_waiting: AtomicBool::new(opened == OpenOutcome::Later),
-                buckets: buckets.into_iter().map(|bucket| Bucket::new(bucket, Arc::clone(&meter))).collect(),
+                buckets: buckets.into_iter().map(|bucket| BucketBlockService::new(bucket, Arc::clone(&meter))).collect(),
                 meter,
                 writes: Arc::new(Semaphore::new(for_memory(WRITES_MAX))),
                 reads: Arc::new(Semaphore::new(for_memory(READS_MAX))),
@@ -201,11 +201,11 @@ impl Service {
         &self.inner.disks
     }
 
-    pub(crate) fn buckets(&self) -> &[Arc<Bucket>] {
+    pub(crate) fn buckets(&self) -> &[Arc<BucketBlockService>] {
         &self.inner.buckets
     }
 
-    pub(crate) fn bucket(&self, service: u64) -> Option<&Arc<Bucket>> {
+    pub(crate) fn bucket(&self, service: u64) -> Option<&Arc<BucketBlockService>> {
         self.inner.buckets.iter().find(|bucket| bucket.id() == Some(BlockServiceId(service)))
     }
 

@@ -20,7 +20,7 @@ use rustix::io::{Errno, Result};
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use crate::error::errno_of;
-use crate::request::{New, Wanted, writes};
+use crate::request::{NewNodeKind, RequestedAttributes, writes};
 
 /// Maximum number of descriptors that are kept open only to avoid a path walk.
 const CACHED_MAX: usize = 128;
@@ -210,7 +210,7 @@ impl Backing {
         &mut self,
         client: ClientId,
         (directory, name): (FileId, &OsStr),
-        new: &New,
+        new: &NewNodeKind,
         mode: u32,
         owner: (u32, u32),
     ) -> Result<Option<File>> {
@@ -219,13 +219,13 @@ impl Backing {
         let above = self.descriptor(directory)?;
         let mut opened = None;
         match new {
-            New::File(flags) => {
+            NewNodeKind::File(flags) => {
                 let flags = open_flags(*flags) | OFlags::CREATE | OFlags::EXCL;
                 opened = Some(fs::openat(&above, name, flags, permissions)?.into());
             }
-            New::Directory => fs::mkdirat(&above, name, permissions)?,
-            New::Symlink(target) => fs::symlinkat(target, &above, name)?,
-            New::Node { device } => {
+            NewNodeKind::Directory => fs::mkdirat(&above, name, permissions)?,
+            NewNodeKind::Symlink(target) => fs::symlinkat(target, &above, name)?,
+            NewNodeKind::Node { device } => {
                 fs::mknodat(&above, name, FileType::from_raw_mode(mode), permissions, (*device).into())?;
             }
         }
@@ -236,7 +236,7 @@ impl Backing {
         self.add(file, &metadata, directory, name);
         // The file was created with this process's owner and umask, but should have the calling program's
         // owner and mode.
-        let mut wanted = Wanted::default();
+        let mut wanted = RequestedAttributes::default();
         if geteuid().is_root() && (metadata.uid(), metadata.gid()) != owner {
             let inherits_group = self.stat(directory)?.mode & SET_GID != 0;
             (wanted.uid, wanted.gid) = (Some(owner.0), Some(owner.1).filter(|_| !inherits_group));
@@ -270,7 +270,7 @@ impl Backing {
     }
 
     /// Sets all requested attributes except the size.
-    pub fn set(&mut self, file: FileId, wanted: &Wanted) -> Result<()> {
+    pub fn set(&mut self, file: FileId, wanted: &RequestedAttributes) -> Result<()> {
         self.by_path(file, |path| {
             if wanted.uid.is_some() || wanted.gid.is_some() {
                 fs::chown(
@@ -419,8 +419,8 @@ mod tests {
         assert_eq!(find(&mut backing, FileId::ROOT, ".."), Err(Errno::INVAL));
         let link = find(&mut backing, FileId::ROOT, "link").unwrap();
         assert!(backing.open(link, OFlags::RDWR).is_err());
-        let _ = backing.set(link, &Wanted { mode: Some(0o777), ..Wanted::default() });
-        let create = New::File(OFlags::RDWR);
+        let _ = backing.set(link, &RequestedAttributes { mode: Some(0o777), ..RequestedAttributes::default() });
+        let create = NewNodeKind::File(OFlags::RDWR);
         let made = backing.make(ClientId(0), (FileId::ROOT, OsStr::new("link")), &create, 0o644, (0, 0));
         assert_eq!(made.err(), Some(Errno::EXIST));
 
@@ -457,7 +457,7 @@ mod tests {
             let name = uid.to_string();
             let owner = (uid, rustix::process::getegid().as_raw());
             let place = (FileId::ROOT, OsStr::new(&name));
-            backing.make(ClientId(0), place, &New::File(OFlags::RDWR), 0o4755, owner).unwrap();
+            backing.make(ClientId(0), place, &NewNodeKind::File(OFlags::RDWR), 0o4755, owner).unwrap();
             let made = folder.path().join(name).metadata().unwrap();
             assert_eq!(made.mode() & 0o7777, if made.uid() == uid { 0o4755 } else { 0o755 });
         }

@@ -14,8 +14,8 @@ use eggs_mount_point::{Mounted, full};
 use crate::backing::open_root;
 use crate::cluster::{PrivateMount, last_message, spawn_quietly};
 use crate::error::{Error, Result, WithSubject as _};
-use crate::server::Server;
-use crate::socket::{self, Order, POLL, Response, TIMEOUT, Wire};
+use crate::server::ChaosServer;
+use crate::socket::{self, ControlCommand, POLL, Response, TIMEOUT, ControlConnection};
 use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
 
 /// How long a server may take to start. With a cluster, that includes connecting to it.
@@ -74,7 +74,7 @@ pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
             PrivateMount::start(mount).map(|(private, root)| (Some(private), root))?
         }
     };
-    let server = Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None, true)?;
+    let server = ChaosServer::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None, true)?;
     let began = Instant::now();
     while !stop() && !server.has_ended(4 * POLL, began.elapsed() > TIMEOUT) {}
     server.close();
@@ -87,7 +87,7 @@ pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
 pub struct Connection {
     pub joined: Joined,
     mounted: Mounted,
-    wire: Wire,
+    wire: ControlConnection,
 }
 
 /// Mounts a backing. If the backing has no server yet, `server` builds the command that calls [`serve`]. With
@@ -129,7 +129,7 @@ pub fn mount(
     };
     let trace = options.trace.as_ref().map(outside).transpose()?;
     let options = Box::new(MountOptions { mountpoint: mountpoint.clone(), log, trace, ..options.clone() });
-    let order = Order::Mount { options, foreground };
+    let order = ControlCommand::Mount { options, foreground };
     let began = Instant::now();
     let mut started = None;
     while began.elapsed() < START {
@@ -195,7 +195,7 @@ pub fn unmount(typed: &Path) -> Result<bool> {
     let mountpoint =
         if mountpoints::at(typed)?.is_some() { typed.to_owned() } else { full(typed).at(typed)? };
     let Some(mounted) = mountpoints::at(&mountpoint)? else { return Ok(false) };
-    let watch = ask(&mounted.source, &Order::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
+    let watch = ask(&mounted.source, &ControlCommand::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
     if let (false, Some((_, mut wire))) = (mountpoints::detach(&mounted)?, watch) {
         // Wait for the server, so that all written data is in the backing and the log is complete.
         let _ = wire.receive::<Response>(TIMEOUT, &|| false);
@@ -208,7 +208,7 @@ pub fn unmount(typed: &Path) -> Result<bool> {
 /// # Errors
 /// The path is not in a live chaos mount of this user.
 pub fn set(path: &Path, settings: &Settings) -> Result<Joined> {
-    match ask_mount(path, |mountpoint| Order::Set { mountpoint, settings: settings.clone() })? {
+    match ask_mount(path, |mountpoint| ControlCommand::Set { mountpoint, settings: settings.clone() })? {
         Response::Joined(joined) => Ok(joined),
         other => Err(refusal(other)),
     }
@@ -219,7 +219,7 @@ pub fn set(path: &Path, settings: &Settings) -> Result<Joined> {
 /// # Errors
 /// Same as [`set`].
 pub fn settle(path: &Path) -> Result<()> {
-    match ask_mount(path, |_| Order::Settle)? {
+    match ask_mount(path, |_| ControlCommand::Settle)? {
         Response::Done => Ok(()),
         other => Err(refusal(other)),
     }
@@ -248,7 +248,7 @@ fn mount_over(path: &Path) -> Result<Mounted> {
     mountpoints::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))
 }
 
-fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Response> {
+fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> ControlCommand) -> Result<Response> {
     let mounted = mount_over(path)?;
     let answer = ask(&mounted.source, &order(mounted.mountpoint), TIMEOUT, &|| false).at(path)?;
     answer
@@ -258,9 +258,9 @@ fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Respon
 
 /// Sends an order to a server and waits for the response. Returns `None` if there is no server, or it has
 /// exited meanwhile.
-fn ask(name: &str, order: &Order, limit: Duration, stop: Stop<'_>) -> io::Result<Option<(Response, Wire)>> {
+fn ask(name: &str, order: &ControlCommand, limit: Duration, stop: Stop<'_>) -> io::Result<Option<(Response, ControlConnection)>> {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset};
-    match Wire::connect(name).and_then(|mut wire| wire.send(order).map(|()| wire)) {
+    match ControlConnection::connect(name).and_then(|mut wire| wire.send(order).map(|()| wire)) {
         Ok(mut wire) => Ok(wire.receive(limit, stop)?.map(|response| (response, wire))),
         Err(error) if matches!(error.kind(), ConnectionRefused | ConnectionReset | BrokenPipe) => {
             if stop() {

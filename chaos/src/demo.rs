@@ -5,7 +5,7 @@ use std::path::Path;
 use eggs_chaos_core::{Knobs, Plan, Preset};
 
 use crate::error::Result;
-use crate::trial::{Trial, Verdict, Workplace};
+use crate::trial::{Trial, Verdict, RunsDirectory};
 use crate::{LogPlace, Stop, mountpoints};
 
 /// Timeout for a demo, longer than any demo takes on any machine.
@@ -38,6 +38,6 @@ pub fn demo(demo: Demo, log_dir: Option<&Path>, stop: Stop<'_>) -> Result<Verdic
             .map(|path| mountpoints::outside_mounts(path, None).map(LogPlace::Directory))
             .transpose()?,
     };
-    let workplace = Workplace::new(None, None)?;
+    let workplace = RunsDirectory::new(None, None)?;
     Ok(trial.run(&workplace.path.join("run"), stop, &mut |_| {})?.verdict)
 }

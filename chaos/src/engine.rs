@@ -16,7 +16,7 @@ use crate::error::{Error, Result, errno_name};
 use crate::filesystem::Filesystem;
 use crate::journal::RequestJournal;
 use crate::kernel::ChaosReply;
-use crate::request::{Answer, MountId, Request, What};
+use crate::request::{KernelReply, MountId, KernelRequest, KernelOperation};
 
 /// Maximum number of requests in each waiting queue. Beyond this limit, lock requests that would wait fail,
 /// and other requests are answered without delay.
@@ -29,7 +29,7 @@ const SIGKILL: u64 = 1 << 8;
 
 #[derive(Debug)]
 struct WaitingRequest {
-    request: Request<'static>,
+    request: KernelRequest<'static>,
     reply: ChaosReply,
     /// The time at which the request's latency has elapsed.
     due: Instant,
@@ -39,9 +39,9 @@ struct WaitingRequest {
 }
 
 impl WaitingRequest {
-    fn new(request: Request<'_>, reply: ChaosReply, latency: Duration) -> WaitingRequest {
-        let Request { caller, file, what, bytes } = request;
-        let request = Request { caller, file, what, bytes: bytes.into_owned().into() };
+    fn new(request: KernelRequest<'_>, reply: ChaosReply, latency: Duration) -> WaitingRequest {
+        let KernelRequest { caller, file, what, bytes } = request;
+        let request = KernelRequest { caller, file, what, bytes: bytes.into_owned().into() };
         WaitingRequest { request, reply, due: Instant::now() + latency, was_signalled: false }
     }
 }
@@ -95,7 +95,7 @@ impl SharedEngine {
         MutexGuard::try_map(self.engine.lock(), Option::as_mut).map_err(|_| Error::ended())
     }
 
-    pub fn submit(&self, request: Request<'_>, reply: ChaosReply) {
+    pub fn submit(&self, request: KernelRequest<'_>, reply: ChaosReply) {
         let Ok(mut engine) = self.lock() else { return reply.fail(Errno::NOTCONN) };
         let kept = engine.held.len() + engine.blocked.len();
         engine.submit(request, reply);
@@ -138,7 +138,7 @@ impl Engine {
         self.schedule.as_ref().map_or_else(running, Schedule::time)
     }
 
-    fn submit(&mut self, request: Request<'_>, reply: ChaosReply) {
+    fn submit(&mut self, request: KernelRequest<'_>, reply: ChaosReply) {
         let has_capacity = self.held.len() < WAITING_REQUESTS_MAX;
         if let Some(schedule) = &self.schedule {
             let asked = self.asked(&request);
@@ -162,11 +162,11 @@ impl Engine {
         }
     }
 
-    fn asked(&self, request: &Request<'_>) -> Asked {
+    fn asked(&self, request: &KernelRequest<'_>) -> Asked {
         asked(&self.filesystem, request, &paths(&self.filesystem, request))
     }
 
-    fn latency(&mut self, request: &Request<'_>) -> Duration {
+    fn latency(&mut self, request: &KernelRequest<'_>) -> Duration {
         let now = self.now();
         let filesystem = &mut self.filesystem;
         // Releases are never delayed: programs do not wait for them, so a program's next request would
@@ -207,11 +207,11 @@ impl Engine {
     }
 
     /// Answers a request now, or queues it until a lock is free.
-    fn serve(&mut self, request: Request<'_>, reply: ChaosReply) {
+    fn serve(&mut self, request: KernelRequest<'_>, reply: ChaosReply) {
         let op = request.what.op();
         match self.answer(&request, false) {
-            Ok(Answer::Waits) if self.blocked.len() >= WAITING_REQUESTS_MAX => reply.fail(Errno::NOLCK),
-            Ok(Answer::Waits) => self.blocked.push(WaitingRequest::new(request, reply, Duration::ZERO)),
+            Ok(KernelReply::Waits) if self.blocked.len() >= WAITING_REQUESTS_MAX => reply.fail(Errno::NOLCK),
+            Ok(KernelReply::Waits) => self.blocked.push(WaitingRequest::new(request, reply, Duration::ZERO)),
             answer => {
                 reply.send(answer);
                 if matches!(op, Op::Lock | Op::Unlock | Op::Close | Op::Release) {
@@ -225,7 +225,7 @@ impl Engine {
     fn wake(&mut self) {
         for kept in std::mem::take(&mut self.blocked) {
             match self.answer(&kept.request, true) {
-                Ok(Answer::Waits) => self.blocked.push(kept),
+                Ok(KernelReply::Waits) => self.blocked.push(kept),
                 answer => kept.reply.send(answer),
             }
         }
@@ -233,7 +233,7 @@ impl Engine {
 
     /// Passes a request to the filesystem, and records the answer. `woken` is true if the request has been
     /// waiting for a lock.
-    fn answer(&mut self, request: &Request<'_>, woken: bool) -> rustix::io::Result<Answer> {
+    fn answer(&mut self, request: &KernelRequest<'_>, woken: bool) -> rustix::io::Result<KernelReply> {
         let now = self.now();
         let filesystem = &mut self.filesystem;
         filesystem.expire(now);
@@ -243,8 +243,8 @@ impl Engine {
         let answer =
             if woken { filesystem.perform(&call, request) } else { filesystem.answer(&call, request) };
         let outcome = match &answer {
-            Ok(Answer::Waits) if woken => return answer,
-            Ok(Answer::Waits) => "waits".to_owned(),
+            Ok(KernelReply::Waits) if woken => return answer,
+            Ok(KernelReply::Waits) => "waits".to_owned(),
             Ok(_) => "ok".to_owned(),
             Err(errno) => errno_name(*errno),
         };
@@ -332,20 +332,20 @@ fn pending_signals(pid: u32) -> Option<u64> {
 }
 
 /// Returns the path that a request refers to and, for a rename, the new path.
-fn paths(filesystem: &Filesystem, request: &Request<'_>) -> Vec<PathBuf> {
+fn paths(filesystem: &Filesystem, request: &KernelRequest<'_>) -> Vec<PathBuf> {
     let mut paths = vec![filesystem.backing.path(request.file)];
     paths[0].extend(request.what.name());
-    if let What::Rename { to, new_name, .. } = &request.what {
+    if let KernelOperation::Rename { to, new_name, .. } = &request.what {
         paths.push(filesystem.backing.path(*to).join(new_name));
     }
     paths
 }
 
-fn call<'a>(request: &Request<'_>, paths: &'a [&'a Path], now: Duration) -> Call<'a> {
+fn call<'a>(request: &KernelRequest<'_>, paths: &'a [&'a Path], now: Duration) -> Call<'a> {
     Call { client: request.caller.client, op: request.what.op(), file: request.file, paths, now }
 }
 
-fn asked(filesystem: &Filesystem, request: &Request<'_>, paths: &[PathBuf]) -> Asked {
+fn asked(filesystem: &Filesystem, request: &KernelRequest<'_>, paths: &[PathBuf]) -> Asked {
     let path = Some(paths[0].to_string_lossy())
         .filter(|path| !path.is_empty())
         .map_or_else(|| ".".to_owned(), String::from);

@@ -15,7 +15,7 @@ use rustix::io::{Errno, Result};
 
 use crate::backing::Backing;
 use crate::error::errno_named;
-use crate::request::{Answer, Caller, MountId, Request, What, writes};
+use crate::request::{KernelReply, RequestOrigin, MountId, KernelRequest, KernelOperation, writes};
 
 /// Linux's limit on the size of an extended attribute, and of the list of their names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -23,7 +23,7 @@ const XATTR_BYTES_MAX: usize = 64 << 10;
 /// An open file or directory.
 #[derive(Debug)]
 struct ChaosHandle {
-    caller: Caller,
+    caller: RequestOrigin,
     file: FileId,
     opened: Arc<File>,
     flags: OFlags,
@@ -50,9 +50,9 @@ impl Filesystem {
     }
 
     /// Answers a request, injecting the failures that the client's settings call for.
-    pub fn answer(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
+    pub fn answer(&mut self, call: &Call<'_>, request: &KernelRequest<'_>) -> Result<KernelReply> {
         let can_fail = match request.what {
-            What::Close { handle, .. } => writes(self.handle(handle)?.flags),
+            KernelOperation::Close { handle, .. } => writes(self.handle(handle)?.flags),
             _ => true,
         };
         let answer = match can_fail.then(|| self.world.inject(call)).flatten() {
@@ -63,23 +63,23 @@ impl Filesystem {
             }
             Some(injected) => Err(errno_named(injected.errno)),
         };
-        if let (&Err(errno), &What::Write { handle, .. }) = (&answer, &request.what)
+        if let (&Err(errno), &KernelOperation::Write { handle, .. }) = (&answer, &request.what)
             && !self.handle(handle)?.is_synchronous()
             && self.world.defers_error(call)
         {
             self.handle(handle)?.error = Some(errno);
-            return Ok(Answer::Written(request.bytes.len()));
+            return Ok(KernelReply::Written(request.bytes.len()));
         }
         answer
     }
 
     /// Performs a request, and then fails it with `errno`. A request that has no effect keeps its own answer,
     /// and the injection is not reported.
-    fn perform_and_fail(&mut self, call: &Call<'_>, request: &Request<'_>, errno: Errno) -> Result<Answer> {
+    fn perform_and_fail(&mut self, call: &Call<'_>, request: &KernelRequest<'_>, errno: Errno) -> Result<KernelReply> {
         let injection = self.world.reasons();
         match self.perform(call, request)? {
-            Answer::Waits => return Ok(Answer::Waits),
-            Answer::Created(_, _, handle) | Answer::Opened(handle) => self.release(call, handle),
+            KernelReply::Waits => return Ok(KernelReply::Waits),
+            KernelReply::Created(_, _, handle) | KernelReply::Opened(handle) => self.release(call, handle),
             _ => {}
         }
         self.world.restore_reasons(injection);
@@ -87,11 +87,11 @@ impl Filesystem {
     }
 
     /// Performs a request without injecting failures.
-    pub fn perform(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
+    pub fn perform(&mut self, call: &Call<'_>, request: &KernelRequest<'_>) -> Result<KernelReply> {
         let file = request.file;
         let caller = request.caller;
         let other = match request.what {
-            What::Link { target: other, .. } | What::Rename { to: other, .. } => {
+            KernelOperation::Link { target: other, .. } | KernelOperation::Rename { to: other, .. } => {
                 Some((other, Reach::PathToChange))
             }
             _ => None,
@@ -100,57 +100,57 @@ impl Filesystem {
         if reached.any(|(file, reach)| self.world.is_stale(call, file, reach)) {
             return Err(Errno::STALE);
         }
-        let done = |()| Answer::Done;
+        let done = |()| KernelReply::Done;
         match &request.what {
-            What::Lookup { name } => self.lookup(call, name),
-            What::Make { name, new, mode, owner } => self.make(call, caller, name, new, *mode, *owner),
-            What::Link { name, target } => self.link(call, name, *target),
-            What::Remove { name, is_directory } => self.remove(call, name, *is_directory).map(done),
-            What::Rename { name, to, new_name, flags } => {
+            KernelOperation::Lookup { name } => self.lookup(call, name),
+            KernelOperation::Make { name, new, mode, owner } => self.make(call, caller, name, new, *mode, *owner),
+            KernelOperation::Link { name, target } => self.link(call, name, *target),
+            KernelOperation::Remove { name, is_directory } => self.remove(call, name, *is_directory).map(done),
+            KernelOperation::Rename { name, to, new_name, flags } => {
                 self.rename(call, name, (*to, new_name), *flags).map(done)
             }
-            What::List { handle, offset } => self.list(call, *handle, *offset),
-            What::Stat { .. } => self.stat(call, caller),
-            What::SetAttr { handle, wanted } => self.set_attributes(call, *handle, wanted),
-            What::Access(access) => self
+            KernelOperation::List { handle, offset } => self.list(call, *handle, *offset),
+            KernelOperation::Stat { .. } => self.stat(call, caller),
+            KernelOperation::SetAttr { handle, wanted } => self.set_attributes(call, *handle, wanted),
+            KernelOperation::Access(access) => self
                 .backing
                 .by_path(file, |path| fs::accessat(fs::CWD, path, *access, AtFlags::empty()))
                 .map(done),
-            What::ReadLink => {
-                Ok(Answer::Bytes(fs::readlinkat(self.backing.descriptor(file)?, "", [])?.into_bytes()))
+            KernelOperation::ReadLink => {
+                Ok(KernelReply::Bytes(fs::readlinkat(self.backing.descriptor(file)?, "", [])?.into_bytes()))
             }
-            What::StatFs => fs::fstatvfs(self.backing.descriptor(FileId::ROOT)?).map(Answer::Space),
-            What::Open(flags) => self.open(call, caller, *flags).map(Answer::Opened),
-            What::Read { handle, offset, size } => {
-                self.read(call, *handle, *offset, *size).map(Answer::Bytes)
+            KernelOperation::StatFs => fs::fstatvfs(self.backing.descriptor(FileId::ROOT)?).map(KernelReply::Space),
+            KernelOperation::Open(flags) => self.open(call, caller, *flags).map(KernelReply::Opened),
+            KernelOperation::Read { handle, offset, size } => {
+                self.read(call, *handle, *offset, *size).map(KernelReply::Bytes)
             }
-            What::Write { handle, offset, clears_set_id } => {
-                self.write(call, *handle, *offset, &request.bytes, *clears_set_id).map(Answer::Written)
+            KernelOperation::Write { handle, offset, clears_set_id } => {
+                self.write(call, *handle, *offset, &request.bytes, *clears_set_id).map(KernelReply::Written)
             }
-            What::Allocate { handle, offset, length, flags } => {
+            KernelOperation::Allocate { handle, offset, length, flags } => {
                 self.allocate(call, *handle, *offset, *length, *flags).map(done)
             }
-            What::Sync { handle, only_data } => self.sync(call, *handle, *only_data).map(done),
-            What::Close { handle, owner } => {
+            KernelOperation::Sync { handle, only_data } => self.sync(call, *handle, *only_data).map(done),
+            KernelOperation::Close { handle, owner } => {
                 self.world.closed(call, |lock| lock.owner == (caller.mount.0, *owner));
                 self.earlier_error(*handle).map(done)
             }
-            What::Release { handle } => {
+            KernelOperation::Release { handle } => {
                 self.release(call, *handle);
-                Ok(Answer::Done)
+                Ok(KernelReply::Done)
             }
-            What::TestLock(lock) => Ok(Answer::Conflict(self.world.conflict(call, *lock))),
-            What::Lock { lock, waits } => match self.world.conflict(call, *lock) {
-                Some(_) if *waits => Ok(Answer::Waits),
+            KernelOperation::TestLock(lock) => Ok(KernelReply::Conflict(self.world.conflict(call, *lock))),
+            KernelOperation::Lock { lock, waits } => match self.world.conflict(call, *lock) {
+                Some(_) if *waits => Ok(KernelReply::Waits),
                 Some(_) => Err(Errno::AGAIN),
-                None => self.world.lock(call, *lock).then_some(Answer::Done).ok_or(Errno::NOLCK),
+                None => self.world.lock(call, *lock).then_some(KernelReply::Done).ok_or(Errno::NOLCK),
             },
-            What::Unlock(range) => {
+            KernelOperation::Unlock(range) => {
                 self.world.unlock(call, *range);
-                Ok(Answer::Done)
+                Ok(KernelReply::Done)
             }
-            What::GetXattr { name } => self.get_xattr(file, name.as_ref()).map(Answer::Bytes),
-            What::SetXattr { name, flags } => self.backing.by_path(file, |path| match flags {
+            KernelOperation::GetXattr { name } => self.get_xattr(file, name.as_ref()).map(KernelReply::Bytes),
+            KernelOperation::SetXattr { name, flags } => self.backing.by_path(file, |path| match flags {
                 Some(flags) => fs::setxattr(path, name, &request.bytes, *flags).map(done),
                 None => fs::removexattr(path, name).map(done),
             }),
@@ -178,7 +178,7 @@ impl Filesystem {
         self.handles.get_mut(&number).ok_or(Errno::BADF)
     }
 
-    fn add_handle(&mut self, caller: Caller, file: FileId, opened: File, flags: OFlags) -> Result<u64> {
+    fn add_handle(&mut self, caller: RequestOrigin, file: FileId, opened: File, flags: OFlags) -> Result<u64> {
         self.backing.opened(file)?;
         self.handles_made += 1;
         let handle =

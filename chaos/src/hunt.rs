@@ -11,7 +11,7 @@ use eggs_chaos_core::{Knobs, Plan, Preset, shrink};
 use crate::Stop;
 use crate::error::{Error, Result, WithSubject as _};
 use crate::recording::{LINES_MAX, Recording};
-use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, Workplace, remove};
+use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, RunsDirectory, remove};
 
 /// Maximum number of clients, which are named `a` to `z`.
 pub const CLIENTS_MAX: usize = 26;
@@ -88,7 +88,7 @@ impl Hunt {
     /// A run could not be set up, or `stop` interrupted the hunt. Any failure that was already found is kept.
     pub fn run(&self, stop: Stop<'_>, report: &mut dyn FnMut(Event<'_>)) -> Result<Outcome> {
         let from = self.from.as_deref().map(directory).transpose()?;
-        let mut workplace = Workplace::new(self.work_dir.as_deref(), from.as_deref())?;
+        let mut workplace = RunsDirectory::new(self.work_dir.as_deref(), from.as_deref())?;
         let folder = workplace.path.join("run");
         let timeout_ms = u64::try_from(self.timeout.as_millis()).ok();
         let plan = Plan { each: self.each, from, timeout_ms, causes: None };
@@ -205,7 +205,7 @@ pub fn replay(
     trial.plan.from = from.or(trial.plan.from.as_deref()).map(directory).transpose()?;
     trial.plan.timeout_ms =
         timeout.map_or(trial.plan.timeout_ms, |timeout| u64::try_from(timeout.as_millis()).ok());
-    let workplace = Workplace::new(None, trial.plan.from.as_deref())?;
+    let workplace = RunsDirectory::new(None, trial.plan.from.as_deref())?;
     trial.run(&workplace.path.join("run"), stop, show)
 }
 

@@ -1,5 +1,5 @@
 //! The only module that uses the crate `fuser`. It mounts the filesystem, and converts each kernel message
-//! into a [`Request`].
+//! into a [`KernelRequest`].
 
 mod reply;
 
@@ -23,7 +23,7 @@ use rustix::fs::{
 
 use crate::engine::SharedEngine;
 use crate::mountpoints::SUBTYPE;
-use crate::request::{Caller, New, Request, Wanted, What};
+use crate::request::{RequestOrigin, NewNodeKind, KernelRequest, RequestedAttributes, KernelOperation};
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
 const READ_LOCK: i32 = 0;
@@ -38,7 +38,7 @@ const BACKGROUND_MAX: u16 = 1024;
 pub(crate) struct ChaosFuse {
     pub engine: Arc<SharedEngine>,
     /// The caller for all requests of this mount. Each request fills in its own `pid`.
-    pub caller: Caller,
+    pub caller: RequestOrigin,
 }
 
 impl ChaosFuse {
@@ -64,13 +64,13 @@ impl ChaosFuse {
         })
     }
 
-    fn ask(&self, header: &Header, file: INodeNo, what: What, reply: ChaosReply) {
+    fn ask(&self, header: &Header, file: INodeNo, what: KernelOperation, reply: ChaosReply) {
         self.ask_with(header, file, what, &[], reply);
     }
 
-    fn ask_with(&self, header: &Header, file: INodeNo, what: What, bytes: &[u8], reply: ChaosReply) {
-        let caller = Caller { pid: header.pid(), ..self.caller };
-        self.engine.submit(Request { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
+    fn ask_with(&self, header: &Header, file: INodeNo, what: KernelOperation, bytes: &[u8], reply: ChaosReply) {
+        let caller = RequestOrigin { pid: header.pid(), ..self.caller };
+        self.engine.submit(KernelRequest { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
     }
 
     fn lock(
@@ -87,8 +87,8 @@ impl ChaosFuse {
     }
 }
 
-fn make(name: &OsStr, new: New, mode: u32, owner: Owner) -> What {
-    What::Make { name: name.into(), new, mode, owner: (owner.uid, owner.gid) }
+fn make(name: &OsStr, new: NewNodeKind, mode: u32, owner: Owner) -> KernelOperation {
+    KernelOperation::Make { name: name.into(), new, mode, owner: (owner.uid, owner.gid) }
 }
 
 fn open_flags(flags: i32) -> OFlags {
@@ -127,11 +127,11 @@ impl fuser::Filesystem for ChaosFuse {
     }
 
     fn lookup(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.ask(header, file, What::Lookup { name: name.into() }, ChaosReply::Entry(reply));
+        self.ask(header, file, KernelOperation::Lookup { name: name.into() }, ChaosReply::Entry(reply));
     }
 
     fn getattr(&self, header: &Header, file: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(header, file, What::Stat { handle: handle.map(|handle| handle.0) }, ChaosReply::Attr(reply));
+        self.ask(header, file, KernelOperation::Stat { handle: handle.map(|handle| handle.0) }, ChaosReply::Attr(reply));
     }
 
     fn setattr(
@@ -156,13 +156,13 @@ impl fuser::Filesystem for ChaosFuse {
         let times = Timestamps { last_access: timespec(accessed), last_modification: timespec(modified) };
         // A truncation updates the times by itself, even for a user who may not set them.
         let times = (size.is_none() && accessed.or(modified).is_some()).then_some(times);
-        let wanted = Wanted { mode, uid, gid, size, times };
-        let what = What::SetAttr { handle: handle.map(|handle| handle.0), wanted };
+        let wanted = RequestedAttributes { mode, uid, gid, size, times };
+        let what = KernelOperation::SetAttr { handle: handle.map(|handle| handle.0), wanted };
         self.ask(header, file, what, ChaosReply::Attr(reply));
     }
 
     fn readlink(&self, header: &Header, file: INodeNo, reply: ReplyData) {
-        self.ask(header, file, What::ReadLink, ChaosReply::Data(reply));
+        self.ask(header, file, KernelOperation::ReadLink, ChaosReply::Data(reply));
     }
 
     fn mknod(
@@ -176,7 +176,7 @@ impl fuser::Filesystem for ChaosFuse {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, New::Node { device }, mode, owner), ChaosReply::Entry(reply));
+        self.ask(header, file, make(name, NewNodeKind::Node { device }, mode, owner), ChaosReply::Entry(reply));
     }
 
     fn mkdir(
@@ -189,7 +189,7 @@ impl fuser::Filesystem for ChaosFuse {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, New::Directory, mode, owner), ChaosReply::Entry(reply));
+        self.ask(header, file, make(name, NewNodeKind::Directory, mode, owner), ChaosReply::Entry(reply));
     }
 
     fn symlink(
@@ -201,7 +201,7 @@ impl fuser::Filesystem for ChaosFuse {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, New::Symlink(target.into()), 0, owner), ChaosReply::Entry(reply));
+        self.ask(header, file, make(name, NewNodeKind::Symlink(target.into()), 0, owner), ChaosReply::Entry(reply));
     }
 
     fn create(
@@ -219,7 +219,7 @@ impl fuser::Filesystem for ChaosFuse {
         self.ask(
             header,
             file,
-            make(name, New::File(open_flags(flags)), mode, owner),
+            make(name, NewNodeKind::File(open_flags(flags)), mode, owner),
             ChaosReply::Create(reply),
         );
     }
@@ -228,7 +228,7 @@ impl fuser::Filesystem for ChaosFuse {
         self.ask(
             header,
             file,
-            What::Remove { name: name.into(), is_directory: false },
+            KernelOperation::Remove { name: name.into(), is_directory: false },
             ChaosReply::Empty(reply),
         );
     }
@@ -237,7 +237,7 @@ impl fuser::Filesystem for ChaosFuse {
         self.ask(
             header,
             file,
-            What::Remove { name: name.into(), is_directory: true },
+            KernelOperation::Remove { name: name.into(), is_directory: true },
             ChaosReply::Empty(reply),
         );
     }
@@ -254,17 +254,17 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyEmpty,
     ) {
         let flags = RenameFlags::from_bits_retain(flags.bits());
-        let what = What::Rename { name: name.into(), to: FileId(to.0), new_name: new_name.into(), flags };
+        let what = KernelOperation::Rename { name: name.into(), to: FileId(to.0), new_name: new_name.into(), flags };
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
     fn link(&self, header: &Header, target: INodeNo, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let what = What::Link { name: name.into(), target: FileId(target.0) };
+        let what = KernelOperation::Link { name: name.into(), target: FileId(target.0) };
         self.ask(header, file, what, ChaosReply::Entry(reply));
     }
 
     fn open(&self, header: &Header, file: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        self.ask(header, file, What::Open(open_flags(flags.0)), ChaosReply::Open(reply));
+        self.ask(header, file, KernelOperation::Open(open_flags(flags.0)), ChaosReply::Open(reply));
     }
 
     fn read(
@@ -278,7 +278,7 @@ impl fuser::Filesystem for ChaosFuse {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let what = What::Read { handle: handle.0, offset, size: size as usize };
+        let what = KernelOperation::Read { handle: handle.0, offset, size: size as usize };
         self.ask(header, file, what, ChaosReply::Data(reply));
     }
 
@@ -299,7 +299,7 @@ impl fuser::Filesystem for ChaosFuse {
         let appends =
             open_flags(flags.0).contains(OFlags::APPEND) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let clears_set_id = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let what = What::Write { handle: handle.0, offset: (!appends).then_some(offset), clears_set_id };
+        let what = KernelOperation::Write { handle: handle.0, offset: (!appends).then_some(offset), clears_set_id };
         self.ask_with(header, file, what, bytes, ChaosReply::Write(reply));
     }
 
@@ -314,12 +314,12 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyEmpty,
     ) {
         let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
-        let what = What::Allocate { handle: handle.0, offset, length, flags };
+        let what = KernelOperation::Allocate { handle: handle.0, offset, length, flags };
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
     fn flush(&self, header: &Header, file: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.ask(header, file, What::Close { handle: handle.0, owner: owner.0 }, ChaosReply::Empty(reply));
+        self.ask(header, file, KernelOperation::Close { handle: handle.0, owner: owner.0 }, ChaosReply::Empty(reply));
     }
 
     fn release(
@@ -332,15 +332,15 @@ impl fuser::Filesystem for ChaosFuse {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, What::Release { handle: handle.0 }, ChaosReply::Empty(reply));
+        self.ask(header, file, KernelOperation::Release { handle: handle.0 }, ChaosReply::Empty(reply));
     }
 
     fn fsync(&self, header: &Header, file: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
-        self.ask(header, file, What::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
+        self.ask(header, file, KernelOperation::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
     }
 
     fn opendir(&self, header: &Header, file: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.ask(header, file, What::Open(OFlags::RDONLY), ChaosReply::OpenDirectory(reply));
+        self.ask(header, file, KernelOperation::Open(OFlags::RDONLY), ChaosReply::OpenDirectory(reply));
     }
 
     fn readdir(
@@ -351,7 +351,7 @@ impl fuser::Filesystem for ChaosFuse {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        self.ask(header, file, What::List { handle: handle.0, offset }, ChaosReply::Directory(reply));
+        self.ask(header, file, KernelOperation::List { handle: handle.0, offset }, ChaosReply::Directory(reply));
     }
 
     fn releasedir(
@@ -362,7 +362,7 @@ impl fuser::Filesystem for ChaosFuse {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, What::Release { handle: handle.0 }, ChaosReply::Empty(reply));
+        self.ask(header, file, KernelOperation::Release { handle: handle.0 }, ChaosReply::Empty(reply));
     }
 
     fn fsyncdir(
@@ -373,15 +373,15 @@ impl fuser::Filesystem for ChaosFuse {
         only_data: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, What::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
+        self.ask(header, file, KernelOperation::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
     }
 
     fn statfs(&self, header: &Header, file: INodeNo, reply: ReplyStatfs) {
-        self.ask(header, file, What::StatFs, ChaosReply::StatFs(reply));
+        self.ask(header, file, KernelOperation::StatFs, ChaosReply::StatFs(reply));
     }
 
     fn access(&self, header: &Header, file: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        let what = What::Access(Access::from_bits_retain(mask.bits().cast_unsigned()));
+        let what = KernelOperation::Access(Access::from_bits_retain(mask.bits().cast_unsigned()));
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
@@ -389,13 +389,13 @@ impl fuser::Filesystem for ChaosFuse {
         self.ask(
             header,
             file,
-            What::GetXattr { name: Some(name.into()) },
+            KernelOperation::GetXattr { name: Some(name.into()) },
             ChaosReply::Xattr(reply, buffer_size),
         );
     }
 
     fn listxattr(&self, header: &Header, file: INodeNo, buffer_size: u32, reply: ReplyXattr) {
-        self.ask(header, file, What::GetXattr { name: None }, ChaosReply::Xattr(reply, buffer_size));
+        self.ask(header, file, KernelOperation::GetXattr { name: None }, ChaosReply::Xattr(reply, buffer_size));
     }
 
     fn setxattr(
@@ -412,14 +412,14 @@ impl fuser::Filesystem for ChaosFuse {
         self.ask_with(
             header,
             file,
-            What::SetXattr { name: name.into(), flags },
+            KernelOperation::SetXattr { name: name.into(), flags },
             bytes,
             ChaosReply::Empty(reply),
         );
     }
 
     fn removexattr(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.ask(header, file, What::SetXattr { name: name.into(), flags: None }, ChaosReply::Empty(reply));
+        self.ask(header, file, KernelOperation::SetXattr { name: name.into(), flags: None }, ChaosReply::Empty(reply));
     }
 
     fn getlk(
@@ -435,7 +435,7 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyLock,
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, pid);
-        self.ask(header, file, What::TestLock(lock), ChaosReply::Lock(reply));
+        self.ask(header, file, KernelOperation::TestLock(lock), ChaosReply::Lock(reply));
     }
 
     fn setlk(
@@ -452,7 +452,7 @@ impl fuser::Filesystem for ChaosFuse {
         reply: ReplyEmpty,
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, pid);
-        let what = if kind == UNLOCK { What::Unlock(lock) } else { What::Lock { lock, waits } };
+        let what = if kind == UNLOCK { KernelOperation::Unlock(lock) } else { KernelOperation::Lock { lock, waits } };
         self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct MountId(pub u64);
 
 /// The mount, client and thread that a request comes from.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Caller {
+pub(crate) struct RequestOrigin {
     pub mount: MountId,
     pub client: ClientId,
     /// The id of the calling thread.
@@ -25,21 +25,21 @@ pub(crate) struct Caller {
 }
 
 #[derive(Debug)]
-pub(crate) struct Request<'a> {
-    pub caller: Caller,
+pub(crate) struct KernelRequest<'a> {
+    pub caller: RequestOrigin,
     /// The target file, or the directory for an operation on a name.
     pub file: FileId,
-    pub what: What,
+    pub what: KernelOperation,
     /// The data to write. Borrowed from the kernel's message unless the request has to wait.
     pub bytes: Cow<'a, [u8]>,
 }
 
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum KernelOperation {
     /// Looks up a name.
     Lookup { name: OsString },
     /// Creates a name. `owner` is the user and group of the calling program.
-    Make { name: OsString, new: New, mode: u32, owner: (u32, u32) },
+    Make { name: OsString, new: NewNodeKind, mode: u32, owner: (u32, u32) },
     /// Gives `target` one more name.
     Link { name: OsString, target: FileId },
     /// unlink(2) or rmdir(2).
@@ -51,7 +51,7 @@ pub(crate) enum What {
     /// Gets attributes. `handle` is set if the kernel asks about an open file.
     Stat { handle: Option<u64> },
     /// Sets attributes. Setting the size is a truncation.
-    SetAttr { handle: Option<u64>, wanted: Wanted },
+    SetAttr { handle: Option<u64>, wanted: RequestedAttributes },
     /// access(2), which the backing answers.
     Access(rustix::fs::Access),
     /// The target of a symbolic link.
@@ -86,7 +86,7 @@ pub(crate) enum What {
 
 /// The kind of node that a request creates.
 #[derive(Debug)]
-pub(crate) enum New {
+pub(crate) enum NewNodeKind {
     /// A file that is also opened.
     File(OFlags),
     Directory,
@@ -99,7 +99,7 @@ pub(crate) enum New {
 
 /// The attributes that are set.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedAttributes {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
@@ -107,47 +107,47 @@ pub(crate) struct Wanted {
     pub times: Option<Timestamps>,
 }
 
-impl What {
+impl KernelOperation {
     pub fn op(&self) -> Op {
         match self {
-            What::Lookup { .. } => Op::Lookup,
-            What::Make { new: New::File(_), .. } => Op::Create,
-            What::Make { new: New::Directory, .. } => Op::Mkdir,
-            What::Make { new: New::Symlink(_), .. } => Op::Symlink,
-            What::Make { new: New::Node { .. }, .. } => Op::Mknod,
-            What::Link { .. } => Op::Link,
-            What::Remove { is_directory: true, .. } => Op::Rmdir,
-            What::Remove { .. } => Op::Unlink,
-            What::Rename { .. } => Op::Rename,
-            What::List { .. } => Op::List,
-            What::Stat { .. } => Op::Stat,
-            What::SetAttr { wanted: Wanted { size: Some(_), .. }, .. } => Op::Truncate,
-            What::SetAttr { .. } => Op::SetAttr,
-            What::Access(_) => Op::Access,
-            What::ReadLink => Op::ReadLink,
-            What::StatFs => Op::StatFs,
-            What::Open(_) => Op::Open,
-            What::Read { .. } => Op::Read,
-            What::Write { .. } => Op::Write,
-            What::Allocate { .. } => Op::Allocate,
-            What::Sync { .. } => Op::Sync,
-            What::Close { .. } => Op::Close,
-            What::Release { .. } => Op::Release,
-            What::TestLock(_) | What::Lock { .. } => Op::Lock,
-            What::Unlock(_) => Op::Unlock,
-            What::GetXattr { .. } => Op::GetXattr,
-            What::SetXattr { .. } => Op::SetXattr,
+            KernelOperation::Lookup { .. } => Op::Lookup,
+            KernelOperation::Make { new: NewNodeKind::File(_), .. } => Op::Create,
+            KernelOperation::Make { new: NewNodeKind::Directory, .. } => Op::Mkdir,
+            KernelOperation::Make { new: NewNodeKind::Symlink(_), .. } => Op::Symlink,
+            KernelOperation::Make { new: NewNodeKind::Node { .. }, .. } => Op::Mknod,
+            KernelOperation::Link { .. } => Op::Link,
+            KernelOperation::Remove { is_directory: true, .. } => Op::Rmdir,
+            KernelOperation::Remove { .. } => Op::Unlink,
+            KernelOperation::Rename { .. } => Op::Rename,
+            KernelOperation::List { .. } => Op::List,
+            KernelOperation::Stat { .. } => Op::Stat,
+            KernelOperation::SetAttr { wanted: RequestedAttributes { size: Some(_), .. }, .. } => Op::Truncate,
+            KernelOperation::SetAttr { .. } => Op::SetAttr,
+            KernelOperation::Access(_) => Op::Access,
+            KernelOperation::ReadLink => Op::ReadLink,
+            KernelOperation::StatFs => Op::StatFs,
+            KernelOperation::Open(_) => Op::Open,
+            KernelOperation::Read { .. } => Op::Read,
+            KernelOperation::Write { .. } => Op::Write,
+            KernelOperation::Allocate { .. } => Op::Allocate,
+            KernelOperation::Sync { .. } => Op::Sync,
+            KernelOperation::Close { .. } => Op::Close,
+            KernelOperation::Release { .. } => Op::Release,
+            KernelOperation::TestLock(_) | KernelOperation::Lock { .. } => Op::Lock,
+            KernelOperation::Unlock(_) => Op::Unlock,
+            KernelOperation::GetXattr { .. } => Op::GetXattr,
+            KernelOperation::SetXattr { .. } => Op::SetXattr,
         }
     }
 
     /// The name in the directory of the request.
     pub fn name(&self) -> Option<&OsString> {
         match self {
-            What::Lookup { name }
-            | What::Make { name, .. }
-            | What::Link { name, .. }
-            | What::Remove { name, .. }
-            | What::Rename { name, .. } => Some(name),
+            KernelOperation::Lookup { name }
+            | KernelOperation::Make { name, .. }
+            | KernelOperation::Link { name, .. }
+            | KernelOperation::Remove { name, .. }
+            | KernelOperation::Rename { name, .. } => Some(name),
             _ => None,
         }
     }
@@ -155,13 +155,13 @@ impl What {
     /// Returns how the operation refers to its file, or `None` if it succeeds even when the file is gone.
     pub fn reach(&self) -> Option<Reach> {
         match self {
-            What::Close { .. } | What::Release { .. } | What::Unlock(_) | What::Sync { .. } => None,
-            What::Stat { handle: Some(_) } | What::SetAttr { handle: Some(_), .. } => Some(Reach::Handle),
-            What::List { .. } | What::Read { .. } | What::Write { .. } | What::Allocate { .. } => {
+            KernelOperation::Close { .. } | KernelOperation::Release { .. } | KernelOperation::Unlock(_) | KernelOperation::Sync { .. } => None,
+            KernelOperation::Stat { handle: Some(_) } | KernelOperation::SetAttr { handle: Some(_), .. } => Some(Reach::Handle),
+            KernelOperation::List { .. } | KernelOperation::Read { .. } | KernelOperation::Write { .. } | KernelOperation::Allocate { .. } => {
                 Some(Reach::Handle)
             }
-            What::TestLock(_) | What::Lock { .. } => Some(Reach::Handle),
-            What::Open(flags) if writes(*flags) => Some(Reach::PathToChange),
+            KernelOperation::TestLock(_) | KernelOperation::Lock { .. } => Some(Reach::Handle),
+            KernelOperation::Open(flags) if writes(*flags) => Some(Reach::PathToChange),
             other if other.op().is_change() => Some(Reach::PathToChange),
             _ => Some(Reach::Path),
         }
@@ -173,7 +173,7 @@ pub(crate) fn writes(flags: OFlags) -> bool {
     flags.intersects(OFlags::WRONLY | OFlags::RDWR)
 }
 
-pub(crate) enum Answer {
+pub(crate) enum KernelReply {
     Done,
     Attributes(FileId, Attributes),
     Created(FileId, Attributes, u64),

@@ -25,8 +25,8 @@ use crate::filesystem::Filesystem;
 use crate::journal::{LogPlace, MountLog, Trace};
 use crate::kernel::ChaosFuse;
 use crate::mountpoints;
-use crate::request::{Caller, MountId};
-use crate::socket::{Order, POLL, Response, TIMEOUT, Wire};
+use crate::request::{RequestOrigin, MountId};
+use crate::socket::{ControlCommand, POLL, Response, TIMEOUT, ControlConnection};
 
 /// Maximum number of log lines that are buffered for a terminal.
 pub(crate) const LOG_LINES_MAX: usize = 10_000;
@@ -67,9 +67,9 @@ pub struct Joined {
 /// # Errors
 /// Returns a human-readable description of the expected format.
 pub fn parse_client(text: &str) -> Result<String, String> {
-    let is_fit = (1..=100).contains(&text.len())
+    let is_valid = (1..=100).contains(&text.len())
         && !text.contains(|letter: char| letter == '/' || letter.is_control());
-    if is_fit {
+    if is_valid {
         Ok(text.to_owned())
     } else {
         Err("a name of 1 to 100 bytes without a slash is expected".to_owned())
@@ -77,14 +77,14 @@ pub fn parse_client(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, Default)]
-struct Mounts {
+struct ServerMountTable {
     live: BTreeMap<MountId, (ClientId, Mounted)>,
     made: u64,
     /// Whether the last mount has left, so that no other may join.
     is_ending: bool,
 }
 
-impl Mounts {
+impl ServerMountTable {
     /// Returns the first name of `client`, `client-2` and so on that has no mount.
     fn free_name(&self, world: &World) -> String {
         let name = |number| if number == 1 { UNNAMED.to_owned() } else { format!("{UNNAMED}-{number}") };
@@ -94,19 +94,19 @@ impl Mounts {
 }
 
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct ChaosServer {
     name: String,
     listener: UnixListener,
     pub engine: Arc<SharedEngine>,
     /// Lock order: this mutex is locked before the engine, never after.
-    mounts: Mutex<Mounts>,
+    mounts: Mutex<ServerMountTable>,
     left: Condvar,
     /// Whether the process exits after the last mount. The process of a run keeps going.
     ends_process: bool,
 }
 
-impl Server {
-    /// Serves a backing until [`Server::close`]. `name` is the name of the listener's socket.
+impl ChaosServer {
+    /// Serves a backing until [`ChaosServer::close`]. `name` is the name of the listener's socket.
     pub fn start(
         root: File,
         name: String,
@@ -114,12 +114,12 @@ impl Server {
         world: World,
         schedule: Option<Schedule>,
         ends_process: bool,
-    ) -> Result<Arc<Server>> {
+    ) -> Result<Arc<ChaosServer>> {
         let engine = Arc::new(SharedEngine::new(
             Filesystem::new(Backing::new(root).at("the backing")?, world),
             schedule,
         ));
-        let server = Arc::new(Server {
+        let server = Arc::new(ChaosServer {
             name,
             listener,
             engine: Arc::clone(&engine),
@@ -134,7 +134,7 @@ impl Server {
     }
 
     /// Waits up to `limit` for the mounts to satisfy `is_wanted`. Returns whether they do.
-    fn wait(&self, limit: Duration, is_wanted: impl Fn(&Mounts) -> bool) -> bool {
+    fn wait(&self, limit: Duration, is_wanted: impl Fn(&ServerMountTable) -> bool) -> bool {
         let mut mounts = self.mounts.lock();
         self.left.wait_while_for(&mut mounts, |mounts| !is_wanted(mounts), limit);
         is_wanted(&mounts)
@@ -148,7 +148,7 @@ impl Server {
 
     /// Adds a mount. Returns `None` if the server is stopping, in which case the next server must mount it.
     pub fn mount(
-        self: &Arc<Server>,
+        self: &Arc<ChaosServer>,
         options: &MountOptions,
         terminal: Option<SyncSender<String>>,
     ) -> Result<Option<(MountId, Joined)>> {
@@ -163,8 +163,8 @@ impl Server {
     }
 
     fn mount_in(
-        self: &Arc<Server>,
-        mounts: &mut Mounts,
+        self: &Arc<ChaosServer>,
+        mounts: &mut ServerMountTable,
         options: &MountOptions,
         terminal: Option<SyncSender<String>>,
     ) -> Result<(MountId, Joined)> {
@@ -190,7 +190,7 @@ impl Server {
         let client = client.ok_or_else(|| Error::at(&name, "the backing has had too many clients"))?;
         let mount = MountId(mounts.made);
         mounts.made += 1;
-        let caller = Caller { mount, client, pid: 0, allow_other: options.allow_other };
+        let caller = RequestOrigin { mount, client, pid: 0, allow_other: options.allow_other };
         let kernel = ChaosFuse { engine: Arc::clone(&self.engine), caller };
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted =
@@ -203,22 +203,22 @@ impl Server {
             engine.journal.log(mount, &format!("{name}: mounted at {} ({knobs})", mountpoint.display()));
         }
         let server = Arc::clone(self);
-        let farewell = options.log.as_ref().map(|_| format!("{name}: unmounted"));
+        let final_message = options.log.as_ref().map(|_| format!("{name}: unmounted"));
         spawn("chaos-mount", move || {
             let failure = session
                 .run()
                 .err()
                 .map(|error| format!("the connection with the kernel has failed: {error}"));
-            server.leave(mount, failure.or(farewell));
+            server.leave(mount, failure.or(final_message));
         })?;
         mounts.live.insert(mount, (client, mounted));
         Ok((mount, Joined { client: name, knobs: knobs.clone(), pid: std::process::id() }))
     }
 
-    fn leave(&self, mount: MountId, farewell: Option<String>) {
+    fn leave(&self, mount: MountId, final_message: Option<String>) {
         let mut mounts = self.mounts.lock();
         if let Ok(mut engine) = self.engine.lock() {
-            farewell.iter().for_each(|text| engine.journal.log(mount, text));
+            final_message.iter().for_each(|text| engine.journal.log(mount, text));
             engine.unmounted(mount);
         }
         mounts.live.remove(&mount);
@@ -241,11 +241,11 @@ impl Server {
         self.engine.close()
     }
 
-    fn accept(self: Arc<Server>) {
+    fn accept(self: Arc<ChaosServer>) {
         let connections = Arc::new(());
         loop {
             let wire = match self.listener.accept() {
-                Ok((stream, _)) => Wire::new(stream),
+                Ok((stream, _)) => ControlConnection::new(stream),
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => return,
                 // The process may be temporarily out of file descriptors.
                 Err(error) => Err(error).inspect_err(|_| thread::sleep(POLL)),
@@ -253,12 +253,12 @@ impl Server {
             if let Some(wire) = wire.ok().filter(|_| Arc::strong_count(&connections) <= CONNECTIONS_MAX) {
                 let server = Arc::clone(&self);
                 let counted = Arc::clone(&connections);
-                let _ = spawn("chaos-order", move || drop((server.obey(wire), counted)));
+                let _ = spawn("chaos-order", move || drop((server.handle_connection(wire), counted)));
             }
         }
     }
 
-    fn obey(self: &Arc<Server>, mut wire: Wire) -> std::io::Result<()> {
+    fn handle_connection(self: &Arc<ChaosServer>, mut wire: ControlConnection) -> std::io::Result<()> {
         let refused = |error: Error| Response::Refused(error.0);
         let order = match wire.receive(TIMEOUT, &|| false) {
             Ok(Some(order)) => order,
@@ -269,17 +269,17 @@ impl Server {
             return wire.send(&Response::Refused("the server is in another mount namespace".to_owned()));
         }
         match order {
-            Order::Settle => wire.send(&self.settle().map_or_else(refused, |()| Response::Done)),
-            Order::Set { mountpoint, settings } => {
+            ControlCommand::Settle => wire.send(&self.settle().map_or_else(refused, |()| Response::Done)),
+            ControlCommand::Set { mountpoint, settings } => {
                 wire.send(&self.set(&mountpoint, &settings).map_or_else(refused, Response::Joined))
             }
-            Order::Watch { mountpoint } => {
+            ControlCommand::Watch { mountpoint } => {
                 let mount = self.mount_at(&mountpoint).map(|(mount, _)| mount);
                 wire.send(&Response::Done)?;
                 self.linger(mount);
                 Ok(())
             }
-            Order::Mount { options, foreground } => {
+            ControlCommand::Mount { options, foreground } => {
                 let (terminal, lines) = mpsc::sync_channel(LOG_LINES_MAX);
                 let (mount, joined) = match self.mount(&options, foreground.then_some(terminal)) {
                     Ok(Some(mounted)) => mounted,
@@ -351,7 +351,7 @@ fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) {
 }
 
 /// Sends the log of a mount until the mount or the connection has ended.
-fn forward(lines: &Receiver<String>, wire: &mut Wire) -> std::io::Result<()> {
+fn forward(lines: &Receiver<String>, wire: &mut ControlConnection) -> std::io::Result<()> {
     loop {
         match lines.recv_timeout(4 * POLL) {
             Ok(line) => wire.send(&Response::Log(line))?,

@@ -28,7 +28,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A command to a server. Each connection carries one command.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Order {
+pub(crate) enum ControlCommand {
     /// Adds a mount. In the foreground, log lines follow the response, and the mount ends with the
     /// connection.
     Mount { options: Box<MountOptions>, foreground: bool },
@@ -65,18 +65,18 @@ pub(crate) fn listen(name: &str) -> io::Result<UnixListener> {
 
 /// One end of a connection.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct ControlConnection {
     stream: BufReader<UnixStream>,
     /// The part of the next line that has been received so far.
     line: Vec<u8>,
 }
 
-impl Wire {
-    pub fn connect(name: &str) -> io::Result<Wire> {
-        Wire::new(UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?)
+impl ControlConnection {
+    pub fn connect(name: &str) -> io::Result<ControlConnection> {
+        ControlConnection::new(UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?)
     }
 
-    pub fn new(stream: UnixStream) -> io::Result<Wire> {
+    pub fn new(stream: UnixStream) -> io::Result<ControlConnection> {
         if socket_peercred(&stream)?.uid != geteuid() {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
@@ -85,7 +85,7 @@ impl Wire {
         }
         stream.set_read_timeout(Some(POLL))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Wire { stream: BufReader::new(stream), line: Vec::new() })
+        Ok(ControlConnection { stream: BufReader::new(stream), line: Vec::new() })
     }
 
     /// Whether the other end is known to be in the mount namespace of this process, so that paths mean the
@@ -105,8 +105,8 @@ impl Wire {
     pub fn receive<T: DeserializeOwned>(&mut self, limit: Duration, stop: Stop<'_>) -> io::Result<Option<T>> {
         let began = Instant::now();
         while !stop() {
-            let room = LINE_BYTES_MAX.saturating_sub(self.line.len()) as u64;
-            match self.stream.by_ref().take(room).read_until(b'\n', &mut self.line) {
+            let bytes_left = LINE_BYTES_MAX.saturating_sub(self.line.len()) as u64;
+            match self.stream.by_ref().take(bytes_left).read_until(b'\n', &mut self.line) {
                 Ok(_) if self.line.ends_with(b"\n") => {
                     return Ok(Some(serde_json::from_slice(&std::mem::take(&mut self.line))?));
                 }

@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use crate::backing::open_root;
 use crate::engine::Engine;
 use crate::error::{Error, Result, WithSubject as _};
-use crate::server::{LOG_LINES_MAX, Server};
+use crate::server::{LOG_LINES_MAX, ChaosServer};
 use crate::{LogPlace, MountOptions, Stop, mountpoints, random_seed, socket};
 
 /// The names of the files that a run leaves in its folder.
@@ -84,7 +84,7 @@ impl Trial<'_> {
         let root = open_root(&backing).at(&backing)?;
         let listener = socket::listen(&name).at(&name)?;
         let world = World::new(FORMER_BYTES_MAX, self.plan.causes.clone());
-        let server = Server::start(root, name, listener, world, self.schedule.clone(), false)?;
+        let server = ChaosServer::start(root, name, listener, world, self.schedule.clone(), false)?;
 
         let (mut children, (terminal, lines)) = (Vec::new(), mpsc::sync_channel(LOG_LINES_MAX));
         let verdict = self.mount(&server, folder, &terminal).and_then(|mountpoints| {
@@ -100,7 +100,7 @@ impl Trial<'_> {
 
     fn mount(
         &self,
-        server: &Arc<Server>,
+        server: &Arc<ChaosServer>,
         folder: &Path,
         terminal: &mpsc::SyncSender<String>,
     ) -> Result<Vec<PathBuf>> {
@@ -205,7 +205,7 @@ fn verdict(child: &Child) -> Result<Option<Verdict>> {
 }
 
 /// Kills all processes that the command has left, and unmounts.
-fn end(children: &mut Vec<Child>, server: &Server) -> Option<Engine> {
+fn end(children: &mut Vec<Child>, server: &ChaosServer) -> Option<Engine> {
     children.iter().for_each(|child| _ = kill_process_group(Pid::from_child(child), Signal::KILL));
     // A program that is blocked on a request exits only after it gets a reply.
     let engine = server.close();
@@ -236,15 +236,15 @@ fn copy(from: &Path, backing: &Path) -> Result<()> {
 
 /// A directory for the folders of runs. Removed on drop unless `is_kept` is set.
 #[derive(Debug)]
-pub(crate) struct Workplace {
+pub(crate) struct RunsDirectory {
     pub path: PathBuf,
     pub is_kept: bool,
 }
 
-impl Workplace {
+impl RunsDirectory {
     /// Creates the directory in `above`, or in the temporary directory. `from` is the directory that the
     /// backings will be copied from.
-    pub fn new(above: Option<&Path>, from: Option<&Path>) -> Result<Workplace> {
+    pub fn new(above: Option<&Path>, from: Option<&Path>) -> Result<RunsDirectory> {
         let above =
             mountpoints::outside_mounts(&above.map_or_else(std::env::temp_dir, Path::to_owned), None)?;
         if let Some(from) = from.filter(|from| above.starts_with(from)) {
@@ -254,11 +254,11 @@ impl Workplace {
             ));
         }
         fs::create_dir_all(&above).at(&above)?;
-        Ok(Workplace { path: mountpoints::new_directory(&above)?, is_kept: false })
+        Ok(RunsDirectory { path: mountpoints::new_directory(&above)?, is_kept: false })
     }
 }
 
-impl Drop for Workplace {
+impl Drop for RunsDirectory {
     fn drop(&mut self) {
         if !self.is_kept {
             let _ = remove(&self.path);

@@ -14,7 +14,7 @@ use tokio::io::AsyncRead;
 use crate::error::{ClientError, Refusal, Result};
 use crate::internal::Internal;
 use crate::key_versions::{Bookmark, KeyVersion, Place, VersionId};
-use crate::names::by_path::Missing;
+use crate::names::by_path::MissingDirPermissions;
 use crate::types::{
     CreateOptions, Death, Made, MoreAttributes, NewAttributes, Options, Published, Replace, Resolved, Span,
 };
@@ -153,7 +153,7 @@ impl Client {
         path: impl AsRef<[u8]>,
         attributes: Option<NewAttributes>,
     ) -> Result<InodeId> {
-        self.mkdir_missing(path.as_ref(), Missing::Given(attributes)).await
+        self.mkdir_missing(path.as_ref(), MissingDirPermissions::Given(attributes)).await
     }
 
     pub async fn resolve_at(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Resolved> {

@@ -16,7 +16,7 @@ use crate::{Client, Resolved};
 /// Maximum number of directories to search. A move takes one step regardless of the tree's size, so only the
 /// directories nearest to its top are searched.
 const DIRECTORIES_MAX: usize = 1024;
-const PAGES_AT_ONCE: usize = 32;
+const CONCURRENT_PAGES: usize = 32;
 
 impl<'a> Internal<'a> {
     /// Returns the exposure of `path`. On failure returns the default, since this check must not make a
@@ -65,7 +65,7 @@ impl Client {
         let mut found = Vec::from_iter(top.is_directory().then_some(top));
         let mut waiting = VecDeque::from(found.clone());
         while !waiting.is_empty() && found.len() < DIRECTORIES_MAX {
-            let asked = waiting.drain(..waiting.len().min(PAGES_AT_ONCE));
+            let asked = waiting.drain(..waiting.len().min(CONCURRENT_PAGES));
             let pages = try_join_all(
                 asked.map(|parent| upkeep.directories_in(parent, InodeId::NULL)).collect::<Vec<_>>(),
             )

@@ -156,11 +156,11 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientShared>,
-    pinned: Arc<Mutex<Option<Pinned>>>,
+    pinned: Arc<Mutex<Option<CachedSnapshots>>>,
 }
 
 /// All snapshots, and when they were read.
-type Pinned = (Instant, Arc<Keepers>);
+type CachedSnapshots = (Instant, Arc<Keepers>);
 
 /// A handle to a resolved directory ([`Client::directory`]), so that calls need no lookup. The handle keeps
 /// referring to the same directory whatever happens to its name.
@@ -206,9 +206,9 @@ impl Client {
 
     /// Limits the number of content reads in flight, and separately the number of writes. Each read or write
     /// accesses the disks of one span. Only the first call has an effect.
-    pub fn limit_requests(&self, most: std::num::NonZeroU16) {
-        self.shared.read_limit.set(most);
-        self.shared.write_limit.set(most);
+    pub fn limit_requests(&self, max: std::num::NonZeroU16) {
+        self.shared.read_limit.set(max);
+        self.shared.write_limit.set(max);
     }
 
     /// Returns the date up to which locks have expired. This is earlier than [`Client::date`] while the

@@ -260,12 +260,12 @@ async fn ask(
             Err(error) if error.is_unreachable() => continue,
             reply => return reply,
         }
-        let _ = tokio::time::timeout(ASK_AGAIN.min(deadline.left()), hear(lease, &mut seen)).await;
+        let _ = tokio::time::timeout(ASK_AGAIN.min(deadline.left()), wait_for_news(lease, &mut seen)).await;
     }
 }
 
 /// Waits until there is news after `seen`, or the lease has ended.
-async fn hear(lease: &Lease, seen: &mut u64) {
+async fn wait_for_news(lease: &Lease, seen: &mut u64) {
     let before = *seen;
     while *seen == before && !lease.has_ended() {
         match lease.news(before).await {
@@ -344,7 +344,7 @@ impl Guard {
                     biased;
                     _ = fence.reaches(instant) => return,
                     // The lease of a key ends early if the key is replaced.
-                    () = hear(&self.lease, &mut seen) => {}
+                    () = wait_for_news(&self.lease, &mut seen) => {}
                 }
             }
         })

@@ -18,7 +18,7 @@ const BUCKETS_US: [u64; 13] =
 
 /// An index into [`KINDS`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum MeasuredRequestKind {
     ShardRead,
     ShardWrite,
     Coordinator,
@@ -178,9 +178,9 @@ impl RequestMetrics {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
+pub(crate) struct MetricCounter(AtomicU64);
 
-impl Counter {
+impl MetricCounter {
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Relaxed);
     }
@@ -192,37 +192,37 @@ impl Counter {
 
 /// The live counters from which [`Metrics`] is copied.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct ClientCounters {
     requests: [RequestCounters; KINDS.len()],
-    pub block_bytes_read: Counter,
-    pub block_bytes_written: Counter,
-    pub hedges: Counter,
-    pub reconstructions: Counter,
-    pub cache_hits: Counter,
-    pub cache_hit_bytes: Counter,
-    pub cache_misses: Counter,
-    pub peer_hits: Counter,
-    pub peer_misses: Counter,
-    pub peer_bytes: Counter,
-    pub peer_failures: Counter,
-    pub offline_answers: Counter,
+    pub block_bytes_read: MetricCounter,
+    pub block_bytes_written: MetricCounter,
+    pub hedges: MetricCounter,
+    pub reconstructions: MetricCounter,
+    pub cache_hits: MetricCounter,
+    pub cache_hit_bytes: MetricCounter,
+    pub cache_misses: MetricCounter,
+    pub peer_hits: MetricCounter,
+    pub peer_misses: MetricCounter,
+    pub peer_bytes: MetricCounter,
+    pub peer_failures: MetricCounter,
+    pub offline_answers: MetricCounter,
 }
 
 #[derive(Debug, Default)]
 struct RequestCounters {
-    errors: Counter,
-    retries: Counter,
-    time_us: Counter,
+    errors: MetricCounter,
+    retries: MetricCounter,
+    time_us: MetricCounter,
     /// The latency histogram. Each request is counted in exactly one bucket, and the last bucket is
     /// unbounded.
-    buckets: [Counter; BUCKETS_US.len() + 1],
+    buckets: [MetricCounter; BUCKETS_US.len() + 1],
 }
 
-impl Counters {
+impl ClientCounters {
     /// Runs a request within `span`, and counts it when it ends. Its latency counts from this call.
     pub fn measure<T, E>(
         &self,
-        kind: Kind,
+        kind: MeasuredRequestKind,
         span: Span,
         request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
@@ -236,19 +236,19 @@ impl Counters {
         })
     }
 
-    pub fn retried(&self, kind: Kind) {
+    pub fn retried(&self, kind: MeasuredRequestKind) {
         self.requests[kind as usize].retries.add(1);
     }
 
     /// Returns the totals for an activity report, since the client was created. Registry requests are
     /// excluded, because the reports themselves are registry requests.
     pub fn activity(&self) -> pb::Activity {
-        let sum = |kinds: &[Kind], of: fn(&RequestCounters) -> u64| -> u64 {
+        let sum = |kinds: &[MeasuredRequestKind], of: fn(&RequestCounters) -> u64| -> u64 {
             kinds.iter().map(|&kind| of(&self.requests[kind as usize])).sum()
         };
-        let count = |of: &RequestCounters| of.buckets.iter().map(Counter::get).sum();
-        let metadata = [Kind::ShardRead, Kind::ShardWrite, Kind::Coordinator];
-        let blocks = [Kind::BlockFetch, Kind::BlockWrite, Kind::BlockCheck, Kind::BlockErase];
+        let count = |of: &RequestCounters| of.buckets.iter().map(MetricCounter::get).sum();
+        let metadata = [MeasuredRequestKind::ShardRead, MeasuredRequestKind::ShardWrite, MeasuredRequestKind::Coordinator];
+        let blocks = [MeasuredRequestKind::BlockFetch, MeasuredRequestKind::BlockWrite, MeasuredRequestKind::BlockCheck, MeasuredRequestKind::BlockErase];
         pb::Activity {
             metadata_requests: sum(&metadata, count),
             metadata_us: sum(&metadata, |of| of.time_us.get()),

@@ -28,7 +28,7 @@ use crate::Client;
 use crate::Directory;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
-use crate::names::breadth_first::{DIRECTORIES_AT_ONCE, walk_levels};
+use crate::names::breadth_first::{CONCURRENT_DIRECTORIES, walk_levels};
 use crate::names::locked_keys::check_may_replace;
 use crate::names::path::ParsedPath;
 use crate::names::removals::PUBLISH_PAUSE;
@@ -290,7 +290,7 @@ impl Client {
             let removed = stream::iter(level).map(|old| async move {
                 ignore_not_found(self.names_in(old.parent, "")?.rmdir(old.name).await)
             });
-            removed.buffer_unordered(DIRECTORIES_AT_ONCE).try_collect::<()>().await?;
+            removed.buffer_unordered(CONCURRENT_DIRECTORIES).try_collect::<()>().await?;
         }
         Ok(())
     }

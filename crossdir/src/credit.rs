@@ -1,7 +1,7 @@
 //! Takes quota credit for what a transaction adds, before it begins. [`eggs_crossdir_core::quota`] computes
 //! the amounts.
 
-use eggs_crossdir_core::quota::{self, Arrival, Entry};
+use eggs_crossdir_core::quota::{self, Arrival, IncomingEntry};
 use eggs_daemon::registry::Registry;
 use eggs_proto::pb::Amount;
 use eggs_proto::pb::crossdir_request::Op;
@@ -13,7 +13,7 @@ use eggs_replica::{Quotas, WriteIds};
 const ASKS_MAX: usize = 8;
 
 /// Context for the quota checks of one request.
-struct Admission<'a> {
+struct QuotaAdmission<'a> {
     quotas: &'a Quotas,
     registry: &'a Registry,
     asked_at: Time,
@@ -30,7 +30,7 @@ pub(crate) async fn admit(
     op: &Op,
     write: WriteIds,
 ) -> Result<(), pb::Error> {
-    let admission = Admission { quotas, registry, asked_at: quotas.asked_at(write) };
+    let admission = QuotaAdmission { quotas, registry, asked_at: quotas.asked_at(write) };
     for entry in quota::entries(op) {
         admission.admit(&entry).await.inspect_err(|error| {
             if error.code == CrossdirError::Busy.code() {
@@ -41,8 +41,8 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-impl Admission<'_> {
-    async fn admit(&self, entry: &Entry) -> Result<(), pb::Error> {
+impl QuotaAdmission<'_> {
+    async fn admit(&self, entry: &IncomingEntry) -> Result<(), pb::Error> {
         let everything = Amount { bytes: u64::MAX, entries: u64::MAX };
         if self.wanted(entry, everything, Time::ZERO).await?.is_empty() {
             return Ok(());
@@ -69,7 +69,7 @@ impl Admission<'_> {
 
     async fn wanted(
         &self,
-        entry: &Entry,
+        entry: &IncomingEntry,
         growth: Amount,
         since: Time,
     ) -> Result<Vec<pb::WantedCredit>, pb::Error> {

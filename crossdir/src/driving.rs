@@ -20,7 +20,7 @@ use eggs_proto::{Message, SessionId, Time, pb};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::TaskTracker;
 
-use crate::shards::Shards;
+use crate::shards::ShardDispatcher;
 
 /// Maximum number of transactions in a listing.
 const LIST_MAX: usize = 1000;
@@ -32,7 +32,7 @@ const RECOVER_PAUSE: Duration = Duration::from_millis(100);
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// If the task slept for longer than this, the process was stopped or the machine was suspended. Another
 /// store may have led meanwhile, so the task continues only with a new driver, which a quorum must confirm.
-const HELD_MAX: Duration = Duration::from_secs(4);
+const STALL_MAX: Duration = Duration::from_secs(4);
 
 /// The channel for a waiting caller's reply. `None` is sent if the driver does not know the transaction, or
 /// no longer does. A dropped sender means that this store is no longer the leader.
@@ -40,7 +40,7 @@ pub(crate) type Caller = oneshot::Sender<Option<Answer>>;
 
 /// The messages to the task.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum DriverEvent {
     /// Effects of applied commands, and changes of the leader, in the order in which they happened.
     Consensus(ConsensusEvent<Effect>),
     Input(Box<Input>),
@@ -53,7 +53,7 @@ pub(crate) enum Event {
 /// The part of the task that other tasks see.
 #[derive(Debug, Clone)]
 pub(crate) struct Driving {
-    pub(crate) events: mpsc::UnboundedSender<Event>,
+    pub(crate) events: mpsc::UnboundedSender<DriverEvent>,
     /// The number of unfinished transactions after the task's last step; 0 if this store does not lead.
     pub(crate) unfinished: Arc<AtomicUsize>,
 }
@@ -63,19 +63,19 @@ pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
 
 /// Creates the task's event channel. The channel is unbounded, because the driver limits effects and waits
 /// through admission, and replies through its number of requests in flight.
-pub(crate) fn channel() -> (Driving, mpsc::UnboundedReceiver<Event>) {
+pub(crate) fn channel() -> (Driving, mpsc::UnboundedReceiver<DriverEvent>) {
     let (events, receiver) = mpsc::unbounded_channel();
     (Driving { events, unfinished: Arc::default() }, receiver)
 }
 
 /// Drives transactions whenever this store leads, until the senders are gone or the state cannot be read.
 pub(crate) async fn drive(
-    mut events: mpsc::UnboundedReceiver<Event>,
+    mut events: mpsc::UnboundedReceiver<DriverEvent>,
     driving: Driving,
     consensus: Handle,
-    shards: Shards,
+    shards: ShardDispatcher,
 ) -> Result<(), String> {
-    let mut task = Task {
+    let mut task = DriverTask {
         stopwatch: Stopwatch::start(),
         driver: None,
         recover_at: None,
@@ -93,11 +93,11 @@ pub(crate) async fn drive(
                 Some(event) => event,
                 None => return Ok(()),
             },
-            () = tokio::time::sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => Event::Input(Box::new(Input::Tick)),
+            () = tokio::time::sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => DriverEvent::Input(Box::new(Input::Tick)),
         };
         let before = std::mem::replace(&mut awake, task.stopwatch.now());
-        if wake.is_some() && task.driver.is_some() && awake.since(before) > HELD_MAX {
-            task.make_anew();
+        if wake.is_some() && task.driver.is_some() && awake.since(before) > STALL_MAX {
+            task.restart_driver();
         }
         task.on(event);
         if task.recover_at.is_some_and(|at| at <= task.stopwatch.now()) {
@@ -107,7 +107,7 @@ pub(crate) async fn drive(
     }
 }
 
-struct Task {
+struct DriverTask {
     stopwatch: Stopwatch,
     /// The driver, present while this store is the leader.
     driver: Option<Driver>,
@@ -116,11 +116,11 @@ struct Task {
     callers: Callers<Caller>,
     driving: Driving,
     consensus: Handle,
-    shards: Shards,
+    shards: ShardDispatcher,
     tracker: TaskTracker,
 }
 
-impl Task {
+impl DriverTask {
     fn until_wake(&self) -> Option<Duration> {
         let now = self.stopwatch.now();
         let driver = self.driver.as_ref().filter(|driver| !driver.is_idle());
@@ -131,25 +131,25 @@ impl Task {
         due.into_iter().chain(recover).min()
     }
 
-    fn on(&mut self, event: Event) {
+    fn on(&mut self, event: DriverEvent) {
         match event {
-            Event::Consensus(ConsensusEvent::Role(GROUP, role)) => self.on_role(role),
-            Event::Consensus(ConsensusEvent::Effects(GROUP, effects)) => {
+            DriverEvent::Consensus(ConsensusEvent::Role(GROUP, role)) => self.on_role(role),
+            DriverEvent::Consensus(ConsensusEvent::Effects(GROUP, effects)) => {
                 for effect in effects {
                     self.step(Input::Effect(effect));
                 }
             }
             // There is no other group here.
-            Event::Consensus(_) => {}
-            Event::Input(input) => self.step(*input),
+            DriverEvent::Consensus(_) => {}
+            DriverEvent::Input(input) => self.step(*input),
             // If there is no driver, the sender is dropped, which the caller notices.
-            Event::Admit(begin, answer) => {
+            DriverEvent::Admit(begin, answer) => {
                 if let Some(driver) = &self.driver {
                     let _ = answer.send(driver.admit(&begin));
                 }
             }
-            Event::Wait(awaited, caller) => self.wait(awaited, caller),
-            Event::List(answer) => {
+            DriverEvent::Wait(awaited, caller) => self.wait(awaited, caller),
+            DriverEvent::List(answer) => {
                 if let Some(driver) = &self.driver {
                     let _ = answer.send(driver.list(LIST_MAX));
                 }
@@ -162,7 +162,7 @@ impl Task {
             // A new term has begun, and only the rows record what happened since the previous one.
             Role::Leader { term } => {
                 tracing::debug!(term, "this store leads the coordinator");
-                self.make_anew();
+                self.restart_driver();
             }
             Role::Follower { .. } | Role::Removed => {
                 if self.driver.is_some() {
@@ -174,7 +174,7 @@ impl Task {
         }
     }
 
-    fn make_anew(&mut self) {
+    fn restart_driver(&mut self) {
         self.drop_driver();
         self.recover_at = Some(self.stopwatch.now());
     }
@@ -254,7 +254,7 @@ impl Task {
                     let events = self.driving.events.clone();
                     self.tracker.spawn(async move {
                         let received = shards.write(shard, op).await;
-                        let _ = events.send(Event::Input(Box::new(Input::Write { tag, received })));
+                        let _ = events.send(DriverEvent::Input(Box::new(Input::Write { tag, received })));
                     });
                 }
                 Output::SendStat { inode, tag } => {
@@ -262,7 +262,7 @@ impl Task {
                     let events = self.driving.events.clone();
                     self.tracker.spawn(async move {
                         let received = shards.stat(inode).await;
-                        let _ = events.send(Event::Input(Box::new(Input::Stat { tag, received })));
+                        let _ = events.send(DriverEvent::Input(Box::new(Input::Stat { tag, received })));
                     });
                 }
                 Output::Propose(command) => {
@@ -278,7 +278,7 @@ impl Task {
                 }
                 // The reply was already sent to the callers in `step`.
                 Output::Answer { .. } => {}
-                Output::Replaced => return self.make_anew(),
+                Output::Replaced => return self.restart_driver(),
             }
         }
         let unfinished = self.driver.as_ref().map_or(0, Driver::unfinished);

@@ -30,8 +30,8 @@ use eggs_replica::{Measured, Quotas, Reported, Shell, ShellOptions, Unanswered};
 use tokio::sync::oneshot;
 
 use crate::credit;
-use crate::driving::{Driving, Event, GROUP};
-use crate::shards::Shards;
+use crate::driving::{Driving, DriverEvent, GROUP};
+use crate::shards::ShardDispatcher;
 
 /// Maximum time that a heartbeat waits for the transaction list.
 const LIST_MAX: Duration = Duration::from_millis(100);
@@ -42,17 +42,17 @@ pub(crate) const SHELL: ShellOptions =
 
 /// Everything that requests need. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Handler {
+pub(crate) struct CrossdirHandler {
     pub(crate) shell: Shell,
     pub(crate) driving: Driving,
     pub(crate) secret: Secret,
     /// Set once the cluster is known.
-    pub(crate) joined: Arc<OnceLock<(ClusterId, Shards)>>,
+    pub(crate) joined: Arc<OnceLock<(ClusterId, ShardDispatcher)>>,
     pub(crate) registry: Arc<OnceLock<Registry>>,
     pub(crate) quotas: Quotas,
 }
 
-impl Handler {
+impl CrossdirHandler {
     /// Handles one request. Failures are returned as replies too.
     pub(crate) async fn call(&self, request: pb::CrossdirRequest, caller: &Caller) -> pb::CrossdirReply {
         let asked = request.op.as_ref().map(|op| (operation(op), object(op), op.needs()));
@@ -112,7 +112,7 @@ impl Handler {
         let sequence = header.sequence;
         match op {
             Op::ListTransactions(_) => {
-                let transactions = self.ask(Event::List).await?;
+                let transactions = self.ask(DriverEvent::List).await?;
                 Ok(Answer::ListTransactions(pb::ListTransactionsReply { transactions }))
             }
             Op::ReadLog(op) => self.shell.read_log(GROUP, op).await.map(Answer::ReadLog),
@@ -171,7 +171,7 @@ impl Handler {
         purges::guard(op, checked.map_err(|why| CrossdirError::Busy.with(why))?)
     }
 
-    async fn check_object_locks(&self, op: &Op, shards: &Shards) -> Result<(), pb::Error> {
+    async fn check_object_locks(&self, op: &Op, shards: &ShardDispatcher) -> Result<(), pb::Error> {
         let mut questions = object_lock::questions(op);
         for removal in object_lock::removals(op) {
             let own = match shards.stat(InodeId(removal.target)).await {
@@ -209,7 +209,7 @@ impl Handler {
         let (answer, answered) = oneshot::channel();
         // No reply means that this store is no longer the leader, or that it is busy and will report next
         // time.
-        let _ = self.driving.events.send(Event::List(answer));
+        let _ = self.driving.events.send(DriverEvent::List(answer));
         let slow = tokio::time::timeout(LIST_MAX, answered).await;
         let mut slow = slow.ok().and_then(Result::ok).unwrap_or_default();
         let now = self.shell.consensus.now();
@@ -235,7 +235,7 @@ impl Handler {
         // be consulted when that number is high.
         if self.driving.unfinished.load(Ordering::Relaxed) >= QUEUE_MAX {
             let begin = Box::new(pb::BeginTransaction { op: intent(&op), ..pb::BeginTransaction::default() });
-            self.ask(|answer| Event::Admit(begin, answer)).await??;
+            self.ask(|answer| DriverEvent::Admit(begin, answer)).await??;
         }
         let prepare = move |view: &dyn Table, _: Time| {
             let has_room = room.check(view, session, sequence);
@@ -277,7 +277,7 @@ impl Handler {
 
     /// Returns the answer of the driver, or what was recorded if the driver does not know the transaction.
     async fn wait(&self, awaited: Awaited, session: SessionId, sequence: u64) -> Result<Answer, pb::Error> {
-        let waited = self.ask(|caller| Event::Wait(awaited, caller));
+        let waited = self.ask(|caller| DriverEvent::Wait(awaited, caller));
         match tokio::time::timeout(WAIT_MAX, waited).await {
             Err(_) => Err(awaited.in_progress()),
             Ok(answer) => match answer? {
@@ -315,7 +315,7 @@ impl Handler {
 
     /// Sends an event to the driver task and returns its reply. Fails if this store is not, or is no longer,
     /// the leader.
-    async fn ask<R>(&self, event: impl FnOnce(oneshot::Sender<R>) -> Event) -> Result<R, pb::Error> {
+    async fn ask<R>(&self, event: impl FnOnce(oneshot::Sender<R>) -> DriverEvent) -> Result<R, pb::Error> {
         let (answer, answered) = oneshot::channel();
         if self.driving.events.send(event(answer)).is_err() {
             return Err(CrossdirError::Busy.with("the daemon is stopping"));
@@ -343,7 +343,7 @@ fn unless_repeated(view: &dyn Table, session: SessionId, sequence: u64, error: &
 }
 
 /// Reads the areas of the directories of a request. An open cluster has none.
-async fn areas_of(op: &Op, caller: &Caller, shards: &Shards) -> Result<Vec<u64>, pb::Error> {
+async fn areas_of(op: &Op, caller: &Caller, shards: &ShardDispatcher) -> Result<Vec<u64>, pb::Error> {
     let mut lists = Vec::new();
     for directory in areas::directories(op).into_iter().filter(|_| *caller != Caller::Anybody) {
         lists.push(list_of(directory, shards).await?);
@@ -361,11 +361,11 @@ async fn areas_of(op: &Op, caller: &Caller, shards: &Shards) -> Result<Vec<u64>,
     areas::agreed(op, caller, lists)
 }
 
-async fn list_of(directory: InodeId, shards: &Shards) -> Result<Option<Vec<u64>>, pb::Error> {
+async fn list_of(directory: InodeId, shards: &ShardDispatcher) -> Result<Option<Vec<u64>>, pb::Error> {
     Ok(attributes_of(directory, shards).await?.map(|attributes| attributes.areas))
 }
 
-async fn attributes_of(directory: InodeId, shards: &Shards) -> Result<Option<pb::Attributes>, pb::Error> {
+async fn attributes_of(directory: InodeId, shards: &ShardDispatcher) -> Result<Option<pb::Attributes>, pb::Error> {
     match shards.stat(directory).await {
         Received::Answer(stat) => Ok(stat.attributes),
         // Invalid IDs are reported by `prepare`.

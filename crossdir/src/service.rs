@@ -15,16 +15,16 @@ use eggs_replica::{Config, Reported, StartError, Store, StoreService};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-use crate::driving::{self, Event, GROUP};
-use crate::handler::{Handler, SHELL};
-use crate::shards::Shards;
+use crate::driving::{self, DriverEvent, GROUP};
+use crate::handler::{CrossdirHandler, SHELL};
+use crate::shards::ShardDispatcher;
 
 /// The coordinator's replica in one process.
 #[derive(Debug)]
 pub struct Service {
-    handler: Handler,
+    handler: CrossdirHandler,
     /// The events for the driving task, which starts when the shards are known.
-    events: Mutex<Option<mpsc::UnboundedReceiver<Event>>>,
+    events: Mutex<Option<mpsc::UnboundedReceiver<DriverEvent>>>,
     store: Store,
 }
 
@@ -37,11 +37,11 @@ impl StoreService for Service {
         let told = driving.events.clone();
         let on_event = move |event| {
             // If the task is not running, the event can be dropped, because the task starts from the rows.
-            let _ = told.send(Event::Consensus(event));
+            let _ = told.send(DriverEvent::Consensus(event));
         };
         let machine = |group: GroupId| (group == GROUP).then_some(CrossdirMachine);
         let store = Store::open(config.with_kind(pb::StoreKind::StoreCrossdir), machine, on_event)?;
-        let handler = Handler {
+        let handler = CrossdirHandler {
             shell: store.shell(SHELL),
             driving,
             secret,
@@ -79,7 +79,7 @@ impl StoreService for Service {
                 self.handler.secret.clone(),
             );
             self.handler.quotas.set_shards(client.clone());
-            let shards = Shards::new(joined.map.clone(), client);
+            let shards = ShardDispatcher::new(joined.map.clone(), client);
             let failed = |why| StartError::Failed { name: "crossdir", why };
             let events = self.events.lock().take();
             let events = events.ok_or_else(|| failed("run was called twice".to_owned()))?;
@@ -101,7 +101,7 @@ impl StoreService for Service {
 }
 
 struct Transport {
-    handler: Handler,
+    handler: CrossdirHandler,
 }
 
 #[tonic::async_trait]

@@ -16,14 +16,14 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Sends steps to the leaders of the shards. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Shards {
+pub(crate) struct ShardDispatcher {
     map: MapWatch,
     client: ShardClient,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<ShardPlacementState>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ShardPlacementState {
     /// The latest cluster map that was processed.
     map: Arc<pb::ClusterMapReply>,
     /// The shards' directory counts according to the map, plus the directories placed since.
@@ -33,11 +33,11 @@ struct Known {
     turn: u64,
 }
 
-impl Shards {
+impl ShardDispatcher {
     pub(crate) fn new(map: MapWatch, client: ShardClient) -> Self {
         // Start at a random turn, so that the first shard chosen differs after each restart.
-        let known = Known { turn: entropy(), ..Known::default() };
-        Shards { map, client, known: Arc::new(Mutex::new(known)) }
+        let known = ShardPlacementState { turn: entropy(), ..ShardPlacementState::default() };
+        ShardDispatcher { map, client, known: Arc::new(Mutex::new(known)) }
     }
 
     /// Chooses the shard for the new directories of a request.
@@ -88,7 +88,7 @@ impl Shards {
     }
 
     /// Returns the placement state, updated to the latest map.
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ShardPlacementState> {
         let map = self.map.get();
         let mut known = self.known.lock();
         if !Arc::ptr_eq(&known.map, &map) {

@@ -226,7 +226,7 @@ fn list(at: u64) -> shard_request::Op {
 }
 
 /// Tries the hosts in turn until one replies. Returns its address and the reply.
-async fn somebody(
+async fn ask_any_host(
     hosts: &[Host],
     op: impl Fn() -> shard_request::Op,
     sequence: u64,
@@ -297,7 +297,7 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     for name in ["a", "b", "c"] {
         hosts.push(Host::start(folder.path(), name, eggs_testkit::reserve_port(), &shuckle).await);
     }
-    let (leader, _) = somebody(&hosts, || put("one"), 1).await;
+    let (leader, _) = ask_any_host(&hosts, || put("one"), 1).await;
     // The other hosts name the leader. A repeated write gets its first answer from the leader, and only the
     // leader lists.
     for host in hosts.iter().filter(|host| host.address != leader) {
@@ -326,8 +326,8 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     // Read at a past time. Once the leader has settled that time, every replica that has passed it can reply.
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let at = u64::try_from(now.as_nanos()).unwrap();
-    somebody(&hosts, || put("later"), 3).await;
-    assert_eq!(names(&somebody(&hosts, || list(at), 0).await.1), ["directory", "one"]);
+    ask_any_host(&hosts, || put("later"), 3).await;
+    assert_eq!(names(&ask_any_host(&hosts, || list(at), 0).await.1), ["directory", "one"]);
     for host in &hosts {
         let deadline = Instant::now() + PATIENCE;
         let answer = loop {
@@ -346,11 +346,11 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     let gone = names_of[at];
     let address = hosts[at].address.parse().unwrap();
     hosts.remove(at).stop().await;
-    let (_, answer) = somebody(&hosts, || put("later"), 3).await;
+    let (_, answer) = ask_any_host(&hosts, || put("later"), 3).await;
     assert!(matches!(answer, shard_reply::Result::Write(_)));
     assert_eq!(mkdir(&hosts, "directory", 2).await.unwrap_err().code, CrossdirError::Exists.code());
     let second = mkdir(&hosts, "another", 3).await.unwrap();
-    assert_eq!(names(&somebody(&hosts, || list(0), 0).await.1), ["another", "directory", "later", "one"]);
+    assert_eq!(names(&ask_any_host(&hosts, || list(0), 0).await.1), ["another", "directory", "later", "one"]);
 
     // The host comes back, and the other two stop. The last one names the missing hosts.
     hosts.push(Host::start(folder.path(), gone, address, &shuckle).await);
@@ -394,7 +394,7 @@ async fn a_lost_log_is_put_aside_only_where_others_have_it() {
     let folder = tempfile::tempdir().unwrap();
     let (fake, shuckle) = registry(1).await;
     let hosts = [Host::start(folder.path(), "a", eggs_testkit::reserve_port(), &shuckle).await];
-    somebody(&hosts, || put("one"), 1).await;
+    ask_any_host(&hosts, || put("one"), 1).await;
     let [host] = hosts;
     host.stop().await;
     let data = folder.path().join("a/shard");

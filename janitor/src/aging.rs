@@ -12,7 +12,7 @@ use eggs_client::{Census, ClientError, Refusal, SomeNames};
 use eggs_janitor_core::glance::{Agenda, Glance};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The whole tree is walked again after this many intervals, a day by default, in case a change was missed.
 pub(crate) const WHOLE_INTERVALS: u32 = 1440;
@@ -28,7 +28,7 @@ pub(crate) fn is_gone(error: &ClientError) -> bool {
 
 /// Returns the directories of a shard that have their own policies and that `is_top` accepts.
 pub(crate) async fn tops_of(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     is_top: fn(&pb::DirectoryPlaces) -> bool,
 ) -> Result<Vec<InodeId>, ClientError> {
@@ -43,7 +43,7 @@ pub(crate) async fn tops_of(
 }
 
 /// The state that one walk of a tree passes on to the next.
-pub(crate) struct Walked {
+pub(crate) struct AgingWalkState {
     /// Changes after this instant may not have been seen.
     at: Time,
     /// The time at which the next full walk is due.
@@ -52,7 +52,7 @@ pub(crate) struct Walked {
     glances: BTreeMap<InodeId, Glance>,
 }
 
-impl Walked {
+impl AgingWalkState {
     /// Returns when the tree needs a walk, even if nothing changes in it.
     pub fn next_at(&self) -> Time {
         self.due.values().copied().fold(self.whole_at, Time::min)
@@ -70,7 +70,7 @@ impl Walked {
 
 /// How much of a directory a walk scans.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Extent {
+pub(crate) enum ScanExtent {
     Whole,
     ChangedSince(Time),
     OwnFiles,
@@ -79,16 +79,16 @@ pub(crate) enum Extent {
     Due,
 }
 
-/// A directory that the caller of [`Walk::next`] must list.
+/// A directory that the caller of [`AgingWalk::next`] must list.
 #[derive(Clone, Copy)]
-pub(crate) struct Stop {
+pub(crate) struct DirectoryToScan {
     pub directory: InodeId,
-    pub extent: Extent,
+    pub extent: ScanExtent,
 }
 
 /// The result of scanning one directory.
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct AgingScanResult {
     /// The subdirectories, and the anchors of the directory's hard links.
     below: Vec<InodeId>,
     /// The time at which the directory next has work due.
@@ -98,65 +98,65 @@ pub(crate) struct Found {
 }
 
 /// One walk through a tree. The walk skips the other `tops`, which have their own policies.
-pub(crate) struct Walk<'a> {
+pub(crate) struct AgingWalk<'a> {
     census: &'a Census,
     tops: &'a BTreeSet<InodeId>,
-    waiting: Vec<(InodeId, Extent)>,
-    walked: Walked,
+    waiting: Vec<(InodeId, ScanExtent)>,
+    walked: AgingWalkState,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> AgingWalk<'a> {
     /// Starts a walk. The census must contain all changes until `at`. `before` must have been produced with
     /// the same settings.
     pub fn new(
-        context: &Context,
+        context: &JanitorContext,
         top: InodeId,
         tops: &'a BTreeSet<InodeId>,
         (census, at): (&'a Census, Time),
-        before: Option<Walked>,
-    ) -> Walk<'a> {
+        before: Option<AgingWalkState>,
+    ) -> AgingWalk<'a> {
         let Some(mut before) = before.filter(|before| at < before.whole_at) else {
             let whole_at = at.saturating_add(context.settings.tier_interval.saturating_mul(WHOLE_INTERVALS));
-            let walked = Walked { at, whole_at, due: BTreeMap::new(), glances: BTreeMap::new() };
-            return Walk { census, tops, waiting: vec![(top, Extent::Whole)], walked };
+            let walked = AgingWalkState { at, whole_at, due: BTreeMap::new(), glances: BTreeMap::new() };
+            return AgingWalk { census, tops, waiting: vec![(top, ScanExtent::Whole)], walked };
         };
-        let mut waiting = vec![(top, Extent::ChangedSince(before.at))];
+        let mut waiting = vec![(top, ScanExtent::ChangedSince(before.at))];
         let due = before.due.extract_if(.., |_, due| *due <= at);
-        waiting.extend(due.map(|(directory, _)| (directory, Extent::Due)));
-        Walk { census, tops, waiting, walked: Walked { at, ..before } }
+        waiting.extend(due.map(|(directory, _)| (directory, ScanExtent::Due)));
+        AgingWalk { census, tops, waiting, walked: AgingWalkState { at, ..before } }
     }
 
     /// Returns the next directory to scan, and the state from its last scan.
-    pub async fn next(&mut self) -> Result<Option<(Stop, Option<Glance>)>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<(DirectoryToScan, Option<Glance>)>, ClientError> {
         while let Some((directory, mut extent)) = self.waiting.pop() {
-            if let Extent::ChangedSince(since) = extent {
+            if let ScanExtent::ChangedSince(since) = extent {
                 let Some(changes) = self.census.changes(directory, since).await? else {
-                    self.waiting.push((directory, Extent::Whole));
+                    self.waiting.push((directory, ScanExtent::Whole));
                     continue;
                 };
                 for child in changes.directories.iter().filter(|child| child.is_new || child.has_changes) {
-                    self.enter(child.inode, if child.is_new { Extent::Whole } else { extent });
+                    self.enter(child.inode, if child.is_new { ScanExtent::Whole } else { extent });
                 }
                 if !changes.is_changed {
                     continue;
                 }
-                extent = Extent::OwnFiles;
+                extent = ScanExtent::OwnFiles;
             }
-            let glance = self.walked.glances.remove(&directory).filter(|_| extent != Extent::Whole);
-            return Ok(Some((Stop { directory, extent }, glance)));
+            let glance = self.walked.glances.remove(&directory).filter(|_| extent != ScanExtent::Whole);
+            return Ok(Some((DirectoryToScan { directory, extent }, glance)));
         }
         Ok(None)
     }
 
-    fn enter(&mut self, directory: InodeId, extent: Extent) {
+    fn enter(&mut self, directory: InodeId, extent: ScanExtent) {
         if !self.tops.contains(&directory) {
             self.waiting.push((directory, extent));
         }
     }
 
-    pub fn note(&mut self, Stop { directory, extent }: Stop, found: Found) {
-        for below in found.below.into_iter().filter(|below| extent == Extent::Whole || below.is_anchor()) {
-            self.enter(below, Extent::Whole);
+    pub fn note(&mut self, DirectoryToScan { directory, extent }: DirectoryToScan, found: AgingScanResult) {
+        for below in found.below.into_iter().filter(|below| extent == ScanExtent::Whole || below.is_anchor()) {
+            self.enter(below, ScanExtent::Whole);
         }
         let walked = &mut self.walked;
         let has_room = walked.glances.len() < GLANCES_MAX;
@@ -168,33 +168,33 @@ impl<'a> Walk<'a> {
         }
     }
 
-    pub fn end(self) -> Walked {
+    pub fn end(self) -> AgingWalkState {
         self.walked
     }
 }
 
 /// One scan of a directory. A large directory gets a partial scan (a glance), which may list only some names
 /// (TI-6).
-pub(crate) struct Look {
+pub(crate) struct AgingScan {
     began: Time,
     pub glance: Option<Glance>,
     /// The names to list, or `None` to list all names.
     pub only: Option<SomeNames>,
     pub listed: u64,
-    /// The subdirectories and hard link anchors found so far, for [`Found`].
+    /// The subdirectories and hard link anchors found so far, for [`AgingScanResult`].
     pub below: Vec<InodeId>,
 }
 
-impl Look {
+impl AgingScan {
     /// Starts a scan. Returns it together with the agenda of the names that it does not list.
     pub async fn begin(
-        context: &Context,
+        context: &JanitorContext,
         directory: InodeId,
         glance: Option<Glance>,
-    ) -> Result<(Look, Agenda), ClientError> {
+    ) -> Result<(AgingScan, Agenda), ClientError> {
         let began = context.now();
         let glance = glance.filter(|glance| began < glance.thorough_at);
-        let mut look = Look { began, glance, only: None, listed: 0, below: Vec::new() };
+        let mut look = AgingScan { began, glance, only: None, listed: 0, below: Vec::new() };
         if let Some(glance) = &mut look.glance
             && let Some(since) = glance.skims_since(began)
             && let Some(changed) = context.upkeep.changed_names(directory, since).await?
@@ -208,8 +208,8 @@ impl Look {
 
     /// Finishes the scan. `unfinished` are the files that must be examined again for a reason other than
     /// their age. `interval` sets the rate of thorough scans.
-    pub fn end(self, agenda: Agenda, unfinished: BTreeSet<InodeId>, interval: Duration) -> Found {
-        let Look { began, glance, only, listed, below } = self;
+    pub fn end(self, agenda: Agenda, unfinished: BTreeSet<InodeId>, interval: Duration) -> AgingScanResult {
+        let AgingScan { began, glance, only, listed, below } = self;
         let thorough_at = glance.as_ref().map(|glance| glance.thorough_at);
         let next_at = agenda.first_at().into_iter().chain(thorough_at).min();
         let glance = glance.or_else(|| Glance::after_thorough(began, listed, interval));
@@ -217,6 +217,6 @@ impl Look {
             Some(_) => glance.skimmed(began, unfinished),
             None => glance.looked(began, unfinished),
         });
-        Found { below, next_at, glance: glance.map(|glance| glance.with_agenda(agenda)) }
+        AgingScanResult { below, next_at, glance: glance.map(|glance| glance.with_agenda(agenda)) }
     }
 }

@@ -11,7 +11,7 @@ use eggs_proto::limits::{LEVEL_AREAS, LEVEL_NEEDS};
 use eggs_proto::pb::{self, AreaState};
 use tokio::sync::watch;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Interval for polling the registry. It is short because `eggsctl grant` waits for the result.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -19,13 +19,13 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Markings in progress, keyed by the number and state of their area.
 type Markings = BTreeMap<(u64, AreaState), Marking>;
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let (due, to_check) = watch::channel(Vec::new());
     tokio::join!(mark(context, &due), check::run(context, to_check));
 }
 
 /// Marks and clears areas in a loop. Sends the areas that are marked but not checked yet to `due`.
-async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
+async fn mark(context: &JanitorContext, due: &watch::Sender<Vec<pb::Area>>) {
     let mut markings = Markings::new();
     loop {
         context
@@ -47,7 +47,7 @@ async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
 /// Runs one round of marking. The areas take turns, so a small one does not wait for a large one. Returns
 /// whether there was an area to mark or clear.
 async fn round(
-    context: &Context,
+    context: &JanitorContext,
     markings: &mut Markings,
     due: &watch::Sender<Vec<pb::Area>>,
 ) -> Result<bool, ClientError> {

@@ -112,14 +112,14 @@ pub struct Settings {
 
 /// Parses the settings alone. An empty command line gives the defaults.
 #[derive(Parser)]
-struct Only {
+struct SettingsParser {
     #[command(flatten)]
     settings: Settings,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Only::parse_from(["janitor"]).settings
+        SettingsParser::parse_from(["janitor"]).settings
     }
 }
 
@@ -186,10 +186,10 @@ mod tests {
     fn flags_give_the_same_settings_again() {
         let times = ["x", "--scrub-period", "1h 30min", "--lost-after", "0s", "--spread-interval", "0s"];
         let typed = times.iter().chain(&["--no-rebalance", "--repair-rate", "7"]);
-        let settings = Only::parse_from(typed).settings;
+        let settings = SettingsParser::parse_from(typed).settings;
         assert_eq!((settings.limits().after, settings.spread_interval), (None, Duration::ZERO));
         let flags = std::iter::once("x".to_owned()).chain(settings.to_flags());
-        assert_eq!(Only::parse_from(flags).settings, settings);
+        assert_eq!(SettingsParser::parse_from(flags).settings, settings);
     }
 
     #[test]
@@ -200,7 +200,7 @@ mod tests {
             ["--disk-share", "0"],
             ["--repair-memory", "0"],
         ] {
-            assert!(Only::try_parse_from(["x"].iter().chain(&wrong)).is_err(), "{wrong:?}");
+            assert!(SettingsParser::try_parse_from(["x"].iter().chain(&wrong)).is_err(), "{wrong:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Backs up the metadata. The chosen janitor runs one task for each place (backup target): the `disk` module
 //! handles disks, and the `bucket` module handles the bucket.
 //!
-//! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] contains the state that the tasks
+//! `eggs-backup-core` chooses the places and runs the rounds. [`BackupTracker`] contains the state that the tasks
 //! share with garbage collection and the registry.
 
 mod bucket;
@@ -28,8 +28,8 @@ use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, flags, pb};
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-pub(crate) use self::state::{Backups, CATCH_UP_MAX};
-use crate::context::Context;
+pub(crate) use self::state::{BackupTracker, CATCH_UP_MAX};
+use crate::context::JanitorContext;
 
 /// The time from one round of a disk to the next, while the metadata changes.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -37,12 +37,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// disks by then.
 const FIRST_CHOICE: Duration = Duration::from_secs(1);
 /// A disk that has failed a round is the last choice for this long.
-const SHUNNED: Duration = Duration::from_secs(600);
+const FAILED_DISK_PENALTY: Duration = Duration::from_secs(600);
 /// Delay between a place's first round and the first scrub of all its files. Later scrubs run daily.
 const FIRST_SCRUB: Duration = Duration::from_secs(3600);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     loop {
         context.until(|map| makes_backups(context, map)).await;
         tokio::time::sleep(FIRST_CHOICE).await;
@@ -57,12 +57,12 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-fn makes_backups(context: &Context, map: &pb::ClusterMapReply) -> bool {
+fn makes_backups(context: &JanitorContext, map: &pb::ClusterMapReply) -> bool {
     context.is_chosen(map) && map.backup_settings.is_some()
 }
 
 /// Starts and stops the per-disk tasks as the map changes. Never returns.
-async fn keep_disks(context: &Context) {
+async fn keep_disks(context: &JanitorContext) {
     let mut maps = context.map.receiver();
     let mut tasks = FuturesUnordered::<Abortable<BoxFuture<'_, ()>>>::new();
     let mut running = BTreeMap::<BlockServiceId, AbortHandle>::new();
@@ -97,7 +97,7 @@ async fn keep_disks(context: &Context) {
 /// While a host restarts, each of its disks may fail a round. The host must get a backup again as soon as it
 /// is back.
 fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::ClusterMapReply) {
-    failed_at.retain(|_, at| at.elapsed() < SHUNNED);
+    failed_at.retain(|_, at| at.elapsed() < FAILED_DISK_PENALTY);
     for offline in map.block_services.iter().filter(|disk| disk.flags & flags::STALE != 0) {
         failed_at.remove(&BlockServiceId(offline.id));
     }
@@ -105,7 +105,7 @@ fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::
 
 /// Reads the newest backup of a place every day. If it is damaged, the place's writer starts a new backup.
 /// Never returns.
-async fn scrub(context: &Context, id: BlockServiceId) {
+async fn scrub(context: &JanitorContext, id: BlockServiceId) {
     let mut pause = FIRST_SCRUB;
     loop {
         tokio::time::sleep(pause).await;
@@ -118,7 +118,7 @@ async fn scrub(context: &Context, id: BlockServiceId) {
     }
 }
 
-async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), BackupError> {
+async fn scrub_newest(context: &JanitorContext, id: BlockServiceId) -> Result<(), BackupError> {
     let served = context.upkeep.backup_place(id);
     let listing = place::PlaceListing::read(&served).await?;
     let Some(&number) = listing.manifests().last() else { return Ok(()) };
@@ -129,7 +129,7 @@ async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), Backu
 /// Opens the writer for a place, and removes what failed rounds have left there, because the next round may
 /// need that space.
 async fn open(
-    context: &Context,
+    context: &JanitorContext,
     place: BlockServiceId,
     keep: CutRetention,
 ) -> Result<BackupWriter<ServedPlace>, BackupError> {
@@ -152,7 +152,7 @@ async fn open(
 
 /// Marks the cluster as in doubt if the error says that a backup has changes that the cluster lacks. Returns
 /// whether the map now shows this.
-async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupError) -> bool {
+async fn note_if_ahead(context: &JanitorContext, place: BlockServiceId, error: &BackupError) -> bool {
     let &BackupError::Ahead(cut) = error else { return false };
     tracing::warn!(%place, %error, "a backup is kept for an admin");
     let change = Some(Change::NoteNewer(pb::NewerBackup { block_service: place.0, cut: cut.0 }));
@@ -165,7 +165,7 @@ async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupE
 /// Verifies the newest backup if a user has requested a new one. A requested backup must not build on one
 /// that is damaged or has failed its drill.
 async fn check_if_asked(
-    context: &Context,
+    context: &JanitorContext,
     id: BlockServiceId,
     writer: &mut BackupWriter<ServedPlace>,
     map: &pb::ClusterMapReply,

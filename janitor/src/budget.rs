@@ -10,7 +10,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 const UNIT: u64 = 1 << 10;
 
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct TransferBudget {
     throttle: Mutex<Throttle>,
     began: Instant,
     /// Available memory, with one permit per KiB.
@@ -19,11 +19,11 @@ pub(crate) struct Budget {
     disk_share: u32,
 }
 
-impl Budget {
+impl TransferBudget {
     /// Creates a budget. `rate` is in bytes per second, and 0 means no limit.
-    pub fn new(rate: u64, disk_share: u32, memory_mib: u32) -> Budget {
+    pub fn new(rate: u64, disk_share: u32, memory_mib: u32) -> TransferBudget {
         let memory_units = memory_mib.saturating_mul(1 << 10);
-        Budget {
+        TransferBudget {
             throttle: Mutex::new(Throttle::new(rate)),
             began: Instant::now(),
             memory: Semaphore::new(memory_units as usize),

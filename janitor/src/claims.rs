@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{Claim, ClaimFinder};
+use eggs_client::upkeep::{RedundancyClaim, ClaimFinder};
 use eggs_client::{ClientError, Entry};
 use eggs_proto::InodeId;
 use eggs_proto::limits::LEVEL_PAST;
 use tokio::sync::Mutex;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Work notices changed policies after this time at the latest.
 pub(crate) const POLICIES_FRESH: Duration = Duration::from_secs(10);
@@ -23,10 +23,10 @@ impl RecentClaims {
     /// Returns the claims on a version, like [`ClaimFinder::on`].
     pub async fn on(
         &self,
-        context: &Context,
+        context: &JanitorContext,
         version: InodeId,
         listed: Option<(InodeId, &Entry)>,
-    ) -> Result<Vec<Claim>, ClientError> {
+    ) -> Result<Vec<RedundancyClaim>, ClientError> {
         // Hosts running 0.1.0 have no snapshots, former names, links or shared references.
         if context.map.get().level < LEVEL_PAST {
             return Ok(Vec::new());
@@ -34,7 +34,7 @@ impl RecentClaims {
         self.search(context).await?.on(version, listed).await
     }
 
-    async fn search(&self, context: &Context) -> Result<Arc<ClaimFinder>, ClientError> {
+    async fn search(&self, context: &JanitorContext) -> Result<Arc<ClaimFinder>, ClientError> {
         let mut recent = self.0.lock().await;
         if let Some((_, search)) = recent.as_ref().filter(|(since, _)| since.elapsed() < POLICIES_FRESH) {
             return Ok(Arc::clone(search));

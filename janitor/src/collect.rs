@@ -24,12 +24,12 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
-use self::round::Round;
-use crate::context::Context;
+use self::round::CollectionRound;
+use crate::context::JanitorContext;
 use crate::jobs;
 
 /// Interval for checking the map for jobs.
-const LOOK: Duration = Duration::from_secs(1);
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// While the collector works, it refreshes the map this often, so that it soon learns of a pause.
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
 /// If nothing is due, the pause grows in steps up to this many intervals, so that an idle cluster does
@@ -40,7 +40,7 @@ const DIRECTORIES: u32 = 512;
 const HOSTS_IN_FLIGHT: usize = 16;
 const WAITS: &str = "waits for a directory operation that does not finish (`eggsctl txn list`)";
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let interval = context.collect_interval();
     let mut wait = interval;
     let mut last = Instant::now();
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &Context) {
     loop {
         if !std::mem::take(&mut hurries) {
             context.momentum.lock().end(interval, context.now());
-            tokio::time::sleep(LOOK.min(interval)).await;
+            tokio::time::sleep(JOB_POLL_INTERVAL.min(interval)).await;
         }
         if !is_active(context, &mut was_paused).await {
             continue;
@@ -64,7 +64,7 @@ pub(crate) async fn run(context: &Context) {
                 .update(Collect, 0, context.now(), |task| (task.paused, task.state) = (false, String::new()));
             wait = Duration::ZERO;
         }
-        if std::mem::replace(&mut share, context.upkeep_share()) != share {
+        if std::mem::replace(&mut share, context.maintenance_share()) != share {
             wait = wait.min(interval);
         }
         let open = jobs::open(context, Collect);
@@ -75,7 +75,7 @@ pub(crate) async fn run(context: &Context) {
                 context.pinned.lock().forget(|directory, _| !share.owns(directory.shard()));
             }
             context.lateness.lock().asked(context.now());
-            place = working(context, job::Part::new(context, &job, place).run()).await;
+            place = working(context, job::JobAttempt::new(context, &job, place).run()).await;
             wait = Duration::ZERO;
         }
         job::end_whole(context);
@@ -99,7 +99,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// Waits until this janitor has a share or is the chosen one, which ends jobs. Returns false while collection
 /// is not allowed.
-async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
+async fn is_active(context: &JanitorContext, was_paused: &mut bool) -> bool {
     let takes_part = |map: &pb::ClusterMapReply| {
         context.is_chosen(map) || Share::of_upkeep(map, context.boot) != Share::NONE
     };
@@ -126,13 +126,13 @@ async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
 
 /// Returns whether work that began under `share` may continue: collection is not paused, the job was neither
 /// cancelled nor replaced, and the share is unchanged.
-fn goes_on(context: &Context, share: Share, job: Option<&pb::Job>) -> bool {
+fn goes_on(context: &JanitorContext, share: Share, job: Option<&pb::Job>) -> bool {
     let is_open = job.is_none_or(|job| context.map.get().jobs.iter().any(|open| open.id == job.id));
-    is_open && context.collects() && share != Share::NONE && context.upkeep_share() == share
+    is_open && context.collects() && share != Share::NONE && context.maintenance_share() == share
 }
 
 /// Runs work of the collector, and keeps the map fresh meanwhile.
-async fn working<T>(context: &Context, work: impl Future<Output = T>) -> T {
+async fn working<T>(context: &JanitorContext, work: impl Future<Output = T>) -> T {
     context.backlog.lock().begin(context.now());
     // Create the task now, so that it reports how late the collector is even if nothing can be removed.
     context.board.update(Collect, 0, context.now(), |_| {});
@@ -146,9 +146,9 @@ async fn working<T>(context: &Context, work: impl Future<Output = T>) -> T {
 }
 
 /// Scans the directories that are due, on all hosts concurrently. Returns false if some of them stay due.
-async fn round(context: &Context, share: Share, due: Vec<pb::ListDueReply>) -> bool {
+async fn round(context: &JanitorContext, share: Share, due: Vec<pb::ListDueReply>) -> bool {
     context.momentum.lock().begin(context.now());
-    match Round::begin(context, share, None).await {
+    match CollectionRound::begin(context, share, None).await {
         Ok(Some(round)) => {
             let hosts = stream::iter(due).map(|host| async {
                 let directories = host.directories.into_iter().map(InodeId).collect();
@@ -166,7 +166,7 @@ async fn round(context: &Context, share: Share, due: Vec<pb::ListDueReply>) -> b
 }
 
 /// The request for the first directories of a host that are due.
-fn first_due(context: &Context, share: Share) -> pb::ListDue {
+fn first_due(context: &JanitorContext, share: Share) -> pb::ListDue {
     let until = context.now().0.saturating_sub(context.grace_ns());
     let pb::JanitorShare { index: share_index, count: share_count } = share.into();
     pb::ListDue { until, limit: DIRECTORIES, share_index, share_count, ..pb::ListDue::default() }
@@ -182,7 +182,7 @@ fn keep_share(reply: &mut pb::ListDueReply, share: Share) {
 
 /// Returns the due directories of each host that has some, and whether all hosts replied. Records how long
 /// the directories have waited. The request wakes no sleeping group.
-async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
+async fn due(context: &JanitorContext, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     let op = first_due(context, share);
     let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
     let asked = stream::iter(hosts).map(|host| async move {

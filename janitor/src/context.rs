@@ -8,11 +8,11 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, ClientError};
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::backlog::Backlog;
-use eggs_janitor_core::collect::{LastLooks, Pinned, Rests};
+use eggs_janitor_core::collect::{PreviousVisits, Pinned, VisitCooldowns};
 use eggs_janitor_core::effort::{Lateness, Momentum};
 use eggs_janitor_core::garbage::Referred;
-use eggs_janitor_core::parts::Parts;
-use eggs_janitor_core::settled::Settled;
+use eggs_janitor_core::parts::FinishedJobParts;
+use eggs_janitor_core::settled::SettledDirectories;
 use eggs_janitor_core::share::Headway;
 use eggs_janitor_core::tiers::{Spent, Step};
 use eggs_janitor_core::totals::Propagated;
@@ -27,8 +27,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::args::Settings;
-use crate::backups::Backups;
-use crate::budget::Budget;
+use crate::backups::BackupTracker;
+use crate::budget::TransferBudget;
 use crate::progress::Board;
 
 /// Number of files in one page of a listing. Their spans are read before the next page.
@@ -36,7 +36,7 @@ pub(crate) const PAGE: u32 = 512;
 const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(crate) struct Context {
+pub(crate) struct JanitorContext {
     pub client: Client,
     pub upkeep: Upkeep,
     pub registry: Registry,
@@ -45,9 +45,9 @@ pub(crate) struct Context {
     /// An id chosen randomly at each start, so that the registry can distinguish janitors.
     pub boot: u64,
     pub board: Board,
-    pub backups: Backups,
-    pub repair: Budget,
-    pub scrub: Budget,
+    pub backups: BackupTracker,
+    pub repair: TransferBudget,
+    pub scrub: TransferBudget,
     /// The bytes and requests that tiering and backups have sent to buckets today.
     spent: Mutex<Spent>,
     /// Signals that there is garbage, because blocks were replaced.
@@ -82,25 +82,25 @@ pub(crate) struct Context {
     /// How long the collector's backlog has been waiting.
     pub lateness: Mutex<Lateness>,
     pub momentum: Mutex<Momentum>,
-    pub settled: Mutex<Settled>,
+    pub settled: Mutex<SettledDirectories>,
     /// The state from which scans of indexed directories continue (GC-16).
-    pub last_looks: Mutex<LastLooks>,
+    pub last_looks: Mutex<PreviousVisits>,
     /// Large directories with versions that were read a short time ago (GC-18).
-    pub rests: Mutex<Rests>,
+    pub rests: Mutex<VisitCooldowns>,
     /// The parts of shared collection jobs that this janitor has finished.
-    pub parts: Mutex<Parts>,
+    pub parts: Mutex<FinishedJobParts>,
     /// The progress of jobs, until the registry has it.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
     /// The instant up to which totals have been propagated.
     pub propagated: Mutex<Propagated>,
 }
 
-impl Context {
-    pub fn new(client: Client, registry: Registry, map: MapWatch, settings: Settings, boot: u64) -> Context {
+impl JanitorContext {
+    pub fn new(client: Client, registry: Registry, map: MapWatch, settings: Settings, boot: u64) -> JanitorContext {
         let mb = |rate: u64| rate.saturating_mul(1_000_000);
-        Context {
-            repair: Budget::new(mb(settings.repair_rate), settings.disk_share, settings.repair_memory),
-            scrub: Budget::new(mb(settings.scrub_rate), settings.disk_share, 1),
+        JanitorContext {
+            repair: TransferBudget::new(mb(settings.repair_rate), settings.disk_share, settings.repair_memory),
+            scrub: TransferBudget::new(mb(settings.scrub_rate), settings.disk_share, 1),
             upkeep: Upkeep::new(&client),
             client,
             registry,
@@ -108,7 +108,7 @@ impl Context {
             settings,
             boot,
             board: Board::default(),
-            backups: Backups::default(),
+            backups: BackupTracker::default(),
             spent: Mutex::default(),
             garbage: Notify::new(),
             garbage_made: AtomicU64::new(0),
@@ -197,7 +197,7 @@ impl Context {
 
     /// Returns this janitor's current share of collection, tiering, totals and exports. While shares change,
     /// two janitors may have the same share.
-    pub fn upkeep_share(&self) -> Share {
+    pub fn maintenance_share(&self) -> Share {
         Share::of_upkeep(&self.map.get(), self.boot)
     }
 
@@ -271,7 +271,7 @@ impl Context {
         self.garbage.notify_one();
     }
 
-    fn upkeep_report(&self) -> pb::JanitorUpkeep {
+    fn maintenance_report(&self) -> pb::JanitorUpkeep {
         let spent = self.spent.lock().report();
         let garbage_made = self.garbage_made.load(Ordering::Relaxed);
         let mut report = pb::JanitorUpkeep { garbage_made, parts: self.parts.lock().report(), ..spent };
@@ -331,7 +331,7 @@ impl Context {
             self.backlog.lock().report(task, self.now());
             self.lateness.lock().report(task, self.collect_interval(), self.now());
         }
-        let jobs = to_tell(&mut self.jobs.lock(), works);
+        let jobs = progress_to_report(&mut self.jobs.lock(), works);
         Op::RegisterJanitor(pb::RegisterJanitor {
             boot: self.boot,
             host: host.to_owned(),
@@ -344,10 +344,10 @@ impl Context {
             limits: works.then(|| self.limits.lock().clone()),
             backups: works.then(|| self.backup_report()),
             share: Some(share.into()),
-            totals: Some(self.propagated.lock().report(self.upkeep_share(), &self.map.get())),
+            totals: Some(self.propagated.lock().report(self.maintenance_share(), &self.map.get())),
             stuck: self.headway.lock().wants_relief(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
-            upkeep: Some(self.upkeep_report()),
+            upkeep: Some(self.maintenance_report()),
         })
     }
 }
@@ -366,7 +366,7 @@ pub(crate) fn disk_repairs(map: &pb::ClusterMapReply) -> impl Iterator<Item = &p
 
 /// Returns the job progress to report. A janitor that is no longer the chosen one discards its progress,
 /// because another janitor has continued the jobs and the registry's version is authoritative.
-fn to_tell(jobs: &mut Vec<pb::JobProgress>, works: bool) -> Vec<pb::JobProgress> {
+fn progress_to_report(jobs: &mut Vec<pb::JobProgress>, works: bool) -> Vec<pb::JobProgress> {
     if !works {
         jobs.clear();
     }
@@ -380,8 +380,8 @@ mod tests {
     #[test]
     fn a_janitor_that_was_relieved_tells_no_old_progress_when_it_works_again() {
         let mut jobs = vec![pb::JobProgress { id: 1, ..Default::default() }];
-        assert_eq!(to_tell(&mut jobs, true).len(), 1);
-        assert_eq!(to_tell(&mut jobs, false), []);
-        assert_eq!(to_tell(&mut jobs, true), [], "the registry has it from the other one");
+        assert_eq!(progress_to_report(&mut jobs, true).len(), 1);
+        assert_eq!(progress_to_report(&mut jobs, false), []);
+        assert_eq!(progress_to_report(&mut jobs, true), [], "the registry has it from the other one");
     }
 }

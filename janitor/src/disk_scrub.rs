@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
 use crate::claims::RecentClaims;
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::repair::scan::{FILES_IN_FLIGHT, expected, written_spans};
 use crate::repair::span;
 use crate::scrub::{BATCH_BLOCKS, BATCH_BYTES, note_bad};
@@ -32,9 +32,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A block that a span has on the disk.
-type Wanted = (SpanKey, pb::ExpectedBlock);
+type BlockToCheck = (SpanKey, pb::ExpectedBlock);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut pause = PAUSE;
     loop {
         context.until(|map| context.is_chosen(map) && due(map).next().is_some()).await;
@@ -74,7 +74,7 @@ fn due(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::BlockServiceInfo
 }
 
 /// Works on a scrub for one turn, and stores the progress. Returns whether any progress was made.
-async fn take_turn(context: &Context, disk: &pb::BlockServiceInfo, before: pb::DiskScrub) -> bool {
+async fn take_turn(context: &JanitorContext, disk: &pb::BlockServiceInfo, before: pb::DiskScrub) -> bool {
     let mut scrub = before;
     let worked = if scrub.is_checked() {
         sweep(context, disk, &mut scrub).await
@@ -92,7 +92,7 @@ async fn take_turn(context: &Context, disk: &pb::BlockServiceInfo, before: pb::D
     is_stored
 }
 
-async fn check(context: &Context, disk: BlockServiceId, scrub: &mut pb::DiskScrub) -> Result<(), String> {
+async fn check(context: &JanitorContext, disk: BlockServiceId, scrub: &mut pb::DiskScrub) -> Result<(), String> {
     let began = Instant::now();
     while !scrub.is_checked() && began.elapsed() < TURN {
         let shard = ShardId(scrub.shards_checked as u8);
@@ -114,7 +114,7 @@ async fn check(context: &Context, disk: BlockServiceId, scrub: &mut pb::DiskScru
 }
 
 async fn check_files(
-    context: &Context,
+    context: &JanitorContext,
     disk: BlockServiceId,
     files: &[pb::ServiceFile],
 ) -> Result<(), String> {
@@ -139,9 +139,9 @@ async fn check_files(
 
 /// Checks a batch of blocks. Succeeds once each block is intact, repaired, or recorded as bad.
 async fn check_blocks(
-    context: &Context,
+    context: &JanitorContext,
     disk: BlockServiceId,
-    batch: Vec<Wanted>,
+    batch: Vec<BlockToCheck>,
     bytes: u64,
 ) -> Result<(), String> {
     if batch.is_empty() {
@@ -179,7 +179,7 @@ async fn check_blocks(
 
 /// Rebuilds bad blocks, and reports only those that stay bad, because a disk may lack far more blocks than
 /// the registry can record.
-async fn repair(context: &Context, bad: BTreeMap<SpanKey, Vec<pb::BadBlock>>) -> Result<(), String> {
+async fn repair(context: &JanitorContext, bad: BTreeMap<SpanKey, Vec<pb::BadBlock>>) -> Result<(), String> {
     let claims = &RecentClaims::default();
     let repairs = bad.into_iter().map(|(key, blocks)| async move {
         note_bad(&blocks);
@@ -199,7 +199,7 @@ async fn repair(context: &Context, bad: BTreeMap<SpanKey, Vec<pb::BadBlock>>) ->
 }
 
 async fn sweep(
-    context: &Context,
+    context: &JanitorContext,
     disk: &pb::BlockServiceInfo,
     scrub: &mut pb::DiskScrub,
 ) -> Result<(), String> {

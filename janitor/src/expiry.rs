@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use eggs_client::{Census, ClientError};
-use eggs_janitor_core::expiry::Expiry;
+use eggs_janitor_core::expiry::EffectiveExpiry;
 use eggs_janitor_core::places::Places;
-use eggs_janitor_core::tiers::Pace;
+use eggs_janitor_core::tiers::RoundPacer;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, ShardId, Time, pb};
@@ -25,21 +25,21 @@ use eggs_rules::doubt::DestructiveWork;
 use eggs_s3_core::key::UPLOADS;
 use futures_util::{StreamExt as _, stream};
 
-use crate::aging::{self, Found, Walk, Walked, is_gone};
-use crate::context::Context;
+use crate::aging::{self, AgingScanResult, AgingWalk, AgingWalkState, is_gone};
+use crate::context::JanitorContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-const SHARDS_AT_ONCE: usize = 16;
+const SHARDS_IN_FLIGHT: usize = 16;
 
-pub(crate) async fn run(context: &Context) {
-    let mut known = Known::default();
-    let mut pace = Pace::default();
+pub(crate) async fn run(context: &JanitorContext) {
+    let mut known = ExpiryState::default();
+    let mut pace = RoundPacer::default();
     let mut pause = context.settings.tier_interval;
     loop {
         tokio::time::sleep(pause.max(PAUSE_MIN)).await;
         context.until_next_round(|map| may_delete(context, map)).await;
         let began = Instant::now();
-        let mut round = Round { context, places: Places::default(), next_at: Time::MAX, deleted: 0 };
+        let mut round = ExpiryRound { context, places: Places::default(), next_at: Time::MAX, deleted: 0 };
         if let Err(error) = known.update(&mut round).await {
             round.failed(&error);
         }
@@ -52,7 +52,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-fn may_delete(context: &Context, map: &pb::ClusterMapReply) -> bool {
+fn may_delete(context: &JanitorContext, map: &pb::ClusterMapReply) -> bool {
     context.is_chosen(map) && map.level >= LEVEL_NEEDS && !DestructiveWork::Collection.waits(map)
 }
 
@@ -65,14 +65,14 @@ fn is_top(place: &pb::DirectoryPlaces) -> bool {
 
 /// Returns the expiry age in force in a directory. Fetches the ancestors that `places` lacks.
 async fn expiry_of(
-    context: &Context,
+    context: &JanitorContext,
     places: &mut Places,
     directory: InodeId,
-) -> Result<Expiry, ClientError> {
+) -> Result<EffectiveExpiry, ClientError> {
     loop {
         let missing = places.missing(directory);
         if missing.is_empty() {
-            return Ok(Expiry::of(places, directory, context.now()));
+            return Ok(EffectiveExpiry::of(places, directory, context.now()));
         }
         places.learn(&missing, context.upkeep.places(&missing).await?);
     }
@@ -80,22 +80,22 @@ async fn expiry_of(
 
 /// State carried over from the last round.
 #[derive(Default)]
-struct Known {
+struct ExpiryState {
     /// For each shard, its log index before its tops were requested, and those tops.
     shards: BTreeMap<ShardId, (u64, Vec<InodeId>)>,
-    trees: BTreeMap<InodeId, Tree>,
+    trees: BTreeMap<InodeId, ExpiringTree>,
     /// The time at which a round is needed, even if no shard logs anything.
     next_at: Time,
 }
 
-struct Tree {
+struct ExpiringTree {
     age_ns: u64,
     /// The state from the last walk, or `None` if the next round must walk the whole tree.
-    walked: Option<Walked>,
+    walked: Option<AgingWalkState>,
 }
 
-impl Known {
-    async fn update(&mut self, round: &mut Round<'_>) -> Result<(), ClientError> {
+impl ExpiryState {
+    async fn update(&mut self, round: &mut ExpiryRound<'_>) -> Result<(), ClientError> {
         let context = round.context;
         // The janitor's own map is not renewed when only the log indexes change.
         let map = context.client.cluster_map().await?;
@@ -128,7 +128,7 @@ impl Known {
 
     /// Fetches the tops of the shards that have logged something since the last request. Returns whether
     /// there were any such shards.
-    async fn find_tops(&mut self, context: &Context, map: &pb::ClusterMapReply) -> Result<bool, ClientError> {
+    async fn find_tops(&mut self, context: &JanitorContext, map: &pb::ClusterMapReply) -> Result<bool, ClientError> {
         let indexes = map
             .groups
             .iter()
@@ -139,7 +139,7 @@ impl Known {
             |(shard, index)| async move { (shard, index, aging::tops_of(context, shard, is_top).await) };
         let questions = logged.map(ask).collect::<Vec<_>>();
         let has_logged = !questions.is_empty();
-        let mut answers = stream::iter(questions).buffer_unordered(SHARDS_AT_ONCE);
+        let mut answers = stream::iter(questions).buffer_unordered(SHARDS_IN_FLIGHT);
         while let Some((shard, index, tops)) = answers.next().await {
             self.shards.insert(shard, (index, tops?));
         }
@@ -148,15 +148,15 @@ impl Known {
 
     async fn top(
         &mut self,
-        round: &mut Round<'_>,
+        round: &mut ExpiryRound<'_>,
         top: InodeId,
         tops: &BTreeSet<InodeId>,
         census: (&Census, Time),
     ) -> Result<(), ClientError> {
         let context = round.context;
-        let Expiry { age_ns, changes_at } = expiry_of(context, &mut round.places, top).await?;
+        let EffectiveExpiry { age_ns, changes_at } = expiry_of(context, &mut round.places, top).await?;
         round.again_at(changes_at);
-        let before = self.trees.insert(top, Tree { age_ns, walked: None });
+        let before = self.trees.insert(top, ExpiringTree { age_ns, walked: None });
         if age_ns == ALL_TIME {
             return Ok(());
         }
@@ -164,22 +164,22 @@ impl Known {
         // The directory was removed, or is being moved. The end of a move is logged, which starts another
         // round.
         if entry.is_none() && top != InodeId::ROOT {
-            self.trees.insert(top, Tree { age_ns: ALL_TIME, walked: None });
+            self.trees.insert(top, ExpiringTree { age_ns: ALL_TIME, walked: None });
             return Ok(());
         }
         if let Some(uploads) = entry.filter(|entry| entry.name == UPLOADS) {
             return round.uploads(&uploads, age_ns).await;
         }
         let before = before.filter(|tree| tree.age_ns == age_ns).and_then(|tree| tree.walked);
-        let walked = round.tree(Walk::new(context, top, tops, census, before), age_ns).await?;
-        round.again_at(walked.as_ref().map_or(Time::ZERO, Walked::next_at));
-        self.trees.insert(top, Tree { age_ns, walked });
+        let walked = round.tree(AgingWalk::new(context, top, tops, census, before), age_ns).await?;
+        round.again_at(walked.as_ref().map_or(Time::ZERO, AgingWalkState::next_at));
+        self.trees.insert(top, ExpiringTree { age_ns, walked });
         Ok(())
     }
 }
 
-struct Round<'a> {
-    context: &'a Context,
+struct ExpiryRound<'a> {
+    context: &'a JanitorContext,
     /// The places of the tops. They may be as old as the round, so no file is deleted based on them alone.
     places: Places,
     next_at: Time,
@@ -187,14 +187,14 @@ struct Round<'a> {
     deleted: u64,
 }
 
-impl Round<'_> {
+impl ExpiryRound<'_> {
     /// Walks a tree and deletes its expired files. Returns `None` if the walk was incomplete.
-    async fn tree(&mut self, mut walk: Walk<'_>, age_ns: u64) -> Result<Option<Walked>, ClientError> {
+    async fn tree(&mut self, mut walk: AgingWalk<'_>, age_ns: u64) -> Result<Option<AgingWalkState>, ClientError> {
         let mut is_complete = true;
         while let Some((stop, glance)) = walk.next().await? {
             match self.directory(stop.directory, age_ns, glance).await {
                 Ok(found) => walk.note(stop, found),
-                Err(error) if is_gone(&error) => walk.note(stop, Found::default()),
+                Err(error) if is_gone(&error) => walk.note(stop, AgingScanResult::default()),
                 Err(error) if error.is_unreachable() => return Err(error),
                 Err(error) => {
                     self.failed(&error);

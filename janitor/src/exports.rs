@@ -36,10 +36,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::tenure::Tenures;
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Minimum interval for polling the list of exports.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of intervals to wait after a round in which files failed, because the next round has to list the
 /// bucket.
 const FAILED_INTERVALS: u32 = 10;
@@ -57,14 +57,14 @@ struct OpenBucket {
 }
 
 impl OpenBucket {
-    fn new(context: &Context, export: &pb::Export) -> Result<OpenBucket, Unfinished> {
-        let address = export.bucket.parse().map_err(Unfinished::Other)?;
+    fn new(context: &JanitorContext, export: &pb::Export) -> Result<OpenBucket, ExportRoundError> {
+        let address = export.bucket.parse().map_err(ExportRoundError::Other)?;
         let bucket = Bucket::open(address, &context.settings.cloud)
-            .map_err(|error| Unfinished::Other(format!("the janitor: {error}")))?;
+            .map_err(|error| ExportRoundError::Other(format!("the janitor: {error}")))?;
         Ok(OpenBucket { bucket, opened: Instant::now(), marked: None })
     }
 
-    async fn mark(&mut self, context: &Context, export: &pb::Export) -> Result<(), Unfinished> {
+    async fn mark(&mut self, context: &JanitorContext, export: &pb::Export) -> Result<(), ExportRoundError> {
         let map = context.map.get();
         if self.marked.as_ref() != map.reigns.last() {
             owner::mark(&self.bucket, export, &map.reigns).await?;
@@ -74,16 +74,16 @@ impl OpenBucket {
     }
 
     /// Keeps marking the bucket, since a round may take days. Returns if another cluster owns the bucket.
-    async fn until_foreign(&mut self, context: &Context, export: &pb::Export) {
-        while !matches!(self.mark(context, export).await, Err(Unfinished::Foreign)) {
-            sleep(look_interval(context)).await;
+    async fn until_foreign(&mut self, context: &JanitorContext, export: &pb::Export) {
+        while !matches!(self.mark(context, export).await, Err(ExportRoundError::Foreign)) {
+            sleep(poll_interval(context)).await;
         }
     }
 }
 
 /// The reason why a round did not finish.
 #[derive(Debug, thiserror::Error)]
-enum Unfinished {
+enum ExportRoundError {
     #[error("its directory was removed; the bucket stays as it is")]
     NoDirectory,
     #[error(
@@ -106,12 +106,12 @@ enum Unfinished {
 }
 
 /// Ends a round when the export is assigned to another janitor.
-struct Watcher {
-    context: Arc<Context>,
+struct ExportObserver {
+    context: Arc<JanitorContext>,
     export: u64,
 }
 
-impl Observer for Watcher {
+impl Observer for ExportObserver {
     fn event(&self, event: Event<'_>) {
         if let Event::NotKept { path, .. } = event {
             tracing::info!(path, "an exported object lacks some attributes");
@@ -133,13 +133,13 @@ fn one_line(mut problem: String) -> String {
 }
 
 /// Runs this janitor's exports. Each export has its own rounds, so a long round does not delay the others.
-pub(crate) async fn run(context: &Arc<Context>) {
+pub(crate) async fn run(context: &Arc<JanitorContext>) {
     let tenures = Tenures::new(context);
-    tokio::join!(tenures.confirm(), take_up(context, &tenures));
+    tokio::join!(tenures.confirm(), start_assigned_exports(context, &tenures));
 }
 
 /// Starts the rounds of each export that is assigned to this janitor.
-async fn take_up(context: &Arc<Context>, tenures: &Tenures<'_>) {
+async fn start_assigned_exports(context: &Arc<JanitorContext>, tenures: &Tenures<'_>) {
     let mut running = FuturesUnordered::new();
     let mut ids = BTreeSet::new();
     let mut look = Box::pin(own_exports_after(context, Duration::ZERO));
@@ -149,7 +149,7 @@ async fn take_up(context: &Arc<Context>, tenures: &Tenures<'_>) {
                 ids.remove(&id);
             }
             exports = &mut look => {
-                let pause = look_interval(context) + context.registry.rest();
+                let pause = poll_interval(context) + context.registry.rest();
                 look = Box::pin(own_exports_after(context, pause));
                 for id in exports.into_iter().map(|export| export.id).filter(|&id| ids.insert(id)) {
                     running.push(async move {
@@ -164,23 +164,23 @@ async fn take_up(context: &Arc<Context>, tenures: &Tenures<'_>) {
     }
 }
 
-fn look_interval(context: &Context) -> Duration {
-    LOOK.max(context.settings.export_interval / 12)
+fn poll_interval(context: &JanitorContext) -> Duration {
+    POLL_INTERVAL.max(context.settings.export_interval / 12)
 }
 
-fn is_own(context: &Context, id: u64) -> bool {
+fn is_own(context: &JanitorContext, id: u64) -> bool {
     is_assigned(&context.map.get(), context.boot, id)
 }
 
 /// Sleeps for `pause`, then returns the exports that this janitor should work on. The list is empty while the
 /// registry does not reply.
-async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export> {
+async fn own_exports_after(context: &JanitorContext, pause: Duration) -> Vec<pb::Export> {
     sleep(pause).await;
     let map = context.map.get();
     // After a restore or a start from older metadata, the bucket may have the only copy of newer files
     // (RG-39).
     let waits = DestructiveWork::Export.waits(&map) || backups::are_unchecked(&map);
-    if context.upkeep_share() == Share::NONE || map.level < LEVEL_TIERS || waits {
+    if context.maintenance_share() == Share::NONE || map.level < LEVEL_TIERS || waits {
         return Vec::new();
     }
     let mut exports = context.upkeep.exports().await.unwrap_or_default();
@@ -188,29 +188,29 @@ async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export
     exports
 }
 
-async fn until_removed(context: &Context, id: u64) {
+async fn until_removed(context: &JanitorContext, id: u64) {
     while context.upkeep.exports().await.map_or(true, |exports| exports.iter().any(|export| export.id == id))
     {
-        sleep(look_interval(context)).await;
+        sleep(poll_interval(context)).await;
     }
 }
 
 /// Runs one round after another. Each reads the export again, since another janitor may have worked on it.
-async fn rounds(context: &Arc<Context>, id: u64) {
+async fn rounds(context: &Arc<JanitorContext>, id: u64) {
     let mut kept = None;
     loop {
-        let next_look = Instant::now() + look_interval(context);
+        let next_look = Instant::now() + poll_interval(context);
         let exports = own_exports_after(context, Duration::ZERO).await;
         if let Some(export) = exports.into_iter().find(|export| export.id == id) {
-            kept = attend(context, export, kept.take()).await;
+            kept = run_round_and_pause(context, export, kept.take()).await;
         }
         sleep_until(next_look).await;
     }
 }
 
 /// Runs one round and the pause after it. Returns the bucket for the next round, unless this round failed.
-async fn attend(
-    context: &Arc<Context>,
+async fn run_round_and_pause(
+    context: &Arc<JanitorContext>,
     mut export: pb::Export,
     kept: Option<OpenBucket>,
 ) -> Option<OpenBucket> {
@@ -224,7 +224,7 @@ async fn attend(
     let outcome = match claim(context, &mut export, ours, kept).await {
         Ok(mut open) => tokio::select! {
             ended = round(context, export.clone(), open.bucket.clone()) => ended.map(|()| open),
-            () = open.until_foreign(context, &export) => Err(Unfinished::Foreign),
+            () = open.until_foreign(context, &export) => Err(ExportRoundError::Foreign),
         },
         Err(refusal) => Err(refusal),
     };
@@ -232,9 +232,9 @@ async fn attend(
     match &outcome {
         Ok(_) => {}
         // The bucket's credentials may have been renewed. The next poll tries with the current ones.
-        Err(Unfinished::Files(_) | Unfinished::Other(_)) if was_kept => return None,
+        Err(ExportRoundError::Files(_) | ExportRoundError::Other(_)) if was_kept => return None,
         Err(why) => {
-            if matches!(why, Unfinished::Files(_)) {
+            if matches!(why, ExportRoundError::Files(_)) {
                 pause *= FAILED_INTERVALS;
             }
             report_failure(context, export, why).await;
@@ -246,13 +246,13 @@ async fn attend(
 
 /// Records this cluster as the owner of the export, unless it is a copy of the owner.
 async fn claim(
-    context: &Context,
+    context: &JanitorContext,
     export: &mut pb::Export,
     ours: Vec<pb::StoreBirthmark>,
     kept: Option<OpenBucket>,
-) -> Result<OpenBucket, Unfinished> {
+) -> Result<OpenBucket, ExportRoundError> {
     if is_foreign(export, &ours) {
-        return Err(Unfinished::Foreign);
+        return Err(ExportRoundError::Foreign);
     }
     let mut open = kept.map_or_else(|| OpenBucket::new(context, export), Ok)?;
     open.mark(context, export).await?;
@@ -263,13 +263,13 @@ async fn claim(
     Ok(open)
 }
 
-async fn report_failure(context: &Context, export: pb::Export, why: &Unfinished) {
+async fn report_failure(context: &JanitorContext, export: pb::Export, why: &ExportRoundError) {
     metrics::counter!("eggs_janitor_export_failures_total").increment(1);
     let problem = one_line(why.to_string());
     let outcome = match why {
-        Unfinished::NoDirectory if stores_outcomes(context) => ExportOutcome::NoDirectory,
-        Unfinished::Foreign => ExportOutcome::Foreign,
-        Unfinished::Emptied { .. } if context.map.get().level >= LEVEL_DRIVES => ExportOutcome::Emptied,
+        ExportRoundError::NoDirectory if stores_outcomes(context) => ExportOutcome::NoDirectory,
+        ExportRoundError::Foreign => ExportOutcome::Foreign,
+        ExportRoundError::Emptied { .. } if context.map.get().level >= LEVEL_DRIVES => ExportOutcome::Emptied,
         _ => ExportOutcome::Unspecified,
     };
     if (problem != export.problem || outcome != export.outcome()) && is_own(context, export.id) {
@@ -284,11 +284,11 @@ async fn report_failure(context: &Context, export: pb::Export, why: &Unfinished)
 }
 
 /// Whether the registry keeps `outcome` and `left_out`. Without them, every problem counts as a failure.
-fn stores_outcomes(context: &Context) -> bool {
+fn stores_outcomes(context: &JanitorContext) -> bool {
     context.map.get().level >= LEVEL_NEEDS
 }
 
-async fn round(context: &Arc<Context>, mut export: pb::Export, bucket: Bucket) -> Result<(), Unfinished> {
+async fn round(context: &Arc<JanitorContext>, mut export: pb::Export, bucket: Bucket) -> Result<(), ExportRoundError> {
     let directory = InodeId(export.directory);
     check_not_removed(context, directory).await?;
     let mut instants = own_instants(context, &export).await?;
@@ -304,7 +304,7 @@ async fn round(context: &Arc<Context>, mut export: pb::Export, bucket: Bucket) -
         export.left_out = Some(pb::LeftOut::default());
     }
     let trees =
-        Trees::new(&context.client).observer(Watcher { context: Arc::clone(context), export: export.id });
+        Trees::new(&context.client).observer(ExportObserver { context: Arc::clone(context), export: export.id });
     let sent = trees.export_round(&mut export, (since, Time(at)), &bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
@@ -316,26 +316,26 @@ async fn round(context: &Arc<Context>, mut export: pb::Export, bucket: Bucket) -
         }
         // Retrying with the same snapshots would fail again, and later changes would wait forever.
         Err(failed) if matches!(failed.error().kind(), ErrorKind::Incomplete | ErrorKind::Refused) => {}
-        Err(failed) => return Err(Unfinished::Other(failed.to_string())),
+        Err(failed) => return Err(ExportRoundError::Other(failed.to_string())),
     }
     // Remove the oldest snapshot first, because a difference from it would miss what the bucket has from the
     // newer ones.
     for instant in instants {
         context.client.remove_snapshot(directory, &export.pin_name(instant)).await?;
     }
-    sent.map(drop).map_err(|failed| Unfinished::Files(failed.to_string()))
+    sent.map(drop).map_err(|failed| ExportRoundError::Files(failed.to_string()))
 }
 
-async fn check_not_removed(context: &Context, directory: InodeId) -> Result<RemovalState, Unfinished> {
+async fn check_not_removed(context: &JanitorContext, directory: InodeId) -> Result<RemovalState, ExportRoundError> {
     match context.client.removal_state(directory).await? {
-        RemovalState::Gone => Err(Unfinished::NoDirectory),
+        RemovalState::Gone => Err(ExportRoundError::NoDirectory),
         state => Ok(state),
     }
 }
 
 /// Returns the instants of the export's snapshots, and removes the snapshots of directories that the export
 /// used before.
-async fn own_instants(context: &Context, export: &pb::Export) -> Result<BTreeSet<u64>, ClientError> {
+async fn own_instants(context: &JanitorContext, export: &pb::Export) -> Result<BTreeSet<u64>, ClientError> {
     let mut pins = context.upkeep.pins().await?.pins;
     pins.retain(|pin| export.has_pin(pin));
     let mut instants = BTreeSet::new();
@@ -352,13 +352,13 @@ async fn own_instants(context: &Context, export: &pb::Export) -> Result<BTreeSet
 /// Takes a snapshot and returns its instant. `since` is the instant of the last finished snapshot, if that
 /// still exists.
 async fn make_snapshot(
-    context: &Context,
+    context: &JanitorContext,
     export: &pb::Export,
     since: Option<Time>,
-) -> Result<u64, Unfinished> {
+) -> Result<u64, ExportRoundError> {
     let (Time(instant), usage) = settled_instant(context, export).await?;
     if has_lost_all_files(context, export, &usage, since).await? {
-        return Err(Unfinished::Emptied { complete_at: export.complete_at });
+        return Err(ExportRoundError::Emptied { complete_at: export.complete_at });
     }
     let pin = pb::Pin {
         name: export.pin_name(instant),
@@ -375,7 +375,7 @@ async fn make_snapshot(
 /// Returns whether a round would empty the bucket. An `rm -r` that is not allowed to remove some directories
 /// leaves such a tree.
 async fn has_lost_all_files(
-    context: &Context,
+    context: &JanitorContext,
     export: &pb::Export,
     usage: &Usage,
     since: Option<Time>,
@@ -395,7 +395,7 @@ async fn has_lost_all_files(
 
 /// Waits for an instant at which the tree is neither being removed nor being undeleted. Also returns its
 /// totals.
-async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time, Usage), Unfinished> {
+async fn settled_instant(context: &JanitorContext, export: &pb::Export) -> Result<(Time, Usage), ExportRoundError> {
     let directory = InodeId(export.directory);
     let began = Instant::now();
     let mut before = None;
@@ -409,7 +409,7 @@ async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time
         let is_emptied =
             usage.entries() == 0 && usage.past_files > 0 && usage.changed_at.0 > export.complete_at;
         if export.outcome() == ExportOutcome::NoDirectory && is_emptied {
-            return Err(Unfinished::NoDirectory);
+            return Err(ExportRoundError::NoDirectory);
         }
         let entries = Entries { living: usage.entries(), deleted: usage.past_files };
         let watched = watched_for(context.settings.export_interval, instant.since(usage.deleted_at));
@@ -424,7 +424,7 @@ async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time
     }
 }
 
-async fn report_finished(context: &Context, mut export: pb::Export) -> Result<(), ClientError> {
+async fn report_finished(context: &JanitorContext, mut export: pb::Export) -> Result<(), ClientError> {
     let names = export.left_out.as_ref().and_then(|left_out| left_out.names.as_ref());
     export.problem = match names.map_or(0, |names| names.count) {
         0 => String::new(),
@@ -445,7 +445,7 @@ async fn report_finished(context: &Context, mut export: pb::Export) -> Result<()
 
 /// Returns the directory's new path if it was moved. The path is only displayed to users, so the old one is
 /// kept if the search fails.
-async fn new_path(context: &Context, export: &pb::Export) -> Option<String> {
+async fn new_path(context: &JanitorContext, export: &pb::Export) -> Option<String> {
     let directory = InodeId(export.directory);
     let paths = DirectoryPaths::new(&context.client);
     let path = paths.check(directory, export.path.clone().into()).await.ok()??;

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskGarbage as Garbage;
 
 use crate::backups::CATCH_UP_MAX;
-use crate::context::{Context, others};
+use crate::context::{JanitorContext, others};
 
 /// Number of blocks and shared references in one page.
 const PAGE: u32 = 2048;
@@ -40,7 +40,7 @@ const UNSURE: &str = "after `eggsctl recover`, purged files keep their space unt
 
 /// Results of one round over the shards of a share.
 #[derive(Debug, Default)]
-struct Round {
+struct GarbageRound {
     erased: u64,
     /// Number of blocks waiting on read-only disks, per shard.
     waiting: BTreeMap<ShardId, u64>,
@@ -56,17 +56,17 @@ struct Round {
     is_unsure: bool,
 }
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let interval = context.settings.garbage_interval.max(INTERVAL_MIN);
     let mut wait = interval;
-    let mut before = Round::default();
+    let mut before = GarbageRound::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(if before.next.is_empty() { wait } else { Duration::ZERO }) => {}
             () = context.garbage.notified() => tokio::time::sleep(GATHER.min(interval)).await,
         }
         until_it_takes_part(context).await;
-        let round = Round::go(context, interval).await;
+        let round = GarbageRound::go(context, interval).await;
         round.tell(context, &before);
         round.refer(context);
         if round.erased > 0 && context.is_repairing() {
@@ -80,23 +80,23 @@ pub(crate) async fn run(context: &Context) {
 }
 
 /// Waits until this janitor has shards, or is the chosen one, which acts on the findings of the others.
-async fn until_it_takes_part(context: &Context) {
+async fn until_it_takes_part(context: &JanitorContext) {
     let takes_part =
         |map: &pb::ClusterMapReply| context.is_chosen(map) || share(map, context.boot) != Share::NONE;
     if !takes_part(&context.map.get()) {
-        Round::default().refer(context);
+        GarbageRound::default().refer(context);
     }
     context.until_next_round(takes_part).await;
 }
 
-impl Round {
+impl GarbageRound {
     /// Processes this janitor's shards, and then again the shards whose garbage needed a new backup. Then
     /// follows chains of shared references into any shard, until the other shards have waited for `interval`.
-    async fn go(context: &Context, interval: Duration) -> Round {
+    async fn go(context: &JanitorContext, interval: Duration) -> GarbageRound {
         let map = context.map.get();
         let own = share(&map, context.boot);
         let next = ShardId::all().filter(|&shard| own.owns(shard)).collect();
-        let round = Mutex::new(Round { next, ..Round::default() });
+        let round = Mutex::new(GarbageRound { next, ..GarbageRound::default() });
         collect_next(context, &round).await;
         let backed_up = std::mem::take(&mut round.lock().backed_up);
         if !backed_up.is_empty() && !DestructiveWork::Erasure.waits(&map) {
@@ -116,7 +116,7 @@ impl Round {
 
     /// Passes marked versions and possibly lost shared references to the chosen janitor, which starts that
     /// work for all janitors.
-    fn refer(&self, context: &Context) {
+    fn refer(&self, context: &JanitorContext) {
         let mut referred = context.referred.lock();
         referred.marked.clone_from(&self.marked);
         referred.is_unsure = self.is_unsure;
@@ -131,7 +131,7 @@ impl Round {
         }
     }
 
-    fn tell(&self, context: &Context, before: &Round) {
+    fn tell(&self, context: &JanitorContext, before: &GarbageRound) {
         let waiting: u64 = self.waiting.values().sum();
         if waiting > 0 && self.waiting != before.waiting {
             tracing::info!(
@@ -158,7 +158,7 @@ impl Round {
 
 /// Asks the chosen janitor for new backups, and waits until the horizons of `shards` are later than in the
 /// map `before`.
-async fn ask_for_backups(context: &Context, before: &pb::ClusterMapReply, shards: &BTreeSet<ShardId>) {
+async fn ask_for_backups(context: &JanitorContext, before: &pb::ClusterMapReply, shards: &BTreeSet<ShardId>) {
     context.referred.lock().backups_wanted += 1;
     let of = |map: &pb::ClusterMapReply, shard: ShardId| {
         horizon::published(backups::report(map), shard.into(), Time::ZERO).disks
@@ -175,7 +175,7 @@ async fn ask_for_backups(context: &Context, before: &pb::ClusterMapReply, shards
 }
 
 /// Reacts to garbage-related changes in the map. Never returns.
-pub(crate) async fn follow_others(context: &Context) {
+pub(crate) async fn follow_others(context: &JanitorContext) {
     tokio::join!(
         follow_moves(context),
         follow_erasures(context),
@@ -186,7 +186,7 @@ pub(crate) async fn follow_others(context: &Context) {
 
 /// Wakes [`run`] when the cluster enters or leaves a state of doubt. After a restore, the first round lets
 /// the shards confirm their shared references.
-async fn follow_doubts(context: &Context) {
+async fn follow_doubts(context: &JanitorContext) {
     let mut seen = 0;
     loop {
         seen = changed(context, seen, |map| DestructiveWork::Erasure.waits(map).into()).await;
@@ -195,14 +195,14 @@ async fn follow_doubts(context: &Context) {
 }
 
 /// Waits until `count` differs from `seen`, and returns it.
-async fn changed(context: &Context, seen: u64, count: impl Fn(&pb::ClusterMapReply) -> u64) -> u64 {
+async fn changed(context: &JanitorContext, seen: u64, count: impl Fn(&pb::ClusterMapReply) -> u64) -> u64 {
     context.until(|map| count(map) != seen).await;
     count(&context.map.get())
 }
 
 /// Wakes [`run`] when other janitors have replaced or released blocks. Balancing must see soon that a disk
 /// has become emptier.
-async fn follow_moves(context: &Context) {
+async fn follow_moves(context: &JanitorContext) {
     let moved = |map: &pb::ClusterMapReply| {
         let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
         let others = members.filter(|member| member.boot != context.boot);
@@ -220,7 +220,7 @@ async fn follow_moves(context: &Context) {
 
 /// Wakes the first janitor's repair loop after erasures. Only the first janitor can declare a disk empty, but
 /// any janitor may have erased the disk's last block.
-async fn follow_erasures(context: &Context) {
+async fn follow_erasures(context: &JanitorContext) {
     let erased = |map: &pb::ClusterMapReply| {
         let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
         tasks.find(|task| task.kind() == Garbage).map_or(0, |task| task.spans_done)
@@ -236,7 +236,7 @@ async fn follow_erasures(context: &Context) {
 }
 
 /// Makes the backups for which the garbage of other janitors waits. One round serves all requests.
-async fn back_up_for_others(context: &Context) {
+async fn back_up_for_others(context: &JanitorContext) {
     let wanted = |map: &pb::ClusterMapReply| Referred::of(others(map, context.boot)).backups_wanted;
     let mut seen = 0;
     loop {
@@ -248,7 +248,7 @@ async fn back_up_for_others(context: &Context) {
     }
 }
 
-async fn collect_next(context: &Context, round: &Mutex<Round>) {
+async fn collect_next(context: &JanitorContext, round: &Mutex<GarbageRound>) {
     let shards = std::mem::take(&mut round.lock().next);
     let now = context.now();
     let map = &context.map.get();
@@ -272,10 +272,10 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
 
 /// Erases the blocks and releases the shared references that a shard lists as garbage.
 async fn collect(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     horizon: Option<pb::GarbageHorizon>,
-    round: &Mutex<Round>,
+    round: &Mutex<GarbageRound>,
 ) -> Result<(), ClientError> {
     round.lock().waiting.remove(&shard);
     let mut after = InodeId::NULL;
@@ -295,7 +295,7 @@ async fn collect(
                 return Ok(());
             }
         };
-        let sorted = Sorted::of(page.blocks, &disks);
+        let sorted = TriagedGarbage::of(page.blocks, &disks);
         if sorted.read_only > 0 {
             *round.lock().waiting.entry(shard).or_default() += sorted.read_only;
         }
@@ -312,10 +312,10 @@ async fn collect(
 
 /// Releases the shared references that a shard has listed, as far as the lenders' shards reply.
 async fn return_loans(
-    context: &Context,
+    context: &JanitorContext,
     listed_by: ShardId,
     loans: &[pb::GarbageLoan],
-    round: &Mutex<Round>,
+    round: &Mutex<GarbageRound>,
 ) -> Result<(), ClientError> {
     for Return { shard, op, forget } in returns(loans) {
         if round.lock().failed.contains(&shard) {
@@ -338,7 +338,7 @@ async fn return_loans(
 /// Returns a disk list that covers these blocks. An unknown disk may be permanently gone, or newer than the
 /// local map. In that case a map is requested after the blocks were listed, so that it has every disk that
 /// they may be on.
-async fn disks_of(context: &Context, blocks: &[pb::GarbageBlock]) -> Result<Disks, RegistryCallError> {
+async fn disks_of(context: &JanitorContext, blocks: &[pb::GarbageBlock]) -> Result<Disks, RegistryCallError> {
     let disks = context.disks();
     let all = blocks.iter().all(|block| disks.knows(BlockServiceId(block.block_service)));
     if all { Ok(disks) } else { Ok(Disks::of(&context.registry.map(false).await?)) }
@@ -346,7 +346,7 @@ async fn disks_of(context: &Context, blocks: &[pb::GarbageBlock]) -> Result<Disk
 
 /// Garbage, sorted by what can be done with it now.
 #[derive(Debug, Default)]
-struct Sorted {
+struct TriagedGarbage {
     /// Blocks on disks that are gone, which need not be erased.
     gone: Vec<pb::ErasedBlock>,
     ask: Vec<pb::GarbageBlock>,
@@ -354,9 +354,9 @@ struct Sorted {
     read_only: u64,
 }
 
-impl Sorted {
-    fn of(blocks: Vec<pb::GarbageBlock>, disks: &Disks) -> Sorted {
-        let mut sorted = Sorted::default();
+impl TriagedGarbage {
+    fn of(blocks: Vec<pb::GarbageBlock>, disks: &Disks) -> TriagedGarbage {
+        let mut sorted = TriagedGarbage::default();
         for block in blocks {
             match gate::disposal(BlockServiceId(block.block_service), disks) {
                 Disposal::Erase => sorted.ask.push(block),
@@ -370,8 +370,8 @@ impl Sorted {
 }
 
 /// Erases the blocks on the disks that respond.
-async fn erase(context: &Context, sorted: Sorted) -> Vec<pb::ErasedBlock> {
-    let Sorted { mut gone, ask: asked, .. } = sorted;
+async fn erase(context: &JanitorContext, sorted: TriagedGarbage) -> Vec<pb::ErasedBlock> {
+    let TriagedGarbage { mut gone, ask: asked, .. } = sorted;
     let requests = asked.iter().map(|block| pb::EraseBlock {
         block_service: block.block_service,
         block: block.block,
@@ -408,7 +408,7 @@ mod tests {
         let disks = disks.map(|(id, flags, read_only)| (BlockServiceId(id), disk(flags, read_only)));
         let block = |block_service| pb::GarbageBlock { block_service, ..pb::GarbageBlock::default() };
         let disks: Disks = disks.into_iter().collect();
-        let sorted = Sorted::of([0, 1, 2, 2, 3, 4, 5].map(block).to_vec(), &disks);
+        let sorted = TriagedGarbage::of([0, 1, 2, 2, 3, 4, 5].map(block).to_vec(), &disks);
         let asked = sorted.ask.iter().map(|block| block.block_service).collect::<Vec<_>>();
         let gone = sorted.gone.iter().map(|block| block.block_service).collect::<Vec<_>>();
         assert_eq!((asked, gone, sorted.read_only), (vec![1], vec![0, 4, 5], 2));

@@ -12,7 +12,7 @@ use eggs_client::{ClientError, Refusal, Result};
 use eggs_janitor_core::areas::Marking;
 use eggs_proto::pb::{self, AreaState, HandoverState};
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Interval for polling the registry while the map shows an unfinished handover.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// proceed. Delegations expire sooner.
 const BUSY_MAX: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     loop {
         context.until(|map| context.is_chosen(map) && map.has_unfinished_handovers).await;
         tokio::select! {
@@ -31,7 +31,7 @@ pub(crate) async fn run(context: &Context) {
 }
 
 /// Carries out the handovers one after another, since each may need the settings that an earlier one brings.
-async fn round(context: &Context) {
+async fn round(context: &JanitorContext) {
     let mut unsettled = BTreeSet::new();
     for request in Handover::unfinished(&context.client).await.unwrap_or_default() {
         if request.tops().all(|top| !unsettled.contains(&top)) {
@@ -49,7 +49,7 @@ async fn round(context: &Context) {
 
 /// Carries out one handover. The inner result is reported to the user. After an outer error, the handover
 /// must be retried.
-async fn make(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
+async fn make(context: &JanitorContext, request: &pb::Handover) -> Result<Result<()>> {
     if request.state() != HandoverState::HandoverRunning {
         return make_from_start(context, request).await;
     }
@@ -77,7 +77,7 @@ async fn make(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
     Ok(Err(refusal))
 }
 
-async fn make_from_start(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
+async fn make_from_start(context: &JanitorContext, request: &pb::Handover) -> Result<Result<()>> {
     let client = &context.client;
     let checked = async {
         Handover::check_request(client, request).await?;
@@ -121,7 +121,7 @@ fn is_busy(error: &ClientError) -> bool {
     error.refusal() == Some(Refusal::Busy)
 }
 
-async fn prepare_and_switch(context: &Context, handover: &mut Handover) -> Result<()> {
+async fn prepare_and_switch(context: &JanitorContext, handover: &mut Handover) -> Result<()> {
     for (area, _) in handover.areas() {
         mark(context, area.clone(), AreaState::Marking).await?;
         // The users of the area must be able to read the new tree as soon as it has its name.
@@ -132,7 +132,7 @@ async fn prepare_and_switch(context: &Context, handover: &mut Handover) -> Resul
     handover.switch().await
 }
 
-async fn undo(context: &Context, handover: &mut Handover) -> Result<()> {
+async fn undo(context: &JanitorContext, handover: &mut Handover) -> Result<()> {
     for (area, was_marked) in handover.areas() {
         if !was_marked {
             mark(context, area, AreaState::Clearing).await?;
@@ -148,7 +148,7 @@ fn warn_if_refused(undone: Result<()>) -> Result<()> {
     Ok(())
 }
 
-async fn mark(context: &Context, mut area: pb::Area, state: AreaState) -> Result<()> {
+async fn mark(context: &JanitorContext, mut area: pb::Area, state: AreaState) -> Result<()> {
     area.set_state(state);
     let mut marking = Marking::new(&area);
     let mut progressed = Instant::now();

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use eggs_proto::pb;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The jobs of a kind that are not done, as far as the registry and this janitor know.
-pub(crate) fn open(context: &Context, kind: pb::JanitorTaskKind) -> Vec<pb::Job> {
+pub(crate) fn open(context: &JanitorContext, kind: pb::JanitorTaskKind) -> Vec<pb::Job> {
     let map = context.map.get();
     let is_done = |job: &pb::Job| job.progress.as_ref().is_some_and(|progress| progress.done);
     // Forgets jobs that were cancelled, and those that the registry knows to be done.
@@ -22,12 +22,12 @@ pub(crate) fn open(context: &Context, kind: pb::JanitorTaskKind) -> Vec<pb::Job>
 }
 
 /// Returns whether to continue with a job: it was not cancelled, and no other janitor has taken over.
-pub(crate) fn goes_on(context: &Context, job: &pb::Job) -> bool {
+pub(crate) fn goes_on(context: &JanitorContext, job: &pb::Job) -> bool {
     context.map.get().jobs.iter().any(|open| open.id == job.id) && context.works()
 }
 
 /// Records the progress of a job, for the registry and for status output.
-pub(crate) fn tell(context: &Context, job: &pb::Job, now: &pb::JobProgress, state: &str) {
+pub(crate) fn report_progress(context: &JanitorContext, job: &pb::Job, now: &pb::JobProgress, state: &str) {
     let mut jobs = context.jobs.lock();
     jobs.retain(|other| other.id != job.id);
     jobs.push(now.clone());

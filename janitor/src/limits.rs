@@ -14,7 +14,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_trees::{ClusterPath, TreePath, Trees};
 
 use crate::collect::limit;
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -26,8 +26,8 @@ const COUNTS_PER_GRACE: u64 = 4;
 /// The search for policies without parity queries all shards, so it runs at most once in this many rounds.
 const ROUNDS_PER_SEARCH: u32 = 6;
 
-pub(crate) async fn run(context: &Context) {
-    let mut watch = Watch::default();
+pub(crate) async fn run(context: &JanitorContext) {
+    let mut watch = QuotaMonitor::default();
     let mut pause = PAUSE_MIN;
     loop {
         tokio::time::sleep(pause.max(context.collect_interval())).await;
@@ -42,7 +42,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// The last count of a history that exceeds its limit.
 #[derive(Debug, Clone, Copy)]
-struct Counted {
+struct LastHistoryCount {
     past_bytes: u64,
     limit: u64,
     /// Bytes that the limit cannot remove.
@@ -51,17 +51,17 @@ struct Counted {
 }
 
 #[derive(Default)]
-struct Watch {
+struct QuotaMonitor {
     /// The sum of the shards' log indexes before the last complete check of the quotas.
     logged: Option<u64>,
-    histories: BTreeMap<InodeId, Counted>,
+    histories: BTreeMap<InodeId, LastHistoryCount>,
     /// The sum of the shards' log indexes before the last search for policies without parity.
     searched: Option<u64>,
     rounds_until_search: u32,
 }
 
-impl Watch {
-    async fn round(&mut self, context: &Context) -> eggs_trees::Result {
+impl QuotaMonitor {
+    async fn round(&mut self, context: &JanitorContext) -> eggs_trees::Result {
         // The janitor's own map is not renewed when only these numbers change.
         let map = context.client.cluster_map().await.map_err(about_cluster)?;
         let shards = map.groups.iter().filter(|place| place.group < u32::from(SHARDS));
@@ -75,7 +75,7 @@ impl Watch {
     }
 
     /// Checks the quotas. Returns whether all history limits were handled.
-    async fn look_at_quotas(&mut self, context: &Context) -> eggs_trees::Result<bool> {
+    async fn look_at_quotas(&mut self, context: &JanitorContext) -> eggs_trees::Result<bool> {
         let root = context.upkeep.stored_totals(InodeId::ROOT).await.map_err(about_cluster)?;
         let has_quotas = root.and_then(|report| report.totals).is_some_and(|totals| totals.quotas > 0);
         let quotas = if has_quotas {
@@ -95,25 +95,25 @@ impl Watch {
         self.report(context, &quotas);
         let mut is_whole = true;
         for (directory, (past_bytes, limit)) in exceeded {
-            is_whole &= self.hold_history(context, directory, past_bytes, limit).await;
+            is_whole &= self.enforce_history_limit(context, directory, past_bytes, limit).await;
         }
         self.report(context, &quotas);
         Ok(is_whole)
     }
 
     /// Enforces the history limit of one directory. Returns false if this must be retried.
-    async fn hold_history(&mut self, context: &Context, top: InodeId, past_bytes: u64, limit: u64) -> bool {
+    async fn enforce_history_limit(&mut self, context: &JanitorContext, top: InodeId, past_bytes: u64, limit: u64) -> bool {
         if !context.collects() || context.map.get().level < LEVEL_NEEDS {
             return false;
         }
-        let is_same = |last: &Counted| last.past_bytes == past_bytes && last.limit == limit;
+        let is_same = |last: &LastHistoryCount| last.past_bytes == past_bytes && last.limit == limit;
         if self.histories.get(&top).is_some_and(|last| is_same(last) && context.now() < last.again_at) {
             return true;
         }
         match limit::enforce(context, top, limit).await {
             Ok(fixed_bytes) => {
                 let again_at = Time(context.now().0.saturating_add(context.grace_ns() / COUNTS_PER_GRACE));
-                self.histories.insert(top, Counted { past_bytes, limit, fixed_bytes, again_at });
+                self.histories.insert(top, LastHistoryCount { past_bytes, limit, fixed_bytes, again_at });
                 true
             }
             Err(error) => {
@@ -125,7 +125,7 @@ impl Watch {
 
     /// Reports the nearly full quotas. A full history is normal, so it is reported only if the limit cannot
     /// free space in it.
-    fn report(&self, context: &Context, quotas: &[(TreePath, InodeId, Usage)]) {
+    fn report(&self, context: &JanitorContext, quotas: &[(TreePath, InodeId, Usage)]) {
         let described = quotas.iter().filter_map(|(path, directory, usage)| {
             let fixed_bytes = self.histories.get(directory).map_or(0, |counted| counted.fixed_bytes);
             let uses = [
@@ -141,7 +141,7 @@ impl Watch {
 
     async fn look_at_parity(
         &mut self,
-        context: &Context,
+        context: &JanitorContext,
         map: &pb::ClusterMapReply,
         logged: u64,
     ) -> Result<(), ClientError> {
@@ -163,7 +163,7 @@ impl Watch {
 }
 
 /// Returns the live or deleted directories whose own policies ask for spans without parity.
-async fn without_parity(context: &Context) -> Result<pb::CountedPaths, ClientError> {
+async fn without_parity(context: &JanitorContext) -> Result<pb::CountedPaths, ClientError> {
     let mut found = pb::CountedPaths::default();
     for shard in ShardId::all() {
         let mut after = InodeId::NULL;

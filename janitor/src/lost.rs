@@ -10,18 +10,18 @@ use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
 use eggs_rules::doubt::DestructiveWork;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut watch = Watch::default();
     let limits = context.settings.limits();
     let began = Instant::now();
     loop {
         context.until_it_works().await;
         // An old map is worse than none. After a long gap between maps, the disks' offline timers start over.
-        if let Some(map) = seen(context).await {
+        if let Some(map) = current_map(context).await {
             let now = Time(u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX));
             let disks = Disks::of(&map);
             let empty = context.empty();
@@ -29,7 +29,7 @@ pub(crate) async fn run(context: &Context) {
             let given_up = disks.to_be_emptied().filter(|&id| gone(id)).collect();
             let verdict = gate::write_offs(&mut watch, &map, &given_up, &in_force(limits, &map), now);
             if !verdict.give_up.is_empty() {
-                give_up(context, &map, &verdict.give_up).await;
+                write_off(context, &map, &verdict.give_up).await;
             }
             *context.board.outlooks.lock() = verdict.outlooks;
             match verdict.too_many.len() {
@@ -40,7 +40,7 @@ pub(crate) async fn run(context: &Context) {
                 }
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -81,19 +81,19 @@ fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
 
 /// Returns the map, if it can be trusted. If a disk may be offline, a fresh map is requested, since the last
 /// one may be old.
-async fn seen(context: &Context) -> Option<Arc<pb::ClusterMapReply>> {
+async fn current_map(context: &JanitorContext) -> Option<Arc<pb::ClusterMapReply>> {
     let map = context.map.get();
     let quiet = !Disks::of(&map).iter().any(|(_, disk)| silent(disk));
     let map = if quiet { map } else { Arc::new(context.registry.map(false).await.ok()?) };
-    can_be_believed(&map, context.boot).then_some(map)
+    is_trustworthy(&map, context.boot).then_some(map)
 }
 
 /// Returns whether all hosts have reported to the registry, and the registry has chosen this janitor.
-fn can_be_believed(map: &pb::ClusterMapReply, boot: u64) -> bool {
+fn is_trustworthy(map: &pb::ClusterMapReply, boot: u64) -> bool {
     !map.listening && map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == boot)
 }
 
-async fn give_up(context: &Context, map: &pb::ClusterMapReply, disks: &[BlockServiceId]) {
+async fn write_off(context: &JanitorContext, map: &pb::ClusterMapReply, disks: &[BlockServiceId]) {
     for id in disks {
         let path = map.block_services.iter().find(|info| info.id == id.0).map_or("", |info| &info.path);
         tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "writing off a lost disk: its blocks are rebuilt on other disks");
@@ -150,10 +150,10 @@ mod tests {
     fn only_the_janitor_that_works_believes_a_registry_that_has_heard_of_all() {
         let janitor = pb::JanitorInfo { boot: 7, alive: true, ..Default::default() };
         let map = pb::ClusterMapReply { janitor: Some(janitor.clone()), ..Default::default() };
-        assert!(can_be_believed(&map, 7));
-        assert!(!can_be_believed(&map, 8), "another one works");
-        assert!(!can_be_believed(&pb::ClusterMapReply { listening: true, ..map.clone() }, 7));
+        assert!(is_trustworthy(&map, 7));
+        assert!(!is_trustworthy(&map, 8), "another one works");
+        assert!(!is_trustworthy(&pb::ClusterMapReply { listening: true, ..map.clone() }, 7));
         let dead = pb::JanitorInfo { alive: false, ..janitor };
-        assert!(!can_be_believed(&pb::ClusterMapReply { janitor: Some(dead), ..map }, 7));
+        assert!(!is_trustworthy(&pb::ClusterMapReply { janitor: Some(dead), ..map }, 7));
     }
 }

@@ -13,13 +13,13 @@ use eggs_proto::{InodeId, pb};
 use eggs_trees::Trees;
 use tokio::time::sleep;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after each directory, so that thousands of keys put no load on the shards.
 const PAUSE: Duration = Duration::from_millis(20);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     loop {
         sleep(INTERVAL).await;
         context.until_next_round(|map| context.is_chosen(map) && map.level >= LEVEL_AREAS).await;
@@ -30,7 +30,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-async fn round(context: &Context) -> Result<pb::LostDirectories, ClientError> {
+async fn round(context: &JanitorContext) -> Result<pb::LostDirectories, ClientError> {
     let granted = context.client.areas().await?.into_iter().filter(|area| area.grants > 0);
     let granted = granted.map(|area| (InodeId(area.directory), area.path.to_vec())).collect();
     let of_grants = removed(context, granted).await?;
@@ -44,7 +44,7 @@ async fn round(context: &Context) -> Result<pb::LostDirectories, ClientError> {
 
 /// Returns the stored paths of the directories that were removed, each with the inode that `undelete` needs.
 async fn removed(
-    context: &Context,
+    context: &JanitorContext,
     mut directories: BTreeMap<InodeId, Vec<u8>>,
 ) -> Result<Option<pb::CountedPaths>, ClientError> {
     directories.remove(&InodeId::ROOT);

@@ -7,7 +7,7 @@ use eggs_janitor_core::SpanKey;
 use eggs_janitor_core::queue::QUEUE_MAX;
 use eggs_proto::InodeId;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Maximum number of files named in one log message.
 const NAMED_MAX: usize = 16;
@@ -40,7 +40,7 @@ impl LostSpans {
     }
 
     /// Reports the number of lost spans, and logs the new ones.
-    pub async fn tell(&self, context: &Context, before: &LostSpans) {
+    pub async fn tell(&self, context: &JanitorContext, before: &LostSpans) {
         // The janitors of `eggsctl up` share one gauge, so apply only the difference.
         metrics::gauge!("eggs_janitor_lost_spans").increment(self.all.len() as f64 - before.all.len() as f64);
         let elsewhere = (self.all.len() as u64).saturating_sub(self.on_worst_disk);
@@ -67,7 +67,7 @@ impl LostSpans {
 }
 
 /// Returns the files that borrow from `files`, directly or indirectly, as far as the shards reply.
-async fn borrowers(context: &Context, files: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
+async fn borrowers(context: &JanitorContext, files: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
     let mut found = BTreeSet::new();
     if !context.has_loans() {
         return found;

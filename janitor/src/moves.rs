@@ -15,14 +15,14 @@ use eggs_proto::{InodeId, ShardId, pb};
 use eggs_rules::doubt::DestructiveWork;
 
 use crate::aging::tops_of;
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Minimum time between rounds. A mover briefly has no key when it starts and when it ends, so the key must
 /// be missing in two rounds that are this far apart.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-struct Watch {
+struct KilledMoveMonitor {
     /// Each shard's log index before a search that found no mover. Unchanged shards are skipped, so an idle
     /// cluster stays asleep.
     searched: BTreeMap<ShardId, u64>,
@@ -31,8 +31,8 @@ struct Watch {
     others: BTreeMap<ShardId, BTreeSet<InodeId>>,
 }
 
-pub(crate) async fn run(context: &Context) {
-    let mut watch = Watch::default();
+pub(crate) async fn run(context: &JanitorContext) {
+    let mut watch = KilledMoveMonitor::default();
     loop {
         tokio::time::sleep(context.settings.tier_interval.max(PAUSE_MIN)).await;
         context
@@ -51,8 +51,8 @@ fn is_scratch(place: &pb::DirectoryPlaces) -> bool {
     place.owner != 0 && kept.is_some_and(|kept| kept.keep_ns == Some(0))
 }
 
-impl Watch {
-    async fn round(&mut self, context: &Context) -> Result<(), ClientError> {
+impl KilledMoveMonitor {
+    async fn round(&mut self, context: &JanitorContext) -> Result<(), ClientError> {
         let suspects = std::mem::take(&mut self.without_key);
         for group in context.client.cluster_map().await?.groups {
             let Ok(shard) = ShardId::try_from(group.group) else { continue };
@@ -78,7 +78,7 @@ impl Watch {
 }
 
 async fn movers(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     others: &mut BTreeSet<InodeId>,
 ) -> Result<Vec<DirectoryEntry>, ClientError> {
@@ -98,7 +98,7 @@ async fn movers(
     Ok(found)
 }
 
-async fn remove_copy(context: &Context, mover: &DirectoryEntry) -> Result<(), ClientError> {
+async fn remove_copy(context: &JanitorContext, mover: &DirectoryEntry) -> Result<(), ClientError> {
     let client = &context.client;
     let parent = client.directory_inode(mover.parent).await?;
     let name = mover.name.strip_suffix(MOVER).unwrap_or_default();

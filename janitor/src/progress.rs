@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use pb::JanitorTaskKind as Kind;
 
 /// Maximum number of tasks sent to the registry. The most urgent ones are sent.
-const TASKS_TOLD_MAX: usize = 128;
+const TASKS_REPORTED_MAX: usize = 128;
 /// A rate below this counts as 0. Otherwise the rate of an idle task would change for a long time, and every
 /// change is sent to all watchers.
 const RATE_MIN: u64 = 1000;
@@ -17,13 +17,13 @@ const STATE_BYTES_MAX: usize = 300;
 
 #[derive(Debug, Default)]
 pub(crate) struct Board {
-    tasks: Mutex<BTreeMap<(i32, u64), Entry>>,
+    tasks: Mutex<BTreeMap<(i32, u64), TrackedTask>>,
     /// When the repair of the disks that are down begins.
     pub outlooks: Mutex<Vec<pb::RepairOutlook>>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct TrackedTask {
     task: pb::JanitorTask,
     rate: Rate,
 }
@@ -39,7 +39,7 @@ impl Board {
     pub fn repair_on_the_whole(&self, now: Time, change: impl FnOnce(&mut pb::JanitorTask)) {
         let (mut tasks, kind) = (self.tasks.lock(), Kind::JanitorTaskRepair);
         change_in(&mut tasks, kind, 0, now, change);
-        let quiet = |entry: &Entry| entry.task.state.is_empty() && entry.task.spans_lost == 0;
+        let quiet = |entry: &TrackedTask| entry.task.state.is_empty() && entry.task.spans_lost == 0;
         tasks.retain(|&at, entry| at != (i32::from(kind), 0) || !quiet(entry));
     }
 
@@ -75,13 +75,13 @@ impl Board {
             })
             .collect();
         tasks.sort_by_key(|task| (task.kind, task.least_redundancy, task.about));
-        tasks.truncate(TASKS_TOLD_MAX);
+        tasks.truncate(TASKS_REPORTED_MAX);
         tasks
     }
 }
 
 fn change_in(
-    tasks: &mut BTreeMap<(i32, u64), Entry>,
+    tasks: &mut BTreeMap<(i32, u64), TrackedTask>,
     kind: Kind,
     about: u64,
     now: Time,
@@ -90,7 +90,7 @@ fn change_in(
     let entry = tasks.entry((kind.into(), about)).or_insert_with(|| {
         let task =
             pb::JanitorTask { kind: kind.into(), about, started_at: now.0, ..pb::JanitorTask::default() };
-        Entry { task, rate: new_rate(kind, now) }
+        TrackedTask { task, rate: new_rate(kind, now) }
     });
     let before = entry.task.bytes_done;
     change(&mut entry.task);

@@ -11,20 +11,20 @@ use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskRebalance as Rebalance;
 
-use crate::context::{Context, PAGE};
-use crate::repair::scan::{FILES_IN_FLIGHT, Unanswered, present};
+use crate::context::{JanitorContext, PAGE};
+use crate::repair::scan::{FILES_IN_FLIGHT, ShardFailures, present};
 use crate::repair::span;
 
 /// The pause between plans. Meanwhile the registry learns how full the disks are after the last moves.
-const LOOK: Duration = Duration::from_secs(60);
+const PLAN_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     if context.settings.no_rebalance {
         std::future::pending::<()>().await;
     }
     let mut cursors: BTreeMap<BlockServiceId, Cursor> = BTreeMap::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(PLAN_INTERVAL).await;
         let share = context.until_it_shares().await;
         let disks = context.disks();
         cursors.retain(|&id, _| disks.knows(id));
@@ -42,13 +42,13 @@ pub(crate) async fn run(context: &Context) {
 }
 
 async fn carry_out(
-    context: &Context,
+    context: &JanitorContext,
     plan: &Plan,
     share: Share,
     cursor: &mut Cursor,
 ) -> Result<(), ClientError> {
     let mut choice = Choice::new(plan, share, cursor, context.now());
-    let mut unanswered = Unanswered::default();
+    let mut unanswered = ShardFailures::default();
     while let Some((shard, after)) = choice.next_page() {
         let listed = choose_in_page(context, plan.from, shard, after, &mut choice).await;
         if unanswered.note(shard, listed).is_none() {
@@ -68,7 +68,7 @@ async fn carry_out(
 }
 
 async fn choose_in_page(
-    context: &Context,
+    context: &JanitorContext,
     from: BlockServiceId,
     shard: ShardId,
     after: InodeId,
@@ -91,7 +91,7 @@ async fn choose_in_page(
 }
 
 /// Moves the block of a span, unless the plan is out of date.
-async fn relieve(context: &Context, plan: &Plan, share: Share, key: SpanKey) {
+async fn relieve(context: &JanitorContext, plan: &Plan, share: Share, key: SpanKey) {
     let only: Vec<u64> = plan.takers(&context.disks()).iter().map(|id| id.0).collect();
     if only.is_empty() || context.share() != share || context.is_repairing() {
         return;

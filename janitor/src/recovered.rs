@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The pause after a run, since it reads all metadata.
 const PAUSE: Duration = Duration::from_secs(600);
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     loop {
         context.unsure.notified().await;
         match context.client.fsck_with_loans(|_| {}).await {

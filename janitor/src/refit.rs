@@ -8,16 +8,16 @@ use eggs_janitor_core::{Need, SpanKey, refit};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
 use crate::claims::RecentClaims;
-use crate::context::Context;
-use crate::repair::span::{Bad, Fixed};
+use crate::context::JanitorContext;
+use crate::repair::span::{BadBlockSet, SpanRepairResult};
 
 /// Re-encodes a span in a better layout. Returns `None` if there is no better layout now.
 pub(crate) async fn improve(
-    context: &Context,
+    context: &JanitorContext,
     key: SpanKey,
-    bad: &Bad,
+    bad: &BadBlockSet,
     claims: &RecentClaims,
-) -> Result<Option<Fixed>, ClientError> {
+) -> Result<Option<SpanRepairResult>, ClientError> {
     let Some(span) = published_span(context, key).await? else { return Ok(None) };
     let disks = context.disks();
     let can_wait = disks.shape(&span).is_some_and(|shape| !refit::is_urgent(&shape, &disks));
@@ -33,11 +33,11 @@ pub(crate) async fn improve(
 /// Re-encodes a span in a narrower layout. Returns `None` if the span is exact or unreadable, or if no layout
 /// fits.
 pub(crate) async fn narrow(
-    context: &Context,
+    context: &JanitorContext,
     key: SpanKey,
-    bad: &Bad,
+    bad: &BadBlockSet,
     claims: &RecentClaims,
-) -> Result<Option<Fixed>, ClientError> {
+) -> Result<Option<SpanRepairResult>, ClientError> {
     let Some(span) = published_span(context, key).await? else { return Ok(None) };
     let disks = context.disks();
     let need = Need::of(&span, &disks, bad);
@@ -49,7 +49,7 @@ pub(crate) async fn narrow(
     store(context, key.file, &span, layout).await.map(Some)
 }
 
-async fn published_span(context: &Context, key: SpanKey) -> Result<Option<Span>, ClientError> {
+async fn published_span(context: &JanitorContext, key: SpanKey) -> Result<Option<Span>, ClientError> {
     match context.upkeep.attributes_of(key.file).await? {
         Some(_) => context.upkeep.span_of(key.file, key.offset).await,
         None => Ok(None),
@@ -57,7 +57,7 @@ async fn published_span(context: &Context, key: SpanKey) -> Result<Option<Span>,
 }
 
 async fn parity_min(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     layout: pb::SpanLayout,
@@ -70,11 +70,11 @@ async fn parity_min(
 }
 
 async fn store(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     layout: pb::SpanLayout,
-) -> Result<Fixed, ClientError> {
+) -> Result<SpanRepairResult, ClientError> {
     let bytes = u64::from(span.size.div_ceil(layout.data)) * u64::from(layout.blocks());
     context.repair.take(context.share().charge(bytes)).await;
     let memory = context.repair.memory(bytes).await;
@@ -86,7 +86,7 @@ async fn store(
     context.made_garbage();
     context.repair.rest(began.elapsed()).await;
     let old = span.blocks.iter().flat_map(|blocks| &blocks.blocks);
-    Ok(Fixed {
+    Ok(SpanRepairResult {
         replaced: old.map(|block| (BlockServiceId(block.block_service), BlockId(block.block))).collect(),
         block_bytes: span.sized_blocks().next().map_or(0, |(_, size)| size.into()),
         lost: false,

@@ -28,11 +28,11 @@ use pb::JanitorTaskKind::JanitorTaskRepair as Repair;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use self::scan::Unanswered;
-use self::span::Fixed;
-use self::tally::{Left, Tally};
+use self::scan::ShardFailures;
+use self::span::SpanRepairResult;
+use self::tally::{UnrepairedReason, DiskRepairTally};
 use crate::claims::RecentClaims;
-use crate::context::{Context, disk_repairs};
+use crate::context::{JanitorContext, disk_repairs};
 use crate::lost_spans::LostSpans;
 
 /// Repairs begin once this many spans were found, or the search has ended, so that the most urgent spans come
@@ -41,18 +41,18 @@ const HEAD_START: usize = 1024;
 /// Repairs begin after this time at the latest, because unresponsive services may delay the search.
 const HEAD_START_TIME: Duration = Duration::from_secs(5);
 /// Interval for checking the map for work.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The first pause after a round that could not do everything. It doubles up to `PAUSE_MAX`.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A disk is not declared empty until it has been draining for this long. Until then, shards that do not know
 /// about the drain may still place blocks there, which a later search lists.
-const HEARD_OF: Duration = Duration::from_secs(10);
+const DRAIN_PROPAGATION_TIME: Duration = Duration::from_secs(10);
 /// An empty disk is searched again after this time, for blocks that were being written when it was drained.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(context: &Arc<Context>) {
-    let mut tallies: BTreeMap<BlockServiceId, Tally> = BTreeMap::new();
+pub(crate) async fn run(context: &Arc<JanitorContext>) {
+    let mut tallies: BTreeMap<BlockServiceId, DiskRepairTally> = BTreeMap::new();
     let mut empty: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let mut known: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let mut no_room = NoRoom::default();
@@ -86,9 +86,9 @@ pub(crate) async fn run(context: &Arc<Context>) {
         for id in disks.to_be_emptied() {
             known.entry(id).or_insert_with(Instant::now);
         }
-        let fresh = known.iter().filter(|(_, since)| since.elapsed() < HEARD_OF).map(|(&id, _)| id).collect();
+        let fresh = known.iter().filter(|(_, since)| since.elapsed() < DRAIN_PROPAGATION_TIME).map(|(&id, _)| id).collect();
         context.board.retain(Repair, |about| about == 0 || emptied(&BlockServiceId(about)));
-        let recent = empty.iter().filter(|(_, since)| since.elapsed() < LOOK_AGAIN).map(|(&id, _)| id);
+        let recent = empty.iter().filter(|(_, since)| since.elapsed() < RESCAN_INTERVAL).map(|(&id, _)| id);
         let services =
             scan::to_empty(&disks, &if share.is_first() { recent.collect() } else { context.empty() });
         let reports = context.map.get().block_services.iter().any(|info| info.reported_blocks > 0);
@@ -97,11 +97,11 @@ pub(crate) async fn run(context: &Arc<Context>) {
             pause = PAUSE;
             LostSpans::default().tell(context, &lost).await;
             lost = LostSpans::default();
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         no_room.look(&disks);
-        let round = Round::new(context, share, disks, tallies, fresh, no_room);
+        let round = RepairRound::new(context, share, disks, tallies, fresh, no_room);
         let before = finished(&context.map.get());
         let (nothing_on, found) = tokio::select! {
             ended = round.go(&services) => ended,
@@ -115,7 +115,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         }
         *context.found_empty.lock() = empty.keys().copied().collect();
         let progress = std::mem::take(&mut *round.progress.lock());
-        let Progress { done, failed, lost: mut lost_now, .. } = progress;
+        let RepairRoundProgress { done, failed, lost: mut lost_now, .. } = progress;
         tallies = progress.tallies;
         no_room = std::mem::take(&mut *round.no_room.lock());
         if found.is_err() || round.is_overtaken() {
@@ -157,8 +157,8 @@ fn finished(map: &pb::ClusterMapReply) -> BTreeSet<(u64, u64)> {
 }
 
 #[derive(Debug)]
-struct Round {
-    context: Arc<Context>,
+struct RepairRound {
+    context: Arc<JanitorContext>,
     began: Instant,
     share: Share,
     disks: Disks,
@@ -170,21 +170,21 @@ struct Round {
     /// Signals that the queue has something, or that the search has ended.
     more: Notify,
     found_all: AtomicBool,
-    bad: Mutex<Arc<span::Bad>>,
+    bad: Mutex<Arc<span::BadBlockSet>>,
     /// Spans with reported blocks, and the reports.
     reports: Mutex<BTreeMap<SpanKey, Vec<pb::BadBlock>>>,
     /// The results of checking reported blocks. They are sent to the registry.
     findings: Mutex<pb::ListBadBlocks>,
     claims: RecentClaims,
     yielding: yielding::Yielding,
-    progress: Mutex<Progress>,
+    progress: Mutex<RepairRoundProgress>,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
-    tallies: BTreeMap<BlockServiceId, Tally>,
+struct RepairRoundProgress {
+    tallies: BTreeMap<BlockServiceId, DiskRepairTally>,
     /// The disks on which the spans of the queue have bytes to move, and how many.
-    parts: BTreeMap<SpanKey, Vec<Part>>,
+    parts: BTreeMap<SpanKey, Vec<SpanOnDisk>>,
     lost: LostSpans,
     done: u64,
     failed: u64,
@@ -196,25 +196,25 @@ struct Progress {
 
 /// The part of a span that is on one disk, as the search found it.
 #[derive(Debug)]
-struct Part {
+struct SpanOnDisk {
     service: BlockServiceId,
     bytes: u64,
     redundancy: i32,
 }
 
-impl Round {
+impl RepairRound {
     fn new(
-        context: &Arc<Context>,
+        context: &Arc<JanitorContext>,
         share: Share,
         disks: Disks,
-        mut tallies: BTreeMap<BlockServiceId, Tally>,
+        mut tallies: BTreeMap<BlockServiceId, DiskRepairTally>,
         fresh: BTreeSet<BlockServiceId>,
         no_room: NoRoom,
-    ) -> Arc<Round> {
+    ) -> Arc<RepairRound> {
         for tally in tallies.values_mut() {
             *tally = tally.for_next_round();
         }
-        Arc::new(Round {
+        Arc::new(RepairRound {
             context: Arc::clone(context),
             began: Instant::now(),
             share,
@@ -229,7 +229,7 @@ impl Round {
             findings: Mutex::default(),
             claims: RecentClaims::default(),
             yielding: Default::default(),
-            progress: Mutex::new(Progress { tallies, ..Progress::default() }),
+            progress: Mutex::new(RepairRoundProgress { tallies, ..RepairRoundProgress::default() }),
         })
     }
 
@@ -282,7 +282,7 @@ impl Round {
     /// shares have changed. The next round finds the spans again.
     async fn overtaken(&self) {
         while !self.is_overtaken() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -309,13 +309,13 @@ impl Round {
         services: &[BlockServiceId],
     ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
         let mut nothing_on = Vec::new();
-        let mut unanswered = Unanswered::default();
+        let mut unanswered = ShardFailures::default();
         for &service in services {
             let mut search = Search::new(self.share);
             let found = |key, span: &Span| self.found(key, span, service);
             let waiting = scan::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
             // The count is incomplete if a shard did not reply.
-            let searched = if unanswered.first().is_none() { Tally::end_count } else { |_: &mut Tally| {} };
+            let searched = if unanswered.first().is_none() { DiskRepairTally::end_count } else { |_: &mut DiskRepairTally| {} };
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
                     0 => "waiting for blocks that are still being written there".to_owned(),
@@ -341,7 +341,7 @@ impl Round {
         if reports.is_empty() {
             return Ok(());
         }
-        let mut unanswered = Unanswered::default();
+        let mut unanswered = ShardFailures::default();
         let looked = scan::reported(&self.context, &self.disks, reports, &mut unanswered).await;
         self.findings.lock().forget.extend(looked.forget);
         let bad = Arc::new(looked.bad);
@@ -366,7 +366,7 @@ impl Round {
         });
         // This must follow the tally update, because a worker may now finish the span for another disk and
         // subtract its parts.
-        self.progress.lock().parts.entry(key).or_default().push(Part {
+        self.progress.lock().parts.entry(key).or_default().push(SpanOnDisk {
             service,
             bytes,
             redundancy: need.redundancy,
@@ -419,7 +419,7 @@ impl Round {
             if self.queue.lock().first().map_or(found_all, |first| first.redundancy <= 0) {
                 return;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -448,7 +448,7 @@ impl Round {
         span.is_some_and(|span| !Need::of(&span, &self.context.disks(), &BTreeSet::new()).away.is_empty())
     }
 
-    fn finished(&self, key: SpanKey, fixed: Result<Fixed, ClientError>) {
+    fn finished(&self, key: SpanKey, fixed: Result<SpanRepairResult, ClientError>) {
         let parts = self.progress.lock().parts.remove(&key).unwrap_or_default();
         match fixed {
             Ok(fixed) => {
@@ -456,14 +456,14 @@ impl Round {
                 if fixed.lost {
                     self.progress.lock().lost.insert(key);
                 }
-                for Part { service, bytes: found, redundancy } in parts {
+                for SpanOnDisk { service, bytes: found, redundancy } in parts {
                     let blocks = fixed.replaced.iter().filter(|(from, _)| *from == service).count();
                     let bytes = blocks as u64 * fixed.block_bytes;
                     self.update(service, |tally| {
                         tally.bytes_left = tally.bytes_left.saturating_sub(bytes);
                         tally.bytes_done += bytes;
                         if fixed.lost {
-                            tally.not_done(found.saturating_sub(bytes), &Left::Lost);
+                            tally.not_done(found.saturating_sub(bytes), &UnrepairedReason::Lost);
                         } else {
                             // The span may have been purged, or repaired by a janitor that had this share before.
                             tally.bytes_left = tally.bytes_left.saturating_sub(found.saturating_sub(bytes));
@@ -491,8 +491,8 @@ impl Round {
                     tracing::warn!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
                 }
                 let trouble = error.to_string();
-                let why = if no_room { Left::NoRoom(trouble) } else { Left::Failed(trouble) };
-                for Part { service, bytes, .. } in parts {
+                let why = if no_room { UnrepairedReason::NoRoom(trouble) } else { UnrepairedReason::Failed(trouble) };
+                for SpanOnDisk { service, bytes, .. } in parts {
                     self.update(service, |tally| tally.not_done(bytes, &why));
                 }
                 self.progress.lock().failed += 1;
@@ -500,7 +500,7 @@ impl Round {
         }
     }
 
-    fn update(&self, service: BlockServiceId, change: impl FnOnce(&mut Tally)) {
+    fn update(&self, service: BlockServiceId, change: impl FnOnce(&mut DiskRepairTally)) {
         let tally = {
             let mut progress = self.progress.lock();
             let tally = progress.tallies.entry(service).or_default();
@@ -520,7 +520,7 @@ impl Round {
             };
         });
         // An incomplete total would make the estimated time too short.
-        if !tally.was_counted || tally.stands_still() && self.found_all.load(Ordering::Acquire) {
+        if !tally.was_counted || tally.is_stalled() && self.found_all.load(Ordering::Acquire) {
             self.context.board.stand_still(Repair, service.0, self.context.now());
         }
     }
@@ -550,7 +550,7 @@ impl Round {
                 let state = failed.or_else(|| waiting.get(&service).cloned());
                 let state = state.or_else(|| unanswered.map(ToString::to_string)).unwrap_or_default();
                 // The last attempt may have come before everything was found.
-                if tallies.get(&service).is_some_and(Tally::stands_still) {
+                if tallies.get(&service).is_some_and(DiskRepairTally::is_stalled) {
                     board.stand_still(Repair, service.0, self.context.now());
                 }
                 board.say(Repair, service.0, self.context.now(), state);

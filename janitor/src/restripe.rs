@@ -24,12 +24,12 @@ use eggs_proto::{InodeId, pb};
 use pb::JanitorTaskKind::JanitorTaskRestripe as Restripe;
 use prost::Message;
 
-use self::version::{Outcome, follow_fit, rewrite};
+use self::version::{RestripeOutcome, follow_fit, rewrite};
 use crate::claims::{POLICIES_FRESH, RecentClaims};
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::jobs;
 
-const LOOK: Duration = Duration::from_secs(1);
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of directory entries in one page.
 const PAGE: u32 = 256;
 /// Maximum size of a cursor. Deeper directories are omitted, and are searched again after a restart.
@@ -37,7 +37,7 @@ const CURSOR_BYTES_MAX: usize = 16 << 10;
 
 /// A directory on the current path, and the last name in it that was done or is being done.
 #[derive(Clone, PartialEq, Message)]
-struct Position {
+struct RestripePosition {
     #[prost(fixed64, tag = "1")]
     directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -45,7 +45,7 @@ struct Position {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
-enum Pass {
+enum RestripePass {
     /// The first pass, which rewrites plain files.
     Plain = 0,
     /// The first pass, after it has encountered a file with pieces.
@@ -54,46 +54,46 @@ enum Pass {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Cursor {
+struct RestripeCursor {
     #[prost(message, repeated, tag = "1")]
-    way: Vec<Position>,
-    #[prost(enumeration = "Pass", tag = "2")]
+    way: Vec<RestripePosition>,
+    #[prost(enumeration = "RestripePass", tag = "2")]
     pass: i32,
 }
 
-impl Cursor {
+impl RestripeCursor {
     /// Builds a cursor from as much of the path as fits.
-    fn of(way: &[Position], pass: Pass) -> Cursor {
+    fn of(way: &[RestripePosition], pass: RestripePass) -> RestripeCursor {
         let mut room = CURSOR_BYTES_MAX;
-        let fits = |position: &&Position| {
+        let fits = |position: &&RestripePosition| {
             let bytes = position.encoded_len() + 4;
             let fits = bytes <= room;
             room = room.saturating_sub(bytes);
             fits
         };
-        let mut told: Vec<Position> = way.iter().take_while(fits).cloned().collect();
+        let mut told: Vec<RestripePosition> = way.iter().take_while(fits).cloned().collect();
         if told.len() < way.len()
             && let Some(last) = told.last_mut()
         {
             // The directory with this name is not done, so the next run must begin a little before it.
             last.after.truncate(last.after.len().saturating_sub(1));
         }
-        Cursor { way: told, pass: pass.into() }
+        RestripeCursor { way: told, pass: pass.into() }
     }
 }
 
 /// The directories on the current path, each with its policies. Each is resolved through its parent, because
 /// resolving each from the root would be quadratic in the depth of the tree.
 #[derive(Default)]
-struct Directories {
+struct PathDirectoryCache {
     found: Vec<Directory>,
     /// The time at which all of the directories were first known.
     since: Option<Instant>,
 }
 
-impl Directories {
+impl PathDirectoryCache {
     /// Returns the deepest directory of the path.
-    async fn last_of(&mut self, way: &[Position], client: &Client) -> Result<&Directory, ClientError> {
+    async fn last_of(&mut self, way: &[RestripePosition], client: &Client) -> Result<&Directory, ClientError> {
         if self.since.take_if(|since| since.elapsed() > POLICIES_FRESH).is_some() {
             self.found.clear();
         }
@@ -117,7 +117,7 @@ impl Directories {
     }
 }
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     loop {
         context.until_it_works().await;
         let jobs = jobs::open(context, Restripe);
@@ -125,47 +125,47 @@ pub(crate) async fn run(context: &Context) {
         if let Some(job) = jobs.first() {
             work(context, job).await;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(JOB_POLL_INTERVAL).await;
     }
 }
 
 /// Continues a job until it is done or cancelled, or cannot continue now.
-async fn work(context: &Context, job: &pb::Job) {
+async fn work(context: &JanitorContext, job: &pb::Job) {
     let mut progress = job.progress.clone().unwrap_or(pb::JobProgress { id: job.id, ..Default::default() });
-    let cursor = Cursor::decode(progress.cursor.clone()).unwrap_or_default();
+    let cursor = RestripeCursor::decode(progress.cursor.clone()).unwrap_or_default();
     let mut pass = cursor.pass();
     let mut way = cursor.way;
-    let top = || Position { directory: job.directory, after: Bytes::new() };
+    let top = || RestripePosition { directory: job.directory, after: Bytes::new() };
     if way.is_empty() {
         way.push(top());
     }
-    let mut directories = Directories::default();
+    let mut directories = PathDirectoryCache::default();
     let claims = RecentClaims::default();
     while !way.is_empty() {
         if !jobs::goes_on(context, job) {
             return;
         }
         if context.are_backups_overdue() {
-            return jobs::tell(context, job, &progress, "waits until backups work again");
+            return jobs::report_progress(context, job, &progress, "waits until backups work again");
         }
         match page(context, &claims, &mut directories, &mut progress, &mut way, &mut pass, job).await {
             Ok(()) => {}
             Err(error) if gone(&error) => drop(way.pop()),
             Err(error) => {
                 tracing::debug!(%error, path = job.path, "restriping goes on later");
-                jobs::tell(context, job, &progress, &error.to_string());
+                jobs::report_progress(context, job, &progress, &error.to_string());
                 return;
             }
         }
-        if way.is_empty() && pass == Pass::MetPieces {
-            (way, pass) = (vec![top()], Pass::Pieces);
+        if way.is_empty() && pass == RestripePass::MetPieces {
+            (way, pass) = (vec![top()], RestripePass::Pieces);
         }
-        progress.cursor = Cursor::of(&way, pass).encode_to_vec().into();
-        jobs::tell(context, job, &progress, &format!("below {}", job.path));
+        progress.cursor = RestripeCursor::of(&way, pass).encode_to_vec().into();
+        jobs::report_progress(context, job, &progress, &format!("below {}", job.path));
     }
     progress.done = true;
     progress.cursor = Bytes::new();
-    jobs::tell(context, job, &progress, "done");
+    jobs::report_progress(context, job, &progress, "done");
     tracing::info!(
         path = job.path,
         files = progress.files_done,
@@ -182,19 +182,19 @@ fn gone(error: &ClientError) -> bool {
 
 /// Reads the next page of the deepest directory, rewrites its files, and enters its first directory.
 async fn page(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
-    directories: &mut Directories,
+    directories: &mut PathDirectoryCache,
     progress: &mut pb::JobProgress,
-    way: &mut Vec<Position>,
-    pass: &mut Pass,
+    way: &mut Vec<RestripePosition>,
+    pass: &mut RestripePass,
     job: &pb::Job,
 ) -> Result<(), ClientError> {
     let directory = directories.last_of(way, &context.client).await?;
     let after = way.last().map(|position| position.after.clone()).unwrap_or_default();
     let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
     let Some(entries) = directory.list(options).next_page().await?.filter(|page| !page.is_empty()) else {
-        if *pass == Pass::Pieces || deleted::let_follow(context, claims, directory, job).await?.is_continue()
+        if *pass == RestripePass::Pieces || deleted::let_follow(context, claims, directory, job).await?.is_continue()
         {
             way.pop();
         }
@@ -205,18 +205,18 @@ async fn page(
             here.after = entry.name.clone();
         }
         if entry.target.is_directory() {
-            way.push(Position { directory: entry.target.0, after: Bytes::new() });
+            way.push(RestripePosition { directory: entry.target.0, after: Bytes::new() });
             return Ok(());
         }
         if entry.target.is_file() {
             match file(context, claims, directory, &entry, pass).await {
-                Ok(Outcome::Spared(need)) => {
+                Ok(RestripeOutcome::Spared(need)) => {
                     let name = entry.name_lossy();
                     tracing::info!(file = %entry.target, %name, need = need.name(), path = job.path, "file keeps its redundancy");
                     *spared(progress, need, context.map.get().level) += 1;
                 }
-                Ok(Outcome::Written(0)) => {}
-                Ok(Outcome::Written(bytes)) => {
+                Ok(RestripeOutcome::Written(0)) => {}
+                Ok(RestripeOutcome::Written(bytes)) => {
                     progress.files_done += 1;
                     progress.bytes_done += bytes;
                 }
@@ -247,28 +247,28 @@ fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
 
 /// Rewrites a file if it would be stored differently now.
 async fn file(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     entry: &Entry,
-    pass: &mut Pass,
-) -> Result<Outcome, ClientError> {
+    pass: &mut RestripePass,
+) -> Result<RestripeOutcome, ClientError> {
     let file = entry.target;
     let has_pieces = context.upkeep.attributes_of(file).await?.is_some_and(|file| file.own_size.is_some());
-    let change = match (has_pieces, *pass == Pass::Pieces) {
+    let change = match (has_pieces, *pass == RestripePass::Pieces) {
         (false, false) => context.upkeep.change_of_spans(file, directory).await?,
         (true, true) => context.upkeep.change_of_pieces(file, directory).await?,
         (true, false) => {
-            *pass = Pass::MetPieces;
+            *pass = RestripePass::MetPieces;
             Change::Nothing
         }
         (false, true) => Change::Nothing,
     };
     match change {
-        Change::Nothing if !has_pieces && *pass != Pass::Pieces => {
-            follow_fit(context, claims, directory, entry).await.map(|()| Outcome::Written(0))
+        Change::Nothing if !has_pieces && *pass != RestripePass::Pieces => {
+            follow_fit(context, claims, directory, entry).await.map(|()| RestripeOutcome::Written(0))
         }
-        Change::Nothing => Ok(Outcome::Written(0)),
+        Change::Nothing => Ok(RestripeOutcome::Written(0)),
         Change::Layout | Change::LessParity => rewrite(context, claims, directory, file, Some(entry)).await,
     }
 }
@@ -279,26 +279,26 @@ mod tests {
 
     #[test]
     fn a_way_too_long_for_a_cursor_is_told_as_far_as_it_goes() {
-        let way: Vec<Position> =
-            (0..5000).map(|directory| Position { directory, after: "name".into() }).collect();
-        let cursor = Cursor::of(&way, Pass::Plain);
+        let way: Vec<RestripePosition> =
+            (0..5000).map(|directory| RestripePosition { directory, after: "name".into() }).collect();
+        let cursor = RestripeCursor::of(&way, RestripePass::Plain);
         assert!(cursor.encoded_len() <= CURSOR_BYTES_MAX && cursor.way.len() > 500);
         let (last, before) = cursor.way.split_last().unwrap();
         assert_eq!(before, &way[..before.len()]);
         assert_eq!(last.after, "nam", "what is below 'name' is not done");
-        assert_eq!(Cursor::of(&way[..3], Pass::Plain).way, way[..3]);
+        assert_eq!(RestripeCursor::of(&way[..3], RestripePass::Plain).way, way[..3]);
     }
 
     #[test]
     fn golden_cursor() {
         let way = vec![
-            Position { directory: 1, after: "a".into() },
-            Position { directory: 2, after: Bytes::new() },
+            RestripePosition { directory: 1, after: "a".into() },
+            RestripePosition { directory: 2, after: Bytes::new() },
         ];
-        let cursor = Cursor::of(&way, Pass::Plain);
+        let cursor = RestripeCursor::of(&way, RestripePass::Plain);
         let bytes = cursor.encode_to_vec();
         assert_eq!(bytes, b"\x0a\x0c\x09\x01\0\0\0\0\0\0\0\x12\x01a\x0a\x09\x09\x02\0\0\0\0\0\0\0");
-        assert_eq!(Cursor::decode(&bytes[..]).unwrap(), cursor);
-        assert_eq!(Cursor::of(&[], Pass::Pieces).encode_to_vec(), b"\x10\x02");
+        assert_eq!(RestripeCursor::decode(&bytes[..]).unwrap(), cursor);
+        assert_eq!(RestripeCursor::of(&[], RestripePass::Pieces).encode_to_vec(), b"\x10\x02");
     }
 }

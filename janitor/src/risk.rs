@@ -12,12 +12,12 @@ use eggs_janitor_core::risk::{missing, none_left};
 use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::repair::scan::{FILES_IN_FLIGHT, present};
 use crate::spread::rest;
 
 /// Interval for checking which disks are missing.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Counting begins once the same disks have been missing for this long, because the disks of a host leave and
 /// return one after another.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -27,13 +27,13 @@ const AGAIN: Duration = Duration::from_secs(10);
 /// Number of shards that are counted concurrently. While repair saturates the links, each reply is slow.
 const SHARDS_IN_FLIGHT: usize = 8;
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut seen = BTreeSet::new();
     let mut due = None::<Instant>;
     // The shards' span counts at the start of the last complete count.
     let mut counted = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         context.until_it_works().await;
         let now = missing(&context.disks(), &context.empty());
         if now != seen {
@@ -55,7 +55,7 @@ pub(crate) async fn run(context: &Context) {
 }
 
 /// Counts the files at risk. Returns whether all shards were counted.
-async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
+async fn count(context: &JanitorContext, disks: &BTreeSet<BlockServiceId>) -> bool {
     let (before, mut found, mut is_whole) = (*context.at_risk.lock(), pb::FilesAtRisk::default(), true);
     let counts = stream::iter(ShardId::all()).map(|shard| async move {
         let mut found = pb::FilesAtRisk::default();
@@ -86,7 +86,7 @@ async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
 }
 
 async fn count_in(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     missing: &BTreeSet<BlockServiceId>,
     found: &mut pb::FilesAtRisk,

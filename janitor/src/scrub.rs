@@ -16,7 +16,7 @@ use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskScrub as Scrub;
 
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::repair::scan::{FILES_IN_FLIGHT, expected};
 
 /// Maximum number of blocks and bytes in one request, so that a host replies in time.
@@ -31,7 +31,7 @@ const ROUND_MAX: Duration = Duration::from_secs(3600);
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
 /// A file that is being checked.
-struct File {
+struct FileBeingScrubbed {
     id: u64,
     /// Number of the file's blocks that have not been verified yet.
     open: usize,
@@ -39,14 +39,14 @@ struct File {
 
 /// Blocks that are checked together.
 #[derive(Default)]
-struct Batch {
-    files: Vec<File>,
+struct ScrubBatch {
+    files: Vec<FileBeingScrubbed>,
     /// The blocks to check, each with the index of its file.
     blocks: Vec<(usize, pb::ExpectedBlock)>,
     bytes: u64,
 }
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let period = context.settings.scrub_period;
     if period.is_zero() {
         std::future::pending::<()>().await;
@@ -90,7 +90,7 @@ pub(crate) async fn run(context: &Context) {
 /// The number of bytes that checking an object counts as for the scrub rate. The object's bytes are not read.
 const OBJECT_BYTES: u64 = 64 << 10;
 
-fn pace(context: &Context, period: Duration) {
+fn pace(context: &JanitorContext, period: Duration) {
     let cost = |info: &pb::BlockServiceInfo| {
         if eggs_proto::flags::is_bucket(info.flags) {
             info.blocks.saturating_mul(OBJECT_BYTES)
@@ -105,7 +105,7 @@ fn pace(context: &Context, period: Duration) {
 }
 
 /// Reports the progress of the round, with shards as spans and the checked bytes.
-fn tell(context: &Context, round: &Round, shards: u64, last: Option<Time>) {
+fn tell(context: &JanitorContext, round: &Round, shards: u64, last: Option<Time>) {
     let now = context.now();
     context.board.update(Scrub, 0, now, |task| {
         task.spans_done = shards;
@@ -130,7 +130,7 @@ fn tell(context: &Context, round: &Round, shards: u64, last: Option<Time>) {
 }
 
 async fn shard_round(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     period: Duration,
     round: &mut Round,
@@ -154,7 +154,7 @@ async fn shard_round(
 
 /// Checks files, several at a time.
 async fn look(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     files: Vec<InodeId>,
     round: &mut Round,
@@ -162,7 +162,7 @@ async fn look(
     let disks = context.disks();
     let spans = stream::iter(files).map(|file| async move { (file, context.client.spans(file).await) });
     let mut spans = spans.buffered(FILES_IN_FLIGHT);
-    let mut batch = Batch::default();
+    let mut batch = ScrubBatch::default();
     while let Some((file, spans)) = spans.next().await {
         match spans {
             Ok(spans) => batch.add(file, &spans, &disks),
@@ -176,7 +176,7 @@ async fn look(
     batch.look(context, shard, round).await
 }
 
-impl Batch {
+impl ScrubBatch {
     fn add(&mut self, file: InodeId, spans: &[Span], disks: &Disks) {
         let mut open = 0;
         for span in spans {
@@ -189,16 +189,16 @@ impl Batch {
                 }
             }
         }
-        self.files.push(File { id: file.0, open });
+        self.files.push(FileBeingScrubbed { id: file.0, open });
     }
 
     async fn look(
         &mut self,
-        context: &Context,
+        context: &JanitorContext,
         shard: ShardId,
         round: &mut Round,
     ) -> Result<(), ClientError> {
-        let Batch { mut files, blocks, bytes } = std::mem::take(self);
+        let ScrubBatch { mut files, blocks, bytes } = std::mem::take(self);
         let mut bad = Vec::new();
         let mut blocks = blocks.into_iter().peekable();
         let began = Instant::now();
@@ -259,7 +259,7 @@ pub(crate) fn note_bad(blocks: &[pb::BadBlock]) {
     metrics::counter!("eggs_janitor_bad_blocks_total").increment(blocks.len() as u64);
 }
 
-async fn report(context: &Context, blocks: Vec<pb::BadBlock>) {
+async fn report(context: &JanitorContext, blocks: Vec<pb::BadBlock>) {
     note_bad(&blocks);
     match context.registry.call(Op::ReportBlocks(pb::ReportBlocks { blocks })).await {
         Ok(_) => context.damage.notify_one(),

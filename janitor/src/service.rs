@@ -11,7 +11,7 @@ use eggs_proto::ClusterId;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::args::Settings;
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::{
     areas, backups, collect, disk_scrub, expiry, exports, garbage, handovers, limits, lost, lost_directories,
     rebalance, recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
@@ -101,7 +101,7 @@ impl Service {
                 () = stop.cancelled() => return Ok(()),
             };
             let map = registry.watch(false, stop.clone());
-            let context = Arc::new(Context::new(client, registry, map, settings, boot));
+            let context = Arc::new(JanitorContext::new(client, registry, map, settings, boot));
             context.upkeep.work_in_background();
             let beat = context.registry.heartbeat_with_answers(
                 || async { context.heartbeat(&host, &advertised) },
@@ -157,7 +157,7 @@ impl Service {
 
 /// Withdraws the gauges that only the chosen janitor keeps current, whenever another janitor is chosen. Never
 /// returns.
-async fn withdraw_gauges(context: &Context) {
+async fn withdraw_gauges(context: &JanitorContext) {
     let mut maps = context.map.clone();
     loop {
         context.until_it_works().await;

@@ -12,10 +12,10 @@ use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Interval for checking the clock.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A day or week has just begun if it began at most this long before a round. This covers a few clock checks.
 const JUST_BEGUN: Duration = Duration::from_secs(30);
 /// Maximum number of directories with old policies that are named in the report. The registry accepts twice
@@ -32,12 +32,12 @@ struct RoundReport {
     missing: u64,
 }
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut done = None;
     let mut told = RoundReport::default();
     let mut known = Vec::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         context.until_it_works().await;
         let today = day(context.client.date());
         let jobs = jobs(&context.map.get());
@@ -75,7 +75,7 @@ fn jobs(map: &pb::ClusterMapReply) -> Vec<(u64, bool)> {
 }
 
 /// Checks every directory that has its own policy, and takes the missing snapshots.
-async fn round(context: &Context) -> Result<RoundReport, ClientError> {
+async fn round(context: &JanitorContext) -> Result<RoundReport, ClientError> {
     let began = Instant::now();
     let existing = context.upkeep.pins().await?.pins;
     let existing =
@@ -112,7 +112,7 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
 /// Makes the snapshots of this day and week, if the directory does not have them, and locks them if a policy
 /// says so. Returns how many the registry has refused.
 async fn make(
-    context: &Context,
+    context: &JanitorContext,
     place: &pb::DirectoryPlaces,
     existing: &BTreeMap<(u64, &str), &pb::Pin>,
     now: Time,
@@ -144,7 +144,7 @@ async fn make(
 
 /// Returns whether the `locked` policy applies in a directory. If the directory's path to the root cannot be
 /// resolved, only its own policy counts.
-async fn is_locked(context: &Context, place: &pb::DirectoryPlaces) -> Result<bool, ClientError> {
+async fn is_locked(context: &JanitorContext, place: &pb::DirectoryPlaces) -> Result<bool, ClientError> {
     let locked = match context.client.directory_inode(InodeId(place.directory)).await {
         Ok(directory) => retention::locked(directory.policies()),
         Err(error) if error.is_unreachable() => return Err(error),

@@ -18,13 +18,13 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::claims::RecentClaims;
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::refit;
-use crate::repair::scan::{FILES_IN_FLIGHT, Unanswered, written_spans};
-use crate::repair::span::{self, Bad, Fixed};
+use crate::repair::scan::{FILES_IN_FLIGHT, ShardFailures, written_spans};
+use crate::repair::span::{self, BadBlockSet, SpanRepairResult};
 
 /// How often to check whether a pass or a round is due.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a page is this many times as long as it took to read, so that spreading keeps the shards
 /// busy for only a quarter of the time.
 const REST: u32 = 3;
@@ -34,7 +34,7 @@ const REST_MAX: Duration = Duration::from_secs(5);
 /// not `round_owed`. `eggs_shuckle_core::released` looks for these words.
 const OWED: &str = " (must read all files)";
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     if context.settings.spread_interval.is_zero() {
         std::future::pending::<()>().await;
     }
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &Context) {
 }
 
 /// Runs passes until this janitor's share changes.
-async fn passes(context: &Context, share: Share) {
+async fn passes(context: &JanitorContext, share: Share) {
     let mut passes = Passes::new(context.settings.spread_interval);
     let started = Instant::now();
     let mut next = |ended: Option<(&pb::ShapeCount, Outcome)>| {
@@ -58,10 +58,10 @@ async fn passes(context: &Context, share: Share) {
     };
     let mut trouble = None;
     while context.share() == share {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         while let Some((count, files)) = next(None).filter(|_| context.share() == share) {
             let shape = count.shape.clone().unwrap_or_default();
-            let mut walk = Walk::new(context, files, Some(&shape)).await;
+            let mut walk = SpreadWalk::new(context, files, Some(&shape)).await;
             let is_first = |count: &pb::ShapeCount| {
                 count.shape.as_ref().is_some_and(|shape| is_urgent(shape, &context.disks()))
             };
@@ -79,12 +79,12 @@ async fn passes(context: &Context, share: Share) {
     }
 }
 
-fn counts(context: &Context) -> pb::SpanCounts {
+fn counts(context: &JanitorContext) -> pb::SpanCounts {
     context.map.get().spans.as_ref().and_then(|spans| spans.counts.clone()).unwrap_or_default()
 }
 
 /// Runs rounds over all files until the shards count their spans.
-async fn rounds(context: &Context) {
+async fn rounds(context: &JanitorContext) {
     let mut rounds = Rounds::new(context.settings.spread_interval);
     let started = Instant::now();
     let is_needed = || context.map.get().spans.is_none();
@@ -102,7 +102,7 @@ async fn rounds(context: &Context) {
         }
         look(&mut rounds);
         if rounds.begin(started.elapsed()) | rounds.resume(context.is_repairing()) {
-            let mut walk = Walk::new(context, Share::ALL, None).await;
+            let mut walk = SpreadWalk::new(context, Share::ALL, None).await;
             // A host may go offline and come back within one round.
             while context.works() && is_needed() && walk.page().await {
                 look(&mut rounds);
@@ -114,13 +114,13 @@ async fn rounds(context: &Context) {
             }
             look(&mut rounds);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Reports the progress of spreading. `span_bytes` is the average number of bytes moved per span, used to
 /// estimate the rest.
-fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&ClientError>) {
+fn tell(context: &JanitorContext, tally: Tally, span_bytes: u64, trouble: Option<&ClientError>) {
     // The tally covers the whole cluster, and the registry adds up the tasks of all janitors, so only the
     // chosen janitor reports it.
     let is_chosen = context.works();
@@ -146,7 +146,7 @@ fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&Clien
 }
 
 /// Blocks that readers and scrub have reported. If they are bad, they are repaired first.
-async fn reported(context: &Context) -> Bad {
+async fn reported(context: &JanitorContext) -> BadBlockSet {
     let reports = context.reports().await;
     reports.iter().map(|report| (BlockServiceId(report.block_service), BlockId(report.block))).collect()
 }
@@ -158,20 +158,20 @@ pub(crate) async fn rest(began: Instant) {
 
 /// A span that can be improved.
 #[derive(Debug, Clone, Copy)]
-struct Work {
+struct SpanToSpread {
     key: SpanKey,
     is_urgent: bool,
     refits: bool,
 }
 
-impl Work {
+impl SpanToSpread {
     /// Refits and spreads the span. Also returns the resulting span.
     async fn run(
         self,
-        context: &Context,
-        bad: &Bad,
+        context: &JanitorContext,
+        bad: &BadBlockSet,
         claims: &RecentClaims,
-    ) -> Result<(Fixed, Span), ClientError> {
+    ) -> Result<(SpanRepairResult, Span), ClientError> {
         let refitted = if self.refits { refit::improve(context, self.key, bad, claims).await? } else { None };
         let (moved, span) = span::spread(context, self.key, bad).await?;
         Ok((refitted.unwrap_or(moved), span))
@@ -180,12 +180,12 @@ impl Work {
 
 /// A walk over files that spreads their spans.
 #[derive(Debug)]
-struct Walk<'a> {
-    context: &'a Context,
+struct SpreadWalk<'a> {
+    context: &'a JanitorContext,
     share: Share,
     /// The shape whose files are walked, or `None` for all files.
     shape: Option<&'a pb::Shape>,
-    bad: Bad,
+    bad: BadBlockSet,
     claims: RecentClaims,
     /// The remaining shards, with the next one last. `after` is the last file that was read from that shard.
     shards: Vec<ShardId>,
@@ -195,7 +195,7 @@ struct Walk<'a> {
     moved_spans: u64,
     moved_bytes: u64,
     /// Failures that caused shards to be skipped or spans not to move.
-    trouble: Unanswered,
+    trouble: ShardFailures,
     /// Whether some failed work must be retried soon. Crowded spans are not worth another walk over all
     /// files.
     has_failed: bool,
@@ -203,14 +203,14 @@ struct Walk<'a> {
     gave_way: bool,
 }
 
-impl<'a> Walk<'a> {
-    async fn new(context: &'a Context, share: Share, shape: Option<&'a pb::Shape>) -> Walk<'a> {
+impl<'a> SpreadWalk<'a> {
+    async fn new(context: &'a JanitorContext, share: Share, shape: Option<&'a pb::Shape>) -> SpreadWalk<'a> {
         let bad = reported(context).await;
         let shards = share.shards().collect();
         let after = InodeId::NULL;
         let found = Tally::default();
-        let trouble = Unanswered::default();
-        Walk {
+        let trouble = ShardFailures::default();
+        SpreadWalk {
             context,
             share,
             shape,
@@ -263,7 +263,7 @@ impl<'a> Walk<'a> {
                 let is_urgent =
                     can_improve && disks.shape(&span).is_some_and(|shape| is_urgent(&shape, &disks));
                 if is_urgent || can_improve && !is_repairing {
-                    keys.push(Work { key: SpanKey { file, offset: span.offset }, is_urgent, refits });
+                    keys.push(SpanToSpread { key: SpanKey { file, offset: span.offset }, is_urgent, refits });
                 } else {
                     self.gave_way |= can_improve;
                     self.found.add(&span, &disks);
@@ -295,14 +295,14 @@ impl<'a> Walk<'a> {
         Ok((files.into_iter().map(InodeId).filter(|&file| self.share.has(file)).collect(), last.map(InodeId)))
     }
 
-    async fn spread(&mut self, works: Vec<Work>) {
+    async fn spread(&mut self, works: Vec<SpanToSpread>) {
         let context = self.context;
         let bad = &self.bad;
         let claims = &self.claims;
         let moves =
             stream::iter(works).map(|work| async move { (work, work.run(context, bad, claims).await) });
         let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);
-        while let Some((Work { key, is_urgent, .. }, moved)) = moves.next().await {
+        while let Some((SpanToSpread { key, is_urgent, .. }, moved)) = moves.next().await {
             // A move fails if the span has changed in the meantime, or the target disk no longer has space.
             let moved = moved.inspect_err(
                 |error| tracing::debug!(file = %key.file, key.offset, %error, "span not spread"),

@@ -15,16 +15,16 @@ use eggs_client::upkeep::{Need, kept_on_disks_for};
 use eggs_client::{Census, ClientError, Directory, Entry, Span};
 use eggs_janitor_core::Share;
 use eggs_janitor_core::glance::Agenda;
-use eggs_janitor_core::tiers::{Pace, Step, full_classes, leaves_disks, next_step};
+use eggs_janitor_core::tiers::{RoundPacer, Step, full_classes, leaves_disks, next_step};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskTier as Tier;
 
-use crate::aging::{self, Extent, Walk, Walked, is_gone};
+use crate::aging::{self, ScanExtent, AgingWalk, AgingWalkState, is_gone};
 use crate::claims::RecentClaims;
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::repair::scan::present;
 
 /// Concurrency limits for files per directory, and spans per file. The repair memory budget bounds the bytes
@@ -36,14 +36,14 @@ const SPANS_IN_FLIGHT: usize = 4;
 const PIECES_INTERVALS: u32 = 10;
 
 /// The state of a tree after the last round.
-struct Tree {
-    walked: Walked,
+struct TieredTree {
+    walked: AgingWalkState,
     /// The settings under which the tree was walked.
-    grounds: Grounds,
+    grounds: WalkSettings,
 }
 
 #[derive(PartialEq)]
-struct Grounds {
+struct WalkSettings {
     share: Share,
     tiers: pb::Tiers,
     tops: BTreeSet<InodeId>,
@@ -52,14 +52,14 @@ struct Grounds {
     buckets: Vec<(u64, u32)>,
 }
 
-struct Round<'a> {
-    context: &'a Context,
+struct TieringRound<'a> {
+    context: &'a JanitorContext,
     /// The names in the current directory that have work due later.
     agenda: Mutex<Agenda>,
     /// The files in the current directory that must be examined again for a reason other than their age.
     unfinished: Mutex<BTreeSet<InodeId>>,
     share: Share,
-    counted: Mutex<Counted>,
+    counted: Mutex<TieringCounts>,
     claims: RecentClaims,
     /// The storage classes that were full when the current page was listed. All decisions about a file use
     /// the same set.
@@ -67,7 +67,7 @@ struct Round<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Counted {
+struct TieringCounts {
     copied: u64,
     dropped: u64,
     /// Number of spans that were due but did not move. `why` is the reason for the last one.
@@ -77,26 +77,26 @@ struct Counted {
     spared: BTreeMap<Need, u64>,
 }
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut walked = BTreeMap::new();
-    let mut pace = Pace::default();
+    let mut pace = RoundPacer::default();
     let mut pause = context.settings.tier_interval;
     // Number of rounds until the spared files are examined again. The report about them stays visible until
     // then.
     let mut shown_for = 0u32;
     loop {
         tokio::time::sleep(pause.max(Duration::from_millis(100))).await;
-        if context.upkeep_share().among_few() == Share::NONE {
+        if context.maintenance_share().among_few() == Share::NONE {
             context.board.retain(Tier, |_| false);
         }
         let has_share =
             |map: &pb::ClusterMapReply| Share::of_upkeep(map, context.boot).among_few() != Share::NONE;
         context.until_next_round(|map| has_share(map) && has_bucket(map)).await;
-        let round = Round {
+        let round = TieringRound {
             context,
             agenda: Mutex::default(),
             unfinished: Mutex::default(),
-            share: context.upkeep_share().among_few(),
+            share: context.maintenance_share().among_few(),
             counted: Mutex::default(),
             claims: RecentClaims::default(),
             full: Mutex::default(),
@@ -126,8 +126,8 @@ fn has_damage(map: &pb::ClusterMapReply) -> bool {
     map.block_services.iter().any(|info| flags::is_bucket(info.flags) && info.reported_blocks > 0)
 }
 
-impl Round<'_> {
-    async fn all(&self, walked: &mut BTreeMap<InodeId, Tree>) -> Result<(), ClientError> {
+impl TieringRound<'_> {
+    async fn all(&self, walked: &mut BTreeMap<InodeId, TieredTree>) -> Result<(), ClientError> {
         let mut tops = BTreeSet::new();
         for shard in ShardId::all() {
             tops.extend(aging::tops_of(self.context, shard, |place| place.has_tiers).await?);
@@ -148,11 +148,11 @@ impl Round<'_> {
         Ok(())
     }
 
-    fn grounds(&self, tiers: pb::Tiers, tops: &BTreeSet<InodeId>) -> Grounds {
+    fn grounds(&self, tiers: pb::Tiers, tops: &BTreeSet<InodeId>) -> WalkSettings {
         let map = self.context.map.get();
         let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
 
-        Grounds {
+        WalkSettings {
             share: self.share,
             tiers,
             tops: tops.clone(),
@@ -168,8 +168,8 @@ impl Round<'_> {
         top: InodeId,
         tops: &BTreeSet<InodeId>,
         census: (&Census, Time),
-        before: Option<Tree>,
-    ) -> Result<Option<Tree>, ClientError> {
+        before: Option<TieredTree>,
+    ) -> Result<Option<TieredTree>, ClientError> {
         let policies = self.context.client.directory_inode(top).await?;
         let tiers = pb::Tiers::of(policies.policies());
         if tiers.copies_at().or(tiers.drops_at()).is_none() {
@@ -177,9 +177,9 @@ impl Round<'_> {
         }
         let grounds = self.grounds(tiers, tops);
         let before = before.filter(|before| before.grounds == grounds).map(|before| before.walked);
-        let mut walk = Walk::new(self.context, top, tops, census, before);
+        let mut walk = AgingWalk::new(self.context, top, tops, census, before);
         while let Some((stop, glance)) = walk.next().await? {
-            if stop.extent == Extent::Due && !self.has_tiers(stop.directory, tiers).await? {
+            if stop.extent == ScanExtent::Due && !self.has_tiers(stop.directory, tiers).await? {
                 continue;
             }
             let found = self.directory(stop.directory, &policies, glance).await?;
@@ -188,7 +188,7 @@ impl Round<'_> {
             }
             walk.note(stop, found);
         }
-        Ok(Some(Tree { walked: walk.end(), grounds }))
+        Ok(Some(TieredTree { walked: walk.end(), grounds }))
     }
 
     /// Returns whether a directory still has these `tiers`. A deleted directory has no policies, and counts
@@ -201,7 +201,7 @@ impl Round<'_> {
     }
 
     fn goes_on(&self) -> bool {
-        self.context.upkeep_share().among_few() == self.share && has_bucket(&self.context.map.get())
+        self.context.maintenance_share().among_few() == self.share && has_bucket(&self.context.map.get())
     }
 
     /// Tiers one file and its nameless lenders. A hard link has no spans, so for a link this returns the
@@ -332,10 +332,10 @@ impl Round<'_> {
         });
     }
 
-    fn count(&self, bytes: u64, change: impl FnOnce(&mut Counted)) {
+    fn count(&self, bytes: u64, change: impl FnOnce(&mut TieringCounts)) {
         let mut counted = self.counted.lock();
         change(&mut counted);
-        let Counted { copied, dropped, waiting, why, spared } = &*counted;
+        let TieringCounts { copied, dropped, waiting, why, spared } = &*counted;
         let mut rest = if *waiting == 0 { String::new() } else { format!("; {waiting} must wait: {why}") };
         for (need, &files) in spared {
             rest += &format!("; {} kept on the disks by {}", count(files, "file", "files"), need.keeper());

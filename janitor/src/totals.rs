@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round,
 /// because they add the unpropagated changes themselves.
@@ -32,27 +32,27 @@ const SHARDS_IN_FLIGHT: usize = 64;
 const CLIMBS_IN_FLIGHT: usize = 8;
 
 #[derive(Debug, Default, Clone, Copy)]
-struct Outcome {
+struct TotalsRoundOutcome {
     has_worked: bool,
     has_counted: bool,
     /// Whether some change from before the round may not have reached the root.
     is_incomplete: bool,
 }
 
-struct Round<'a> {
-    context: &'a Context,
+struct TotalsRound<'a> {
+    context: &'a JanitorContext,
     share: Share,
     climbs: Semaphore,
-    outcome: Mutex<Outcome>,
+    outcome: Mutex<TotalsRoundOutcome>,
 }
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut pause = INTERVAL;
     loop {
         let has_share = |map: &pb::ClusterMapReply| Share::of_upkeep(map, context.boot) != Share::NONE;
         context.until_next_round(|map| has_share(map) && map.level >= LEVEL_TOTALS).await;
         let began = Instant::now();
-        let outcome = round(context, context.upkeep_share()).await;
+        let outcome = round(context, context.maintenance_share()).await;
         let took = began.elapsed().min(PAUSE_MAX);
         // Short rounds take at most half of the time.
         pause = match (outcome.has_counted, outcome.has_worked) {
@@ -64,11 +64,11 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-async fn round(context: &Context, share: Share) -> Outcome {
+async fn round(context: &JanitorContext, share: Share) -> TotalsRoundOutcome {
     // The clock of a shard may be behind this one.
     let margin_ns = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
     let current_to = Time(context.now().0.saturating_sub(margin_ns));
-    let round = Round { context, share, climbs: Semaphore::new(CLIMBS_IN_FLIGHT), outcome: Mutex::default() };
+    let round = TotalsRound { context, share, climbs: Semaphore::new(CLIMBS_IN_FLIGHT), outcome: Mutex::default() };
     let shards = ShardId::all().filter(|&shard| share.owns(shard)).collect::<Vec<_>>();
     if let Some(rest) = round.list(context.upkeep.unpropagated_of(&shards), PATIENCE).await {
         let listings =
@@ -82,10 +82,10 @@ async fn round(context: &Context, share: Share) -> Outcome {
     outcome
 }
 
-impl Round<'_> {
+impl TotalsRound<'_> {
     /// Propagates what the pages list. If a page takes longer than `patience`, returns the remaining pages.
     async fn list(&self, mut pages: Unpropagated, patience: Duration) -> Option<Unpropagated> {
-        while self.context.upkeep_share() == self.share {
+        while self.context.maintenance_share() == self.share {
             let Ok(page) = timeout(patience, pages.next()).await else { return Some(pages) };
             match page {
                 Ok(Some(page)) => self.climb(page).await,

@@ -9,7 +9,7 @@ use eggs_client::ClientError;
 use eggs_janitor_core::gate;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, mac, pb};
 
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::repair::scan::present;
 
 /// Number of blocks that are erased between two checks that sweeping is still allowed.
@@ -24,7 +24,7 @@ const WRITERS_PAUSE: Duration = Duration::from_millis(500);
 
 /// Erases the blocks of one shard on a disk that the shard does not know. Blocks with ids in `spared` stay.
 pub(crate) async fn sweep(
-    context: &Context,
+    context: &JanitorContext,
     disk: &pb::BlockServiceInfo,
     shard: ShardId,
     spared: &[pb::BlockIdRange],
@@ -60,7 +60,7 @@ pub(crate) async fn sweep(
 /// no span until their writer has finished, so no search finds them. Later writers have none of the blocks
 /// that were listed before.
 async fn until_all_are_in_spans(
-    context: &Context,
+    context: &JanitorContext,
     disk: BlockServiceId,
     shard: ShardId,
 ) -> Result<(), String> {
@@ -79,7 +79,7 @@ async fn until_all_are_in_spans(
 
 /// Returns the files being written that have more blocks on a disk than their spans reference.
 async fn files_without_spans(
-    context: &Context,
+    context: &JanitorContext,
     disk: BlockServiceId,
     shard: ShardId,
 ) -> Result<BTreeSet<u64>, ClientError> {
@@ -108,7 +108,7 @@ async fn files_without_spans(
 
 /// Lists the page `next` of the blocks in `ranges`, and advances `next`.
 pub(crate) async fn next_page(
-    context: &Context,
+    context: &JanitorContext,
     service: &pb::BlockServiceInfo,
     ranges: &[pb::BlockIdRange],
     next: &mut Option<String>,
@@ -125,7 +125,7 @@ pub(crate) async fn next_page(
 
 /// Erases blocks from a block service. `service` must include its key.
 pub(crate) async fn erase(
-    context: &Context,
+    context: &JanitorContext,
     service: &pb::BlockServiceInfo,
     blocks: &[u64],
 ) -> Result<(), String> {

@@ -3,23 +3,23 @@
 
 use crate::pb;
 
-trait Row: Clone {
+trait ClusterMapRow: Clone {
     fn last_seen(&mut self) -> &mut u64;
 }
 
-impl Row for pb::StoreInfo {
+impl ClusterMapRow for pb::StoreInfo {
     fn last_seen(&mut self) -> &mut u64 {
         &mut self.last_seen
     }
 }
 
-impl Row for pb::GroupPlace {
+impl ClusterMapRow for pb::GroupPlace {
     fn last_seen(&mut self) -> &mut u64 {
         &mut self.last_seen
     }
 }
 
-impl Row for pb::BlockServiceInfo {
+impl ClusterMapRow for pb::BlockServiceInfo {
     fn last_seen(&mut self) -> &mut u64 {
         &mut self.last_seen
     }
@@ -49,7 +49,7 @@ pub fn shorten(map: &mut pb::ClusterMapReply, RowHashes(own): &RowHashes, RowHas
     });
 }
 
-fn leave_out(rows: &mut Vec<impl Row>, own: &[[u8; 8]], known: &[[u8; 8]]) -> Vec<u64> {
+fn leave_out(rows: &mut Vec<impl ClusterMapRow>, own: &[[u8; 8]], known: &[[u8; 8]]) -> Vec<u64> {
     let mut kept = Vec::with_capacity(rows.len());
     rows.retain_mut(|row| {
         let is_same = own.get(kept.len()) == known.get(kept.len());
@@ -70,7 +70,7 @@ pub fn complete(mut map: pb::ClusterMapReply, known: &pb::ClusterMapReply) -> Op
     Some(map)
 }
 
-fn merge<R: Row>(changed: Vec<R>, kept: &[u64], known: &[R]) -> Option<Vec<R>> {
+fn merge<R: ClusterMapRow>(changed: Vec<R>, kept: &[u64], known: &[R]) -> Option<Vec<R>> {
     let mut changed = changed.into_iter();
     let row = |(at, &last_seen): (usize, &u64)| {
         if last_seen == 0 {

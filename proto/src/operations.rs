@@ -339,21 +339,21 @@ impl shard_request::Op {
     /// highest role.
     pub fn operation(&self) -> &'static str {
         let Self::Write(write) = self else { return self.name() };
-        most_needy(write).map_or("write", write_op::Op::name)
+        most_privileged_op(write).map_or("write", write_op::Op::name)
     }
 
     /// Returns the request's purpose, as worded in refusals. For a batch, this is the purpose of the
     /// operation that needs the highest role.
     pub fn purpose(&self) -> &'static str {
         match self {
-            Self::Write(write) => most_needy(write).map_or(purpose::WRITE, write_op::Op::purpose),
+            Self::Write(write) => most_privileged_op(write).map_or(purpose::WRITE, write_op::Op::purpose),
             _ if self.needs().role == Role::Daemon => purpose::MAINTAIN,
             _ => purpose::READ,
         }
     }
 }
 
-fn most_needy(write: &pb::Write) -> Option<&write_op::Op> {
+fn most_privileged_op(write: &pb::Write) -> Option<&write_op::Op> {
     write.ops.iter().filter_map(|op| op.op.as_ref()).max_by_key(|op| op.needs().role)
 }
 

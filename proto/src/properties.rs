@@ -68,7 +68,7 @@ pub enum Property {
 
 /// The thing that a property belongs to, which determines how long the property lasts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum PropertyScope {
     /// The property is kept when an upload replaces the file.
     Name,
     /// The property is kept when a program changes the file in a mount. An upload brings its own.
@@ -102,12 +102,12 @@ impl Property {
         }
     }
 
-    pub fn scope(self) -> Scope {
+    pub fn scope(self) -> PropertyScope {
         match self {
-            Property::Owner | Property::Mode | Property::Acl | Property::Label => Scope::Name,
-            Property::Xattr | Property::Tags => Scope::File,
-            Property::Times | Property::Note | Property::Capabilities => Scope::Version,
-            Property::Internal => Scope::Inode,
+            Property::Owner | Property::Mode | Property::Acl | Property::Label => PropertyScope::Name,
+            Property::Xattr | Property::Tags => PropertyScope::File,
+            Property::Times | Property::Note | Property::Capabilities => PropertyScope::Version,
+            Property::Internal => PropertyScope::Inode,
         }
     }
 
@@ -124,7 +124,7 @@ impl Property {
     }
 }
 
-/// The mode, owner and extended attributes of an inode. Only the attributes with [`Scope::Name`] are
+/// The mode, owner and extended attributes of an inode. Only the attributes with [`PropertyScope::Name`] are
 /// relevant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Permissions {
@@ -205,7 +205,7 @@ pub fn touched_at(mtime: Time, changed_at: Time) -> Time {
 }
 
 fn belongs_to_name(xattr: &[u8]) -> bool {
-    Property::of_xattr(xattr).scope() == Scope::Name
+    Property::of_xattr(xattr).scope() == PropertyScope::Name
 }
 
 /// Returns the attribute that marks the `user.*` attributes in `metadata` as notes, if there are any. It

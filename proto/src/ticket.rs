@@ -146,7 +146,7 @@ impl Office<'_> {
         if everywhere >= Role::Writer || self.caller.grants().is_empty() {
             return Vec::new();
         }
-        let mut named = Named { caller: self.caller, subjects: Vec::new(), areas: BTreeMap::new() };
+        let mut named = TicketSubjectCollector { caller: self.caller, subjects: Vec::new(), areas: BTreeMap::new() };
         named.reply(reply);
         let mut subjects = named.subjects;
         subjects.retain(|(kind, _)| *kind == TicketKind::TicketIdentity || everywhere < Role::Reader);
@@ -162,14 +162,14 @@ impl Office<'_> {
 }
 
 /// Collects the ticket subjects of a reply.
-struct Named<'a> {
+struct TicketSubjectCollector<'a> {
     caller: &'a Caller,
     subjects: Vec<Subject>,
     /// The areas of the identities among `subjects`.
     areas: BTreeMap<Subject, u64>,
 }
 
-impl Named<'_> {
+impl TicketSubjectCollector<'_> {
     fn reply(&mut self, reply: &Reply) {
         match reply {
             Reply::Walk(walk) => {

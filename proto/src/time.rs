@@ -107,11 +107,11 @@ impl HybridClock {
     /// [`crate::limits::CLOCK_AHEAD_MAX`] ahead of `wall`, because a peer with a broken clock would otherwise
     /// push every clock into the future.
     pub fn observe(&mut self, seen: Time, wall: Time) -> bool {
-        let believed = seen <= self.last || seen <= wall.saturating_add(crate::limits::CLOCK_AHEAD_MAX);
-        if believed {
+        let accepted = seen <= self.last || seen <= wall.saturating_add(crate::limits::CLOCK_AHEAD_MAX);
+        if accepted {
             self.last = self.last.max(seen);
         }
-        believed
+        accepted
     }
 
     /// Returns how far this clock is ahead of `wall`, either because peers advanced it or because the wall
@@ -153,8 +153,8 @@ impl ClientClock {
 
     /// Estimates the current cluster time. Returns `None` before the first reply.
     pub fn now(&self, at: Duration) -> Option<Time> {
-        let (said, said_at) = self.last;
-        let now = said.saturating_add(at.saturating_sub(said_at));
+        let (said, received_at) = self.last;
+        let now = said.saturating_add(at.saturating_sub(received_at));
         (!self.heard.is_unset()).then_some(now.max(self.heard))
     }
 }

@@ -7,8 +7,8 @@ use eggs_proto::pb::Placing;
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 /// Number of directories created between two cluster map updates, which is a few seconds' worth.
-const LATE: u64 = 30_000;
-const MANY: u64 = 10_000_000;
+const MAP_UPDATE_INTERVAL: u64 = 30_000;
+const TOTAL_DIRECTORIES: u64 = 10_000_000;
 
 /// The shard weights, and the coordinator's and leaders' view of them.
 struct Cluster {
@@ -25,11 +25,11 @@ impl Cluster {
         let weights = vec![0; usize::from(SHARDS)];
         let balance = Balance::default();
         let mut cluster = Cluster { weights, balance, mean: 0, made: 0, alone: 0, turn: 0 };
-        cluster.look();
+        cluster.refresh_map();
         cluster
     }
 
-    fn look(&mut self) {
+    fn refresh_map(&mut self) {
         let place =
             |(group, &weight)| pb::GroupPlace { group, weight, leader: 1, alive: true, ..Default::default() };
         let groups = (0..).zip(&self.weights).map(place).collect();
@@ -57,8 +57,8 @@ impl Cluster {
         };
         self.weights[usize::from(shard.0)] += 1;
         self.made += 1;
-        if self.made.is_multiple_of(LATE) {
-            self.look();
+        if self.made.is_multiple_of(MAP_UPDATE_INTERVAL) {
+            self.refresh_map();
         }
         shard
     }
@@ -99,7 +99,7 @@ fn a_tree_by_date() {
                     cluster.mkdir(Some(hour), false);
                 }
             }
-            if cluster.made >= MANY {
+            if cluster.made >= TOTAL_DIRECTORIES {
                 break 'full;
             }
         }
@@ -114,7 +114,7 @@ fn a_tree_by_date() {
 fn a_million_in_one_directory() {
     let mut cluster = Cluster::new();
     let top = cluster.mkdir(None, false);
-    for _ in 0..MANY / 10 {
+    for _ in 0..TOTAL_DIRECTORIES / 10 {
         cluster.mkdir(Some(top), false);
     }
     cluster.result("in one directory");
@@ -129,7 +129,7 @@ fn homes(spread: bool) -> (f64, u64) {
     let above = cluster.mkdir(None, false);
     let mut homes: Vec<Vec<ShardId>> = (0..1000).map(|_| vec![cluster.mkdir(Some(above), spread)]).collect();
     let mut random = 1u64;
-    while cluster.made < MANY {
+    while cluster.made < TOTAL_DIRECTORIES {
         for home in &mut homes {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let any = usize::try_from((random >> 33) % home.len() as u64).unwrap();

@@ -9,7 +9,7 @@ use eggs_proto::pb::{write_op, write_result};
 
 /// One operation of a request.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct AuditedOp {
     /// The index of the operation in the request.
     at: usize,
     /// The role that the operation needs.
@@ -18,10 +18,10 @@ pub(crate) struct Asked {
 }
 
 /// Returns the operations of a write request.
-pub(crate) fn asked(op: &Op) -> Vec<Asked> {
+pub(crate) fn asked(op: &Op) -> Vec<AuditedOp> {
     let Op::Write(write) = op else { return Vec::new() };
     let ops = write.ops.iter().enumerate().filter_map(|(at, op)| Some((at, op.op.as_ref()?)));
-    ops.map(|(at, op)| Asked { at, needs: op.needs().role, object: object(op) }).collect()
+    ops.map(|(at, op)| AuditedOp { at, needs: op.needs().role, object: object(op) }).collect()
 }
 
 fn object(op: &write_op::Op) -> Object {
@@ -73,7 +73,7 @@ fn version(directory: u64, entry: Option<&eggs_proto::pb::VersionEntry>) -> Obje
 /// Returns the objects to log for this reply: the admin-only changes that were made, or the objects that were
 /// refused. One operation of a `Write` may fail while others succeed. A caller without the required role is
 /// refused for the whole request, and a caller with grants for individual operations.
-pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
+pub(crate) fn made(asked: Vec<AuditedOp>, answer: &Answer) -> Vec<Object> {
     match answer {
         Answer::Write(write) => {
             let is_made = |at: usize| {
@@ -84,24 +84,24 @@ pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
         }
         // The log names the operation that needs the highest role, so return its objects.
         Answer::Error(error) if audit::is_refusal(error) => {
-            let most = asked.iter().map(|asked| asked.needs).max();
-            objects(asked, |asked| Some(asked.needs) == most)
+            let highest_role = asked.iter().map(|asked| asked.needs).max();
+            objects(asked, |asked| Some(asked.needs) == highest_role)
         }
         _ => Vec::new(),
     }
 }
 
 /// Returns the object of the first operation of a `Write` that the caller's grants do not allow.
-pub(crate) fn beyond_grants(asked: &[Asked], answer: &Answer) -> Option<String> {
+pub(crate) fn beyond_grants(asked: &[AuditedOp], answer: &Answer) -> Option<String> {
     let Answer::Write(write) = answer else { return None };
-    let is_refused = |asked: &&Asked| {
+    let is_refused = |asked: &&AuditedOp| {
         let result = write.results.get(asked.at).and_then(|result| result.result.as_ref());
         matches!(result, Some(write_result::Result::Error(error)) if audit::is_refusal(error))
     };
     asked.iter().find(is_refused).map(|asked| asked.object.to_string())
 }
 
-fn objects(asked: Vec<Asked>, is_named: impl Fn(&Asked) -> bool) -> Vec<Object> {
+fn objects(asked: Vec<AuditedOp>, is_named: impl Fn(&AuditedOp) -> bool) -> Vec<Object> {
     asked.into_iter().filter(is_named).map(|asked| asked.object).collect()
 }
 

@@ -12,7 +12,7 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{ShardId, Time, pb};
 use eggs_replica::Quotas;
 use eggs_shard_core::Cluster;
-use eggs_shard_core::quota::{self, Lack, Purse, Spender};
+use eggs_shard_core::quota::{self, MissingQuotaInput, Purse, Spender};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ const RESERVE_COUNT_NS: u64 = 2_000_000_000;
 
 /// The quota state that one write accumulates across its attempts.
 #[derive(Debug)]
-pub(crate) struct Bill {
+pub(crate) struct WriteQuotaState {
     pub asked_at: Time,
     purse: Purse,
     /// The oldest acceptable time for cached directory locations. A refusal must not be based on where a
@@ -35,7 +35,7 @@ pub(crate) struct Bill {
 }
 
 #[derive(Debug)]
-pub(crate) struct Credit {
+pub(crate) struct CreditManager {
     pub quotas: Quotas,
     clock: Handle,
     spender: Mutex<Spender>,
@@ -45,9 +45,9 @@ pub(crate) struct Credit {
     ending: Notify,
 }
 
-impl Bill {
-    pub fn new(asked_at: Time) -> Bill {
-        Bill { asked_at, purse: Purse::default(), places_since: Time::ZERO }
+impl WriteQuotaState {
+    pub fn new(asked_at: Time) -> WriteQuotaState {
+        WriteQuotaState { asked_at, purse: Purse::default(), places_since: Time::ZERO }
     }
 }
 
@@ -59,9 +59,9 @@ pub(crate) fn sets_quota(write: &pb::Write) -> bool {
     ops(write).any(|op| matches!(op, Op::SetQuota(_)))
 }
 
-impl Credit {
-    pub fn new(clock: Handle) -> Credit {
-        Credit {
+impl CreditManager {
+    pub fn new(clock: Handle) -> CreditManager {
+        CreditManager {
             quotas: Quotas::new(clock.clone()),
             clock,
             spender: Mutex::default(),
@@ -86,9 +86,9 @@ impl Credit {
         &self,
         (shard, view): (ShardId, &dyn Table),
         command: &mut pb::ShardCommand,
-        bill: &Bill,
+        bill: &WriteQuotaState,
         now: Time,
-    ) -> Result<Option<Lack>, TableError> {
+    ) -> Result<Option<MissingQuotaInput>, TableError> {
         let now = now.max(eggs_machine::group::clock(view)?);
         let above = |directory| self.quotas.above(directory, bill.places_since, now);
         let mut spender = self.spender.lock();
@@ -101,13 +101,13 @@ impl Credit {
     }
 
     /// Fetches the missing information. The error is a human-readable reason why the write must still wait.
-    pub async fn fetch(&self, registry: &Registry, lack: Lack, bill: &Mutex<Bill>) -> Result<(), String> {
+    pub async fn fetch(&self, registry: &Registry, lack: MissingQuotaInput, bill: &Mutex<WriteQuotaState>) -> Result<(), String> {
         match lack {
-            Lack::Places(directories) => {
+            MissingQuotaInput::Places(directories) => {
                 let since = bill.lock().places_since;
                 self.quotas.locate(registry, directories, since).await
             }
-            Lack::Sizes(inodes) => {
+            MissingQuotaInput::Sizes(inodes) => {
                 let measures =
                     inodes.iter().map(|inode| pb::Measure { inode: inode.0, ..Default::default() }).collect();
                 let answer =
@@ -115,7 +115,7 @@ impl Credit {
                 bill.lock().purse.measured(&inodes, &answer.measured);
                 Ok(())
             }
-            Lack::Credit(wanted) => {
+            MissingQuotaInput::Credit(wanted) => {
                 let asked_at = bill.lock().asked_at;
                 let answer = self.ask(registry, &wanted, asked_at).await;
                 let empty = pb::Credits::default();

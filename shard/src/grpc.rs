@@ -1,4 +1,4 @@
-//! The gRPC interfaces of the [`Handler`]: one request per call, many requests over one stream, or a batch of
+//! The gRPC interfaces of the [`ShardHandler`]: one request per call, many requests over one stream, or a batch of
 //! coordinator steps.
 
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use futures_util::stream::{BoxStream, FuturesUnordered};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use crate::handler::Handler;
+use crate::handler::ShardHandler;
 
-pub(crate) fn router(handler: Handler) -> Router {
+pub(crate) fn router(handler: ShardHandler) -> Router {
     let handler = Arc::new(handler);
     let single = ShardServiceServer::new(Grpc(Arc::clone(&handler)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -31,7 +31,7 @@ pub(crate) fn router(handler: Handler) -> Router {
 }
 
 async fn answer(
-    handler: &Handler,
+    handler: &ShardHandler,
     request: pb::ShardRequest,
     metadata: &MetadataMap,
     extensions: &Extensions,
@@ -40,7 +40,7 @@ async fn answer(
     handler.shell.relay.answer(request, metadata, extensions, |request| handler.call(request, &caller)).await
 }
 
-struct Grpc(Arc<Handler>);
+struct Grpc(Arc<ShardHandler>);
 
 #[tonic::async_trait]
 impl ShardService for Grpc {

@@ -17,9 +17,9 @@ use eggs_proto::{
     ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, backups, pb,
 };
 use eggs_replica::{Loads, Measured, Shell, ShellOptions, Unanswered};
-use eggs_shard_core::quota::Lack;
+use eggs_shard_core::quota::MissingQuotaInput;
 use eggs_shard_core::read_mode::ReadKind;
-use eggs_shard_core::shared_holds::{Admission, WRITE_WAIT_MAX};
+use eggs_shard_core::shared_holds::{SharedHoldAdmission, WRITE_WAIT_MAX};
 use eggs_shard_core::{
     Admitted, Cluster, admit, check_room, holds, limited_purge, locked, object_lock, prepare, settings,
 };
@@ -27,10 +27,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::changes;
-use crate::credit::{Bill, Credit, sets_quota};
-use crate::leases::Leases;
-use crate::load::Subject;
-use crate::readers::Readers;
+use crate::credit::{WriteQuotaState, CreditManager, sets_quota};
+use crate::leases::LeaseTracker;
+use crate::load::LoadTarget;
+use crate::readers::ReadDelegations;
 
 mod acts;
 mod object_locks;
@@ -49,10 +49,10 @@ pub(crate) const SHELL: ShellOptions =
 type Reach = Option<Arc<pb::Reach>>;
 
 /// A response, and the read delegations granted with it.
-type Granting = (Answer, Option<pb::Shared>);
+type AnswerWithDelegations = (Answer, Option<pb::Shared>);
 
 /// The caller of a write, and the results of the registry's checks on that write.
-struct Writer {
+struct WriteContext {
     caller: Caller,
     authorized: bool,
     reach: Reach,
@@ -61,44 +61,44 @@ struct Writer {
     refused_locks: BTreeMap<u64, pb::Error>,
     refused_renames: object_lock::RefusedRenames,
     /// `None` in a cluster without quotas.
-    bill: Option<Mutex<Bill>>,
+    bill: Option<Mutex<WriteQuotaState>>,
 }
 
 /// Outcome of one attempt at a write.
-enum Attempt {
+enum WriteAttempt {
     Answered(pb::WriteReply),
-    /// The write is blocked by read delegations, at most until this time on the [`Readers::now`] clock.
+    /// The write is blocked by read delegations, at most until this time on the [`ReadDelegations::now`] clock.
     Waits(Duration),
     /// The quota check needs a reply from the registry first.
-    Lacks(Lack),
+    Lacks(MissingQuotaInput),
 }
 
 /// Shared state needed to handle requests. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Handler {
+pub(crate) struct ShardHandler {
     pub(crate) shell: Shell,
     pub(crate) secret: Secret,
     /// Set once the cluster is known.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
     /// The block services in the latest cluster map from shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) readers: Arc<Readers>,
+    pub(crate) leases: Arc<LeaseTracker>,
+    pub(crate) readers: Arc<ReadDelegations>,
     /// Set once this store has joined.
     pub(crate) registry: Arc<OnceLock<Registry>>,
     pub(crate) loads: Arc<Loads>,
-    pub(crate) credit: Arc<Credit>,
-    pub(crate) allowed_locks: Arc<Mutex<object_lock::Allowed>>,
+    pub(crate) credit: Arc<CreditManager>,
+    pub(crate) allowed_locks: Arc<Mutex<object_lock::AllowedLocksCache>>,
 }
 
-impl Handler {
+impl ShardHandler {
     /// Handles one request. Errors are returned inside the reply.
     pub(crate) async fn call(&self, request: pb::ShardRequest, caller: &Caller) -> pb::ShardReply {
         let measured = Measured::begin("eggs_shard_request_seconds", request.op.as_ref().map(Op::name));
         let is_of_user = |op: &Op| op.needs().role <= Role::Writer && op.kept_for().is_zero();
         let is_counted = !caller.is_daemon() && request.op.as_ref().is_some_and(is_of_user);
         let measured = measured.in_history(&self.shell, is_counted);
-        let subject = Subject::of(&request).filter(|_| is_counted);
+        let subject = LoadTarget::of(&request).filter(|_| is_counted);
         let asked = request.op.as_ref().filter(|_| *caller != Caller::Anybody);
         let asked = asked.map(|op| (op.operation(), changes::asked(op)));
         let answered = self.answer_recorded(request, caller).await;
@@ -124,7 +124,7 @@ impl Handler {
         pb::ShardReply { header: self.shell.header(), result: Some(result), tickets, shared }
     }
 
-    async fn answer(&self, mut request: pb::ShardRequest, caller: &Caller) -> Result<Granting, pb::Error> {
+    async fn answer(&self, mut request: pb::ShardRequest, caller: &Caller) -> Result<AnswerWithDelegations, pb::Error> {
         let share = request.share.take();
         let cluster = self.cluster_id.get().copied();
         let observe = |time| self.shell.consensus.observe(time);
@@ -163,7 +163,7 @@ impl Handler {
         };
         let bill = self.bill(header, &write).await?.map(Mutex::new);
         let writer =
-            Arc::new(Writer { caller, authorized, reach, locks, refused_locks, refused_renames, bill });
+            Arc::new(WriteContext { caller, authorized, reach, locks, refused_locks, refused_renames, bill });
         let reply = self.attempts(shard, header, &writer, &write).await;
         if let Some((bill, registry)) = writer.bill.as_ref().zip(self.registry.get()) {
             match &reply {
@@ -177,7 +177,7 @@ impl Handler {
     }
 
     /// Starts quota accounting for a write. Returns `None` if the cluster has no quotas.
-    async fn bill(&self, header: &pb::RequestHeader, write: &pb::Write) -> Result<Option<Bill>, pb::Error> {
+    async fn bill(&self, header: &pb::RequestHeader, write: &pb::Write) -> Result<Option<WriteQuotaState>, pb::Error> {
         let has_quotas = self.credit.has_quotas(&self.cluster.borrow());
         if !has_quotas && !sets_quota(write) {
             return Ok(None);
@@ -187,7 +187,7 @@ impl Handler {
             Box::pin(self.credit.note_quotas(registry)).await.map_err(|why| ShardError::Busy.with(why))?;
         }
         Box::pin(self.credit.extend(registry, write)).await;
-        Ok(Some(Bill::new(self.credit.quotas.asked_at((header.session, header.sequence)))))
+        Ok(Some(WriteQuotaState::new(self.credit.quotas.asked_at((header.session, header.sequence)))))
     }
 
     /// Waits for a change, or fails if a quota requires the lease to end. On an error, the holder of the
@@ -211,7 +211,7 @@ impl Handler {
         &self,
         shard: ShardId,
         header: &pb::RequestHeader,
-        writer: &Arc<Writer>,
+        writer: &Arc<WriteContext>,
         write: &pb::Write,
     ) -> Result<pb::WriteReply, pb::Error> {
         let give_up_at = self.readers.now() + WRITE_WAIT_MAX;
@@ -226,9 +226,9 @@ impl Handler {
                 .attempt((shard, header), Arc::clone(writer), write.clone(), is_bulk)
                 .await?
             {
-                Attempt::Answered(reply) => return Ok(reply),
-                Attempt::Waits(until) => until,
-                Attempt::Lacks(lack) => {
+                WriteAttempt::Answered(reply) => return Ok(reply),
+                WriteAttempt::Waits(until) => until,
+                WriteAttempt::Lacks(lack) => {
                     // Tolerate one failure: it may have been a fetch of reserve credit, which the write does
                     // not need.
                     if fetches >= FETCHES_MAX || (failures.len() > 1 && self.readers.now() >= give_up_at) {
@@ -256,10 +256,10 @@ impl Handler {
     async fn attempt(
         &self,
         (shard, header): (ShardId, &pb::RequestHeader),
-        writer: Arc<Writer>,
+        writer: Arc<WriteContext>,
         write: pb::Write,
         is_bulk: bool,
-    ) -> Result<Attempt, pb::Error> {
+    ) -> Result<WriteAttempt, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
         let is_full = self.shell.consensus.is_almost_full();
         let room = check_room(shard, &write, writer.authorized, &cluster, is_full);
@@ -289,8 +289,8 @@ impl Handler {
                 let admitted = readers.admit(shard, view, &mut command, reader);
                 let admitted = admitted.map_err(|error| refusal(internal(shard, &error)))?;
                 match admission.get_or_init(|| admitted) {
-                    Admission::Propose(_) => Ok(Bytes::from(command.encode_to_vec())),
-                    Admission::Wait(_) => Err(Bytes::new()),
+                    SharedHoldAdmission::Propose(_) => Ok(Bytes::from(command.encode_to_vec())),
+                    SharedHoldAdmission::Wait(_) => Err(Bytes::new()),
                 }
             }
         };
@@ -303,18 +303,18 @@ impl Handler {
             self.shell.agreed(group, consensus.write(group, session, header.sequence, prepare)).await?
         };
         if let Some(lack) = lacking.get() {
-            return Ok(Attempt::Lacks(lack.clone()));
+            return Ok(WriteAttempt::Lacks(lack.clone()));
         }
         match admission.get() {
-            Some(&Admission::Wait(until)) => return Ok(Attempt::Waits(until)),
-            Some(&Admission::Propose(flight)) => self.readers.landed(flight),
+            Some(&SharedHoldAdmission::Wait(until)) => return Ok(WriteAttempt::Waits(until)),
+            Some(&SharedHoldAdmission::Propose(flight)) => self.readers.landed(flight),
             None => {}
         }
         match applied {
             Applied::Reply(reply) => {
                 let mut reply = pb::WriteReply::decode(reply).map_err(|error| internal(shard, &error))?;
                 eggs_shard_core::sign(&mut reply, &cluster)?;
-                Ok(Attempt::Answered(reply))
+                Ok(WriteAttempt::Answered(reply))
             }
             Applied::Refused(error) => {
                 Err(pb::Error::decode(error).unwrap_or_else(|error| internal(shard, &error)))
@@ -396,7 +396,7 @@ impl Handler {
     }
 }
 
-impl Writer {
+impl WriteContext {
     fn command(
         &self,
         shard: ShardId,

@@ -23,15 +23,15 @@ const READ_PAUSE: Duration = Duration::from_millis(100);
 type WaiterId = (ShardId, Vec<u8>, u64);
 
 #[derive(Debug)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseTracker {
     began: Instant,
-    state: Mutex<State>,
-    /// Wakes [`Leases::expire`].
+    state: Mutex<LeaseTrackerState>,
+    /// Wakes [`LeaseTracker::expire`].
     work: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LeaseTrackerState {
     timers: Timers,
     /// Shards that this store leads and whose timers have not been started yet.
     unread: BTreeSet<ShardId>,
@@ -42,28 +42,28 @@ struct State {
 }
 
 /// A read's subscription to changes, which lasts until it is dropped.
-pub(crate) struct Waiter<'a> {
-    leases: &'a Leases,
+pub(crate) struct ChangeWaiter<'a> {
+    leases: &'a LeaseTracker,
     id: WaiterId,
     woken: oneshot::Receiver<()>,
 }
 
-impl Waiter<'_> {
+impl ChangeWaiter<'_> {
     pub async fn wait(mut self, longest: Duration) {
         let _ = tokio::time::timeout(longest, &mut self.woken).await;
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for ChangeWaiter<'_> {
     fn drop(&mut self) {
         self.leases.state.lock().waiting.remove(&self.id);
     }
 }
 
 /// Ends all waits when dropped, since they would delay the daemon's shutdown.
-struct Serving<'a>(&'a Leases);
+struct LeaseShutdownGuard<'a>(&'a LeaseTracker);
 
-impl Drop for Serving<'_> {
+impl Drop for LeaseShutdownGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_stopping = true;
@@ -71,9 +71,9 @@ impl Drop for Serving<'_> {
     }
 }
 
-impl Leases {
-    pub fn new() -> Leases {
-        Leases { began: Instant::now(), state: Mutex::default(), work: Notify::new() }
+impl LeaseTracker {
+    pub fn new() -> LeaseTracker {
+        LeaseTracker { began: Instant::now(), state: Mutex::default(), work: Notify::new() }
     }
 
     /// Runs on the consensus thread.
@@ -106,7 +106,7 @@ impl Leases {
 
     /// Subscribes to changes of `subject`. Call this before the read, so that no change is missed. Returns
     /// `None` if the read must not wait.
-    pub fn listen(&self, shard: ShardId, subject: Vec<u8>) -> Option<Waiter<'_>> {
+    pub fn listen(&self, shard: ShardId, subject: Vec<u8>) -> Option<ChangeWaiter<'_>> {
         let mut state = self.state.lock();
         if state.is_stopping || state.waiting.len() >= WAITING_MAX {
             return None;
@@ -114,12 +114,12 @@ impl Leases {
         state.waiters += 1;
         let (id, (wake, woken)) = ((shard, subject, state.waiters), oneshot::channel());
         state.waiting.insert(id.clone(), wake);
-        Some(Waiter { leases: self, id, woken })
+        Some(ChangeWaiter { leases: self, id, woken })
     }
 
     /// Expires leases that are not renewed. Never returns. Once the future is dropped, reads no longer wait.
     pub async fn expire(self: &Arc<Self>, shell: &Shell) {
-        let _serving = Serving(self);
+        let _serving = LeaseShutdownGuard(self);
         let mut proposed = FuturesUnordered::new();
         loop {
             if !self.state.lock().unread.is_empty() {
@@ -147,7 +147,7 @@ impl Leases {
     /// Runs on the consensus thread, so no effect can be applied between reading the rows and starting their
     /// timers.
     fn start_timers(&self, views: &Views<'_>) {
-        let State { timers, unread, .. } = &mut *self.state.lock();
+        let LeaseTrackerState { timers, unread, .. } = &mut *self.state.lock();
         unread.retain(|&shard| {
             let Some(view) = views.local(shard.into()) else { return true };
             if let Err(error) = timers.lead(shard, view, self.began.elapsed()) {

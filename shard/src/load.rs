@@ -8,13 +8,13 @@ use eggs_replica::Loads;
 
 /// The shard and directory that a request targets, as far as they are known before it is answered.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject {
+pub(crate) struct LoadTarget {
     shard: ShardId,
     directory: Option<InodeId>,
 }
 
-impl Subject {
-    pub(crate) fn of(request: &pb::ShardRequest) -> Option<Subject> {
+impl LoadTarget {
+    pub(crate) fn of(request: &pb::ShardRequest) -> Option<LoadTarget> {
         let shard = ShardId::try_from(request.shard).ok()?;
         let directory = match request.op.as_ref()? {
             Op::Walk(walk) => Some(walk.start),
@@ -22,7 +22,7 @@ impl Subject {
             Op::Write(write) => write.ops.first().and_then(|op| op.op.as_ref()).and_then(written),
             _ => None,
         };
-        Some(Subject {
+        Some(LoadTarget {
             shard,
             directory: directory.map(InodeId).filter(|directory| directory.shard() == shard),
         })

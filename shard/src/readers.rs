@@ -11,7 +11,7 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::{Message, ServiceError, SessionId, ShardError, ShardId, pb};
 use eggs_replica::Shell;
 use eggs_shard_core::leases::Effect;
-use eggs_shard_core::shared_holds::{Admission, Flight, Homes, SharedHolds, Wake};
+use eggs_shard_core::shared_holds::{SharedHoldAdmission, AdmittedWrite, Homes, SharedHolds, Wake};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -24,17 +24,17 @@ use crate::handler::{entropy, internal};
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(crate) struct Readers {
+pub(crate) struct ReadDelegations {
     began: Instant,
-    state: Mutex<State>,
+    state: Mutex<ReadDelegationState>,
     /// Wakes blocked writes. There is one entry per shard.
     writers: Vec<Notify>,
-    /// Wakes [`Readers::expire`].
+    /// Wakes [`ReadDelegations::expire`].
     work: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ReadDelegationState {
     holds: SharedHolds,
     /// Shards that this store leads and whose leases may not have been loaded yet.
     unread: BTreeSet<ShardId>,
@@ -45,15 +45,15 @@ struct State {
 }
 
 /// An `AwaitRecall` that has nothing to report yet.
-struct Kept {
+struct ParkedRecall {
     woken: oneshot::Receiver<()>,
     longest: Duration,
 }
 
 /// Ends all waits of readers when dropped, since they would delay the daemon's shutdown.
-struct Serving<'a>(&'a Readers);
+struct ReaderShutdownGuard<'a>(&'a ReadDelegations);
 
-impl Drop for Serving<'_> {
+impl Drop for ReaderShutdownGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_stopping = true;
@@ -61,10 +61,10 @@ impl Drop for Serving<'_> {
     }
 }
 
-impl Readers {
-    pub fn new() -> Readers {
+impl ReadDelegations {
+    pub fn new() -> ReadDelegations {
         let writers = ShardId::all().map(|_| Notify::new()).collect();
-        Readers { began: Instant::now(), state: Mutex::default(), writers, work: Notify::new() }
+        ReadDelegations { began: Instant::now(), state: Mutex::default(), writers, work: Notify::new() }
     }
 
     /// Returns the current time on the clock that the core uses.
@@ -73,7 +73,7 @@ impl Readers {
     }
 
     /// Calls the core, then performs the wakeups that it requested.
-    fn with<R>(&self, call: impl FnOnce(&mut State, Duration) -> R) -> R {
+    fn with<R>(&self, call: impl FnOnce(&mut ReadDelegationState, Duration) -> R) -> R {
         let mut state = self.state.lock();
         let next = state.holds.next();
         let result = call(&mut state, self.now());
@@ -127,7 +127,7 @@ impl Readers {
         self.state.lock().holds.add_homes(|shard: ShardId| views.get(shard.into()), answer)
     }
 
-    /// Like [`Readers::add_homes`], but for a read that continues after this instant.
+    /// Like [`ReadDelegations::add_homes`], but for a read that continues after this instant.
     pub fn homes(&self, shard: ShardId) -> Option<Homes> {
         self.state.lock().holds.homes(shard)
     }
@@ -139,14 +139,14 @@ impl Readers {
         view: &dyn Table,
         command: &mut pb::ShardCommand,
         writer: Option<pb::Reader>,
-    ) -> Result<Admission, TableError> {
+    ) -> Result<SharedHoldAdmission, TableError> {
         self.with(|state, now| {
             state.holds.lead(shard, view, entropy, now)?;
             state.holds.admit(shard, view, command, writer, now)
         })
     }
 
-    pub fn landed(&self, flight: Flight) {
+    pub fn landed(&self, flight: AdmittedWrite) {
         self.state.lock().holds.landed(flight);
     }
 
@@ -173,7 +173,7 @@ impl Readers {
             move |views: &Views<'_>, _| readers.renew(views, shard, &op, reach.as_deref())
         };
         let kept = shell.agreed(group, shell.consensus.read_briefly(vec![group], renew)).await??;
-        if let Some(Kept { woken, longest }) = kept {
+        if let Some(ParkedRecall { woken, longest }) = kept {
             let _ = tokio::time::timeout(longest, woken).await;
         }
         let recalls = self.state.lock().holds.recalls(shard, &op);
@@ -190,7 +190,7 @@ impl Readers {
         shard: ShardId,
         op: &pb::AwaitRecall,
         reach: Option<&pb::Reach>,
-    ) -> Result<Option<Kept>, pb::Error> {
+    ) -> Result<Option<ParkedRecall>, pb::Error> {
         self.with(|state, now| {
             state.catch_up(views, shard, now).map_err(|error| internal(shard, &error))?;
             let longest = state.holds.renew(shard, op, reach, now).map_err(ShardError::bare)?;
@@ -203,14 +203,14 @@ impl Readers {
             }
             let (wake, woken) = oneshot::channel();
             state.kept.insert((shard, op.reader.unwrap_or_default().lease), wake);
-            Ok(Some(Kept { woken, longest }))
+            Ok(Some(ParkedRecall { woken, longest }))
         })
     }
 
     /// Expires leases that are not renewed. Never returns. Once the future is dropped, readers no longer
     /// wait.
     pub async fn expire(self: &Arc<Self>, shell: &Shell) {
-        let _serving = Serving(self);
+        let _serving = ReaderShutdownGuard(self);
         let mut proposed = FuturesUnordered::new();
         loop {
             let has_unread = !self.state.lock().unread.is_empty();
@@ -258,7 +258,7 @@ impl Readers {
     }
 }
 
-impl State {
+impl ReadDelegationState {
     /// Updates the core with a shard's consensus state, if this store leads the shard.
     fn catch_up(&mut self, views: &Views<'_>, shard: ShardId, now: Duration) -> Result<(), TableError> {
         let Some(view) = views.get(shard.into()) else { return Ok(()) };

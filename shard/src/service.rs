@@ -17,11 +17,11 @@ use eggs_shard_core::{Cluster, ShardMachine, shapes};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::credit::Credit;
+use crate::credit::CreditManager;
 use crate::grpc;
-use crate::handler::{Handler, SHELL};
-use crate::leases::Leases;
-use crate::readers::Readers;
+use crate::handler::{ShardHandler, SHELL};
+use crate::leases::LeaseTracker;
+use crate::readers::ReadDelegations;
 
 /// Interval between checks of the deadlines of files being written. The deadlines are one hour long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ const COUNTING_REST_MAX: Duration = Duration::from_secs(1);
 /// The shards of one process.
 #[derive(Debug)]
 pub struct Service {
-    handler: Handler,
+    handler: ShardHandler,
     cluster: watch::Sender<Arc<Cluster>>,
     /// Signals that a shard led by this store cannot report how its spans are distributed.
     uncounted: Notify,
@@ -48,8 +48,8 @@ impl StoreService for Service {
     fn open(config: Config) -> Result<Service, StartError> {
         let secret = config.secret.clone();
         let machine = |group: GroupId| group.shard().map(|shard| ShardMachine { shard });
-        let leases = Arc::new(Leases::new());
-        let readers = Arc::new(Readers::new());
+        let leases = Arc::new(LeaseTracker::new());
+        let readers = Arc::new(ReadDelegations::new());
         let on_event = {
             let leases = Arc::clone(&leases);
             let readers = Arc::clone(&readers);
@@ -61,7 +61,7 @@ impl StoreService for Service {
         let store = Store::open(config.with_kind(pb::StoreKind::StoreShard), machine, on_event)?;
         let (cluster, receiver) =
             watch::channel(Arc::new(Cluster::from_map(&pb::ClusterMapReply::default())));
-        let handler = Handler {
+        let handler = ShardHandler {
             shell: store.shell(SHELL),
             secret,
             cluster_id: Arc::clone(store.cluster()),
@@ -70,7 +70,7 @@ impl StoreService for Service {
             readers,
             registry: Arc::default(),
             loads: Arc::clone(store.loads()),
-            credit: Arc::new(Credit::new(store.handle().clone())),
+            credit: Arc::new(CreditManager::new(store.handle().clone())),
             allowed_locks: Arc::default(),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
@@ -244,17 +244,17 @@ impl Service {
         }
     }
 
-    /// Proposes a command for each shard that this store leads and that needs one, up to `most` shards.
+    /// Proposes a command for each shard that this store leads and that needs one, up to `max_shards` shards.
     /// Returns the number of proposals. A command is refused if this host no longer leads its shard.
     async fn tidy(
         &self,
-        most: usize,
+        max_shards: usize,
         due: impl Fn(&dyn Table, Time) -> Option<pb::ShardCommand> + Send + 'static,
     ) -> Result<usize, ConsensusError> {
         let consensus = &self.handler.shell.consensus;
         let commands = consensus.local(move |views, now| {
             let due = |shard: ShardId| Some((shard, due(views.get(GroupId::from(shard))?, now)?));
-            ShardId::all().filter_map(due).take(most).collect::<Vec<_>>()
+            ShardId::all().filter_map(due).take(max_shards).collect::<Vec<_>>()
         });
         let mut writes = JoinSet::new();
         for (shard, command) in commands.await? {

@@ -10,7 +10,7 @@ use eggs_machine::Table;
 use eggs_proto::lineage::Lineage;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, SessionId, Time, pb};
-use eggs_shuckle_core::credit::{Keeper, first_quota};
+use eggs_shuckle_core::credit::{QuotaKeeper, first_quota};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -33,7 +33,7 @@ const READS_AT_ONCE: usize = 16;
 const PARENTS_MAX: usize = 65_536;
 
 #[derive(Debug, Clone, Copy)]
-struct Parent {
+struct CachedParent {
     /// The parent, or `None` if the directory is the root or is gone.
     directory: Option<InodeId>,
     own_quota: Option<pb::Quota>,
@@ -41,9 +41,9 @@ struct Parent {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Credit {
+pub(crate) struct QuotaCreditState {
     /// A cache that saves the shards of upper directories one read for each directory below them.
-    parents: Mutex<HashMap<InodeId, Parent>>,
+    parents: Mutex<HashMap<InodeId, CachedParent>>,
     counted: Notify,
 }
 
@@ -104,7 +104,7 @@ impl Registry {
         Err(RegistryError::Busy.with("a directory is being moved"))
     }
 
-    async fn parent_of(&self, directory: InodeId, since: Time) -> Result<Parent, pb::Error> {
+    async fn parent_of(&self, directory: InodeId, since: Time) -> Result<CachedParent, pb::Error> {
         let known = self.inner.credit.parents.lock().get(&directory).copied();
         if let Some(known) = known.filter(|known| known.read_at >= since) {
             return Ok(known);
@@ -112,7 +112,7 @@ impl Registry {
         let read_at = self.inner.shell.consensus.now();
         let client = self.inner.directories.client().await?;
         let (above, own_quota) = client.parent_and_quota(directory).await.map_err(|error| failed(&error))?;
-        let parent = Parent { directory: above, own_quota, read_at };
+        let parent = CachedParent { directory: above, own_quota, read_at };
         let mut parents = self.inner.credit.parents.lock();
         if parents.len() >= PARENTS_MAX {
             parents.clear();
@@ -125,7 +125,7 @@ impl Registry {
         self.inner.directories.client().await?.measure(measure).await.map_err(|error| failed(&error))
     }
 
-    fn with_keeper<R>(&self, with: impl FnOnce(&mut Keeper, Time) -> R) -> R {
+    fn with_keeper<R>(&self, with: impl FnOnce(&mut QuotaKeeper, Time) -> R) -> R {
         let now = self.inner.shell.consensus.now();
         with(self.inner.health.lock().keeper(self.inner.stopwatch.now(), now), now)
     }

@@ -30,26 +30,26 @@ const STATS_AT_ONCE: usize = 64;
 const REMEMBERED_MAX: usize = 2 * SNAPSHOTS_MAX;
 
 #[derive(Debug)]
-pub(crate) struct Directories {
+pub(crate) struct DirectoryResolver {
     advertised: String,
     secret: Secret,
     client: OnceCell<Client>,
-    remembered: Mutex<Remembered>,
+    remembered: Mutex<AreaCache>,
     pub deleted: DeletedNames,
 }
 
 /// A cache of the areas of inodes. No inode leaves or enters an area through a move (ADR 0055), so entries
 /// stay valid until another area is marked.
 #[derive(Debug, Default)]
-struct Remembered {
+struct AreaCache {
     /// The areas that were marked when `areas` was last cleared.
     marked: Vec<u64>,
     areas: BTreeMap<u64, Vec<u64>>,
 }
 
-impl Directories {
-    pub fn new(advertised: &str, secret: Secret) -> Directories {
-        Directories {
+impl DirectoryResolver {
+    pub fn new(advertised: &str, secret: Secret) -> DirectoryResolver {
+        DirectoryResolver {
             advertised: advertised.to_owned(),
             secret,
             client: OnceCell::new(),
@@ -84,7 +84,7 @@ impl Directories {
         {
             let mut remembered = self.remembered.lock();
             if remembered.marked != marked || remembered.areas.len() + wanted.len() > REMEMBERED_MAX {
-                *remembered = Remembered { marked: marked.clone(), areas: BTreeMap::new() };
+                *remembered = AreaCache { marked: marked.clone(), areas: BTreeMap::new() };
             }
             found.extend(wanted.iter().filter_map(|id| Some((*id, remembered.areas.get(id)?.clone()))));
         }

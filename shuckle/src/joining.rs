@@ -22,19 +22,19 @@ pub(crate) enum Greeting {
 
 /// The other shuckles from the list in the settings.
 #[derive(Debug, Clone)]
-pub(crate) struct Peers {
+pub(crate) struct FoundingPeers {
     /// Whether this shuckle is first in the list.
     pub first: bool,
     /// Whether this shuckle is in the list.
     pub listed: bool,
-    /// The other peers. The channel is `None` until [`connect`](Peers::connect) is called, or if the address
+    /// The other peers. The channel is `None` until [`connect`](FoundingPeers::connect) is called, or if the address
     /// is invalid.
     others: Vec<(String, Option<Channel>)>,
 }
 
-impl Peers {
+impl FoundingPeers {
     /// Creates the list. `me` is the address at which others reach this shuckle, and need not be in the list.
-    pub fn new(listed: &[String], me: &str) -> Peers {
+    pub fn new(listed: &[String], me: &str) -> FoundingPeers {
         let mut others: Vec<(String, Option<Channel>)> = Vec::new();
         for address in listed.iter().filter(|address| *address != me) {
             if !others.iter().any(|(other, _)| other == address) {
@@ -42,7 +42,7 @@ impl Peers {
             }
         }
         let is_listed = listed.iter().any(|address| address == me);
-        Peers { first: listed.first().is_none_or(|first| first == me), listed: is_listed, others }
+        FoundingPeers { first: listed.first().is_none_or(|first| first == me), listed: is_listed, others }
     }
 
     /// Creates the channels. Call this before the first greeting. This is a separate step because the list
@@ -102,23 +102,23 @@ async fn greet(address: &str, channel: Channel) -> Greeting {
 
 /// The first peer's next step after a round of greetings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum FoundingDecision {
     Found,
     Join,
     /// Names the missing peers and the reason.
     Wait(String),
 }
 
-pub(crate) fn judge(first: bool, greetings: &[(String, Greeting)]) -> Verdict {
+pub(crate) fn judge(first: bool, greetings: &[(String, Greeting)]) -> FoundingDecision {
     if !first || greetings.iter().any(|(_, greeting)| matches!(greeting, Greeting::Cluster(..))) {
-        return Verdict::Join;
+        return FoundingDecision::Join;
     }
     let unknown = greetings.iter().filter_map(|(address, greeting)| match greeting {
         Greeting::Unknown(why) => Some(format!("{address} ({why})")),
         _ => None,
     });
     let unknown: Vec<String> = unknown.collect();
-    if unknown.is_empty() { Verdict::Found } else { Verdict::Wait(unknown.join(", ")) }
+    if unknown.is_empty() { FoundingDecision::Found } else { FoundingDecision::Wait(unknown.join(", ")) }
 }
 
 #[cfg(test)]
@@ -133,20 +133,20 @@ mod tests {
         let cluster = Greeting::Cluster(ClusterId([1; 16]), None);
         let away = Greeting::Unknown("refused".to_owned());
         let none = Greeting::NoCluster;
-        assert_eq!(judge(true, &of(&[none.clone(), none.clone()])), Verdict::Found);
-        assert_eq!(judge(true, &[]), Verdict::Found);
-        assert_eq!(judge(false, &of(&[none.clone(), none.clone()])), Verdict::Join);
-        assert_eq!(judge(true, &of(&[away.clone(), cluster])), Verdict::Join);
-        assert_eq!(judge(true, &of(&[away, none])), Verdict::Wait("h:1 (refused)".to_owned()));
+        assert_eq!(judge(true, &of(&[none.clone(), none.clone()])), FoundingDecision::Found);
+        assert_eq!(judge(true, &[]), FoundingDecision::Found);
+        assert_eq!(judge(false, &of(&[none.clone(), none.clone()])), FoundingDecision::Join);
+        assert_eq!(judge(true, &of(&[away.clone(), cluster])), FoundingDecision::Join);
+        assert_eq!(judge(true, &of(&[away, none])), FoundingDecision::Wait("h:1 (refused)".to_owned()));
     }
 
     #[test]
     fn peers_are_the_others_once_each() {
         let listed = ["a:1", "b:1", "b:1", "c:1"].map(str::to_owned);
-        let peers = Peers::new(&listed, "a:1");
+        let peers = FoundingPeers::new(&listed, "a:1");
         assert!(peers.first && peers.addresses().eq(["b:1", "c:1"]));
-        let unlisted = Peers::new(&listed, "d:1");
+        let unlisted = FoundingPeers::new(&listed, "d:1");
         assert!(!unlisted.first && !unlisted.listed && peers.listed && unlisted.len() == 3);
-        assert!(Peers::new(&[], "d:1").first && Peers::new(&[], "d:1").is_empty());
+        assert!(FoundingPeers::new(&[], "d:1").first && FoundingPeers::new(&[], "d:1").is_empty());
     }
 }

@@ -9,25 +9,25 @@ use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{RegistryError, ServiceError, pb};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::directories::Directories;
+use crate::directories::DirectoryResolver;
 
 /// Maximum number of concurrent checks. Further checks are refused as busy.
 const CHECKS_MAX: usize = 256;
 
 #[derive(Debug)]
-pub(crate) struct Purges {
+pub(crate) struct PurgeChecker {
     running: Semaphore,
 }
 
-impl Purges {
-    pub fn new() -> Purges {
-        Purges { running: Semaphore::new(CHECKS_MAX) }
+impl PurgeChecker {
+    pub fn new() -> PurgeChecker {
+        PurgeChecker { running: Semaphore::new(CHECKS_MAX) }
     }
 
     /// Checks a purge. The reply names only the snapshots in `visible`.
     pub async fn check(
         &self,
-        directories: &Directories,
+        directories: &DirectoryResolver,
         op: &pb::CheckPurge,
         visible: &[pb::Pin],
     ) -> Result<pb::PurgeCheck, pb::Error> {
@@ -38,7 +38,7 @@ impl Purges {
     /// Determines which entries the locked snapshots in `all` protect.
     pub async fn check_locks(
         &self,
-        directories: &Directories,
+        directories: &DirectoryResolver,
         op: &pb::CheckPurge,
         all: pb::ListPinsReply,
     ) -> Result<pb::PurgeCheck, pb::Error> {
@@ -48,7 +48,7 @@ impl Purges {
 
     async fn begin(
         &self,
-        directories: &Directories,
+        directories: &DirectoryResolver,
         op: &pb::CheckPurge,
     ) -> Result<(Upkeep, SemaphorePermit<'_>), pb::Error> {
         if op.entries.len() > BATCH_OPS_MAX {

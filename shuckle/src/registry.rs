@@ -35,11 +35,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Extensions, Request, Status};
 
-use self::turns::Turns;
+use self::turns::SerializedWriter;
 use crate::changes;
-use crate::directories::Directories;
-use crate::purges::Purges;
-use crate::rights::Claim;
+use crate::directories::DirectoryResolver;
+use crate::purges::PurgeChecker;
+use crate::rights::PassCredential;
 use crate::service::GROUP;
 
 const NO_PASS: &str = "this cluster is closed, and the request has no valid pass: log in (`eggsctl login`), or ask whoever \
@@ -67,14 +67,14 @@ pub(crate) struct Inner {
     /// Wakes the planner.
     news: Notify,
     /// Serializes the writes that set the wanted replicas or leaders of groups.
-    placement: Turns,
+    placement: SerializedWriter,
     /// Wakes the task that finds the ancestors of areas.
     pub areas_changed: Notify,
     /// This store's connection to the cluster, for sending requests to other replicas.
     joined: OnceLock<Joined>,
-    purges: Purges,
-    pub credit: crate::credit::Credit,
-    pub directories: Directories,
+    purges: PurgeChecker,
+    pub credit: crate::credit::QuotaCreditState,
+    pub directories: DirectoryResolver,
 }
 
 impl Registry {
@@ -88,7 +88,7 @@ impl Registry {
     ) -> Registry {
         let inner = Inner {
             shell: store.shell(SHELL),
-            directories: Directories::new(advertised, secret.clone()),
+            directories: DirectoryResolver::new(advertised, secret.clone()),
             secret,
             cluster: Arc::clone(store.cluster()),
             patience,
@@ -96,11 +96,11 @@ impl Registry {
             started: stopwatch.now(),
             health,
             news: Notify::new(),
-            placement: Turns::new(store.handle().clone()),
+            placement: SerializedWriter::new(store.handle().clone()),
             areas_changed: Notify::new(),
             joined: OnceLock::new(),
             credit: Default::default(),
-            purges: Purges::new(),
+            purges: PurgeChecker::new(),
         };
         Registry { inner: Arc::new(inner) }
     }
@@ -115,7 +115,7 @@ impl Registry {
         self.inner.shell.consensus.leader(GROUP) == Some(self.inner.shell.consensus.store())
     }
 
-    pub(crate) fn directories(&self) -> &Directories {
+    pub(crate) fn directories(&self) -> &DirectoryResolver {
         &self.inner.directories
     }
 
@@ -246,7 +246,7 @@ impl Registry {
             Op::CheckPurge(op) => Answer::PurgeCheck(self.check_purge(op, limited).await?),
             Op::TakeCredit(op) => Answer::Credits(Box::pin(self.take_credit(op)).await?),
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
-            Op::GetPass(op) => Answer::Pass(Box::pin(self.pass(Claim::Login(op))).await?),
+            Op::GetPass(op) => Answer::Pass(Box::pin(self.pass(PassCredential::Login(op))).await?),
             Op::ListGrants(op) if is_limited && !op.own => Box::pin(self.managed_grants(op, &caller)).await?,
             // These replies contain secrets.
             Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_)
@@ -264,7 +264,7 @@ impl Registry {
             Op::GetAccessKey(op) => self.access_key(op).await?,
             Op::ListShareLinks(op) => Box::pin(self.managed_share_links(&op.user, &caller)).await?,
             Op::OpenShareLink(op) => self.open_share_link(op).await?,
-            Op::PassOf(op) => Answer::Pass(Box::pin(self.pass(Claim::OfDaemon(op))).await?),
+            Op::PassOf(op) => Answer::Pass(Box::pin(self.pass(PassCredential::OfDaemon(op))).await?),
             Op::ReadRegistry(op) => Answer::RegistryRows(self.rows(op).await?),
             Op::RenewUser(_) => self.renew_user(op, write, entry).await?,
             Op::AddAccessKey(_) => self.with_secret(self.run(op, write, entry, limited).await?),

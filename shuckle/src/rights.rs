@@ -31,16 +31,16 @@ const CLIMBS_AT_ONCE: usize = 64;
 
 /// The credential on which a pass is issued.
 #[derive(Debug, Clone)]
-pub(crate) enum Claim {
+pub(crate) enum PassCredential {
     Login(pb::GetPass),
     OfDaemon(pb::PassOf),
 }
 
-impl Claim {
+impl PassCredential {
     fn pass(&self, view: &dyn Table) -> Result<Result<Pass, pb::Error>, TableError> {
         match self {
-            Claim::Login(op) => eggs_shuckle_core::get_pass(view, op),
-            Claim::OfDaemon(op) => {
+            PassCredential::Login(op) => eggs_shuckle_core::get_pass(view, op),
+            PassCredential::OfDaemon(op) => {
                 let message = "permission denied: the user was removed, has expired, or has a new login";
                 let refusal = pb::Error { message: message.to_owned(), ..RegistryError::Unauthorized.bare() };
                 Ok(eggs_shuckle_core::present_pass(view, &op.name, Some(op.id))?.ok_or(refusal))
@@ -51,7 +51,7 @@ impl Claim {
 
 impl Registry {
     /// Returns a signed pass with the current ancestors of its areas.
-    pub(crate) async fn pass(&self, claim: Claim) -> Result<pb::Pass, pb::Error> {
+    pub(crate) async fn pass(&self, claim: PassCredential) -> Result<pb::Pass, pb::Error> {
         let (mut pass, areas) = self.read_pass(claim.clone()).await?;
         if self.extend_ways(areas, CLIMB_FOR_PASS).await {
             pass = self.read_pass(claim).await?.0;
@@ -63,7 +63,7 @@ impl Registry {
 
     /// Returns a pass, and the areas whose ancestors it includes. The leader confirms its leadership first,
     /// because a deposed leader may not know who was removed.
-    async fn read_pass(&self, claim: Claim) -> Result<(Pass, Vec<pb::Area>), pb::Error> {
+    async fn read_pass(&self, claim: PassCredential) -> Result<(Pass, Vec<pb::Area>), pb::Error> {
         let health = Arc::clone(&self.inner.health);
         let read = move |views: &Views<'_>, time: Time| {
             let view = views.get(GROUP)?;

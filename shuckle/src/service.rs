@@ -26,7 +26,7 @@ use eggs_shuckle_core::{Health, RegistryMachine};
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use crate::joining::{Greeting, Peers, Verdict, judge};
+use crate::joining::{Greeting, FoundingPeers, FoundingDecision, judge};
 use crate::registry::{self, Registry};
 use crate::web;
 
@@ -168,7 +168,7 @@ pub struct Service {
     registry: Registry,
     dashboard: Dashboard,
     store: Arc<Store>,
-    peers: Peers,
+    peers: FoundingPeers,
     advertised: String,
     replicas: u32,
     closed: bool,
@@ -188,7 +188,7 @@ impl Service {
             if config.replicas != 0 && !REPLICAS.contains(&config.replicas) {
                 return Err(OpenError::Replicas(config.replicas));
             }
-            let mut peers = Peers::new(&config.peers, &config.advertised);
+            let mut peers = FoundingPeers::new(&config.peers, &config.advertised);
             let secret = secret(&config, &peers)?;
             peers.connect(&secret);
             let stopwatch = Stopwatch::start();
@@ -483,9 +483,9 @@ impl Service {
         let mut complained: Option<tokio::time::Instant> = None;
         loop {
             let waits = match judge(self.peers.first, &self.peers.greet().await) {
-                Verdict::Found => return self.found().await,
-                Verdict::Join => return Ok(()),
-                Verdict::Wait(waits) => waits,
+                FoundingDecision::Found => return self.found().await,
+                FoundingDecision::Join => return Ok(()),
+                FoundingDecision::Wait(waits) => waits,
             };
             if complained.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
                 complained = Some(tokio::time::Instant::now());
@@ -570,7 +570,7 @@ impl Service {
 
 /// Loads or creates the cluster secret. If there are peers, only the one that may create the cluster creates
 /// a secret, so that there is only one.
-fn secret(config: &Config, peers: &Peers) -> Result<Secret, OpenError> {
+fn secret(config: &Config, peers: &FoundingPeers) -> Result<Secret, OpenError> {
     match &config.secret {
         SecretSource::Given(secret) => Ok(secret.clone()),
         SecretSource::File(path) if peers.first => Ok(Secret::load_or_create(path)?),

@@ -186,7 +186,7 @@ fn record_damage(map: &pb::ClusterMapReply) {
 fn record_backups(map: &pb::ClusterMapReply) {
     // Backup locations can disappear, so remove the old series first.
     eggs_daemon::metrics::withdraw(|name| name.contains("_shuckle_backup_"));
-    let Some(backups) = eggs_shuckle_core::backups::Backups::of(map) else { return };
+    let Some(backups) = eggs_shuckle_core::backups::BackupSummary::of(map) else { return };
     let seconds = |age: Option<Duration>| age.map_or(f64::NAN, |age| age.as_secs_f64());
     for place in &backups.places {
         let kind = if place.is_bucket { "bucket" } else { "disk" };

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail, ensure};
 
 pub use self::listing::LEFT_OUT;
-use self::listing::Listed;
+use self::listing::ApiListing;
 use self::rustdoc::Items;
 use crate::steps::root;
 
@@ -55,7 +55,7 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-fn today() -> Result<Listed> {
+fn today() -> Result<ApiListing> {
     let folder = rustdoc::document(&[&OFFERED[..], &EXPOSED].concat(), Items::Public)?;
     let read = |package: &&str| rustdoc::read(&rustdoc::file(&folder, package));
     let offered = OFFERED.iter().map(read).collect::<Result<Vec<_>>>()?;
@@ -63,7 +63,7 @@ fn today() -> Result<Listed> {
     listing::of(&offered, &exposed)
 }
 
-fn keeps_promises(today: &Listed) -> Result<()> {
+fn keeps_promises(today: &ApiListing) -> Result<()> {
     let folders = fs::read_dir(root().join(RELEASES)).context(RELEASES)?;
     let files = folders.flatten().map(|folder| folder.path().join("api.txt"));
     let files: BTreeSet<PathBuf> = files.filter(|file| file.exists()).collect();
@@ -121,7 +121,7 @@ mod tests {
         listed(source).text
     }
 
-    fn listed(source: &str) -> Listed {
+    fn listed(source: &str) -> ApiListing {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("library.rs"), source).unwrap();
         let mut command = Command::new(root().join(rustdoc::WRAPPER));

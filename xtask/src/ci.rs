@@ -12,7 +12,7 @@ use crate::docs;
 use crate::features;
 use crate::layers;
 use crate::package;
-use crate::steps::{Steps, builds_have_lints, cargo, cargo_has, run};
+use crate::steps::{StepRunner, builds_have_lints, cargo, cargo_has, run};
 use crate::test::{Profile, Test};
 
 /// Arguments for the `cargo deny` checks that work offline. Checking advisories requires cloning a database.
@@ -25,10 +25,10 @@ pub struct Ci {
     profile: Profile,
     /// Skip a step; repeatable
     #[arg(long, value_name = "STEP")]
-    skip: Vec<Stage>,
+    skip: Vec<CiStep>,
     /// Run only this step; repeatable
     #[arg(long, value_name = "STEP", conflicts_with = "skip")]
-    only: Vec<Stage>,
+    only: Vec<CiStep>,
     /// Check the advisories too (needs the network)
     #[arg(long)]
     advisories: bool,
@@ -36,7 +36,7 @@ pub struct Ci {
 
 /// The steps of CI in the order in which they run, cheapest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Stage {
+enum CiStep {
     Fmt,
     Layers,
     Features,
@@ -50,22 +50,22 @@ enum Stage {
 
 impl Ci {
     pub fn run(&self) -> Result<()> {
-        let mut steps = Steps::default();
-        for &step in Stage::value_variants() {
+        let mut steps = StepRunner::default();
+        for &step in CiStep::value_variants() {
             let is_chosen = self.only.is_empty() || self.only.contains(&step);
             if !is_chosen || self.skip.contains(&step) {
                 continue;
             }
             match step {
-                Stage::Fmt => steps.step("fmt", || run(cargo(&["fmt", "--all", "--check"]))),
-                Stage::Clippy => steps.step("clippy", clippy),
-                Stage::Api => steps.step("api", api::check),
-                Stage::Layers => steps.step("layers", layers::check),
-                Stage::Features => steps.step("features", features::check),
-                Stage::Docs => steps.step("docs", docs::check),
-                Stage::Package => steps.step("package", package::check),
-                Stage::Deny => steps.step("deny", || self.deny()),
-                Stage::Test => steps.step("test", || Test::full(self.profile).run()),
+                CiStep::Fmt => steps.step("fmt", || run(cargo(&["fmt", "--all", "--check"]))),
+                CiStep::Clippy => steps.step("clippy", clippy),
+                CiStep::Api => steps.step("api", api::check),
+                CiStep::Layers => steps.step("layers", layers::check),
+                CiStep::Features => steps.step("features", features::check),
+                CiStep::Docs => steps.step("docs", docs::check),
+                CiStep::Package => steps.step("package", package::check),
+                CiStep::Deny => steps.step("deny", || self.deny()),
+                CiStep::Test => steps.step("test", || Test::full(self.profile).run()),
             }
         }
         steps.finish()

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::programs::Rest;
+use crate::programs::ForwardedArgs;
 use crate::steps::{root, run};
 
-pub fn make(rest: &Rest) -> Result<()> {
+pub fn make(rest: &ForwardedArgs) -> Result<()> {
     let mut command = script();
     command.args(rest.arguments());
     run(command)

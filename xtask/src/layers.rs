@@ -91,18 +91,18 @@ const IMPURE: &[&str] = &[
 ];
 
 #[derive(Deserialize)]
-struct Metadata {
-    packages: Vec<Package>,
+struct WorkspaceMetadata {
+    packages: Vec<WorkspacePackage>,
 }
 
 #[derive(Deserialize)]
-struct Package {
+struct WorkspacePackage {
     name: String,
-    dependencies: Vec<Dependency>,
+    dependencies: Vec<DeclaredDependency>,
 }
 
 #[derive(Deserialize)]
-struct Dependency {
+struct DeclaredDependency {
     name: String,
     /// `None` for a normal dependency. Only those are checked, because tests may import anything.
     kind: Option<String>,
@@ -112,7 +112,7 @@ struct Dependency {
 pub fn check() -> Result<()> {
     let output =
         crate::steps::output(&mut cargo(&["metadata", "--locked", "--no-deps", "--format-version", "1"]))?;
-    let metadata: Metadata = serde_json::from_str(&output).context("cargo metadata")?;
+    let metadata: WorkspaceMetadata = serde_json::from_str(&output).context("cargo metadata")?;
     let wrong = [wrong(&metadata.packages), crate::modules::wrong()?].concat();
     for line in &wrong {
         eprintln!("{line}");
@@ -140,7 +140,7 @@ fn is_pure(name: &str) -> bool {
         || ["eggs-proto", "eggs-rules", "eggs-machine", "eggs-crossdir-model"].contains(&name)
 }
 
-fn wrong(packages: &[Package]) -> Vec<String> {
+fn wrong(packages: &[WorkspacePackage]) -> Vec<String> {
     let mut wrong = Vec::new();
     for package in packages {
         let name = package.name.as_str();
@@ -165,13 +165,13 @@ fn wrong(packages: &[Package]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn package(name: &str, imports: &[(&str, bool)]) -> Package {
-        let dependency = |(name, optional): &(&str, bool)| Dependency {
+    fn package(name: &str, imports: &[(&str, bool)]) -> WorkspacePackage {
+        let dependency = |(name, optional): &(&str, bool)| DeclaredDependency {
             name: (*name).to_owned(),
             kind: None,
             optional: *optional,
         };
-        Package { name: name.to_owned(), dependencies: imports.iter().map(dependency).collect() }
+        WorkspacePackage { name: name.to_owned(), dependencies: imports.iter().map(dependency).collect() }
     }
 
     #[test]

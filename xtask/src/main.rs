@@ -33,11 +33,11 @@ use clap::{Parser, Subcommand};
 #[command(name = "cargo xtask", about = "What developers of EggsFS run daily", max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: XtaskCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum XtaskCommand {
     /// Run all checks that a change must pass: formatting, lints, licences, tests
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
@@ -53,7 +53,7 @@ enum Command {
     /// Build eggsctl and run a cluster in a temporary directory
     Dev(dev::Dev),
     /// Build the release artifacts: a tarball, the Debian package, the image and the chart, with checksums
-    Dist(programs::Rest),
+    Dist(programs::ForwardedArgs),
     /// Gather the crates' invariants in docs/internals/invariants.md
     Docs(docs::Docs),
     /// List the public Rust API in client/api.txt, and check that it is compatible with earlier releases
@@ -63,7 +63,7 @@ enum Command {
     /// Regenerate the Rust code for the messages after a change in proto/proto/
     Proto,
     /// Benchmark a release build of a cluster and print the results
-    Bench(programs::Rest),
+    Bench(programs::ForwardedArgs),
     /// Build the programs of an earlier version next to the current ones, and print their folder
     Old(old::Old),
     /// Run the chart on three Kubernetes nodes in namespaces and test operator scenarios (needs root)
@@ -72,20 +72,20 @@ enum Command {
 
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
-        Command::Ci(command) => command.run(),
-        Command::Test(command) => command.run(),
-        Command::Soak(command) => command.run(),
-        Command::Sim(command) => command.run(),
-        Command::Fuzz(command) => command.run(),
-        Command::Dev(command) => command.run(),
-        Command::Dist(rest) => dist::make(&rest),
-        Command::Docs(command) => command.run(),
-        Command::Api => api::write(),
-        Command::Semver(command) => command.run(),
-        Command::Proto => proto::write(),
-        Command::Bench(rest) => programs::bench(&rest),
-        Command::Old(command) => command.run(),
-        Command::Lab(command) => command.run(),
+        XtaskCommand::Ci(command) => command.run(),
+        XtaskCommand::Test(command) => command.run(),
+        XtaskCommand::Soak(command) => command.run(),
+        XtaskCommand::Sim(command) => command.run(),
+        XtaskCommand::Fuzz(command) => command.run(),
+        XtaskCommand::Dev(command) => command.run(),
+        XtaskCommand::Dist(rest) => dist::make(&rest),
+        XtaskCommand::Docs(command) => command.run(),
+        XtaskCommand::Api => api::write(),
+        XtaskCommand::Semver(command) => command.run(),
+        XtaskCommand::Proto => proto::write(),
+        XtaskCommand::Bench(rest) => programs::bench(&rest),
+        XtaskCommand::Old(command) => command.run(),
+        XtaskCommand::Lab(command) => command.run(),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -26,7 +26,7 @@ pub fn wrong() -> Result<Vec<String>> {
     for folder in CHECKED {
         let mut sources = Sources::new();
         read(&root().join(folder), "", &mut sources)?;
-        wrong.extend(wrong_in(&sources).iter().map(|line| format!("{folder}: {line}")));
+        wrong.extend(violations_in(&sources).iter().map(|line| format!("{folder}: {line}")));
     }
     Ok(wrong)
 }
@@ -48,7 +48,7 @@ fn read(folder: &Path, module: &str, sources: &mut Sources) -> Result<()> {
     Ok(())
 }
 
-fn wrong_in(sources: &Sources) -> BTreeSet<String> {
+fn violations_in(sources: &Sources) -> BTreeSet<String> {
     // `crate::Name` counts as an import of the module from which the crate root re-exports that name.
     let exports = sources.get("").map(|text| paths(text)).unwrap_or_default();
     let home = |name: &str| {
@@ -130,7 +130,7 @@ mod tests {
 
     fn wrong(files: &[(&str, &str)]) -> Vec<String> {
         let sources = files.iter().map(|&(module, text)| (module.to_owned(), text.to_owned()));
-        wrong_in(&sources.collect()).into_iter().collect()
+        violations_in(&sources.collect()).into_iter().collect()
     }
 
     #[test]

@@ -13,29 +13,29 @@ use crate::steps::cargo;
 const CRATE: &str = "eggsctl";
 const BUILT: &str = "target/release";
 /// The subdirectory of `BUILT` that `deploy/debian/build.sh` generates.
-const MADE: &str = "package";
+const GENERATED_DIR: &str = "package";
 
 #[derive(Deserialize)]
 struct Workspace {
-    packages: Vec<Package>,
+    packages: Vec<CargoPackage>,
 }
 
 #[derive(Deserialize)]
-struct Package {
+struct CargoPackage {
     name: String,
     manifest_path: PathBuf,
-    targets: Vec<Target>,
-    metadata: Option<Metadata>,
+    targets: Vec<CargoTarget>,
+    metadata: Option<CargoPackageMetadata>,
 }
 
 #[derive(Deserialize)]
-struct Target {
+struct CargoTarget {
     name: String,
     kind: Vec<String>,
 }
 
 #[derive(Deserialize)]
-struct Metadata {
+struct CargoPackageMetadata {
     deb: Option<Deb>,
 }
 
@@ -74,7 +74,7 @@ fn exists(workspace: &Workspace, folder: &Path, source: &str) -> bool {
         return matches_a_file(&folder.join(source));
     };
     let mut programs = workspace.packages.iter().flat_map(|package| &package.targets);
-    built.starts_with(MADE)
+    built.starts_with(GENERATED_DIR)
         || programs
             .any(|target| target.kind.iter().any(|kind| kind == "bin") && built == Path::new(&target.name))
 }

@@ -16,12 +16,12 @@ use crate::steps::{cargo, run};
 /// Arguments passed on to the program behind a command. See that program's help.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub struct Rest {
+pub struct ForwardedArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     arguments: Vec<OsString>,
 }
 
-impl Rest {
+impl ForwardedArgs {
     pub fn arguments(&self) -> &[OsString] {
         &self.arguments
     }
@@ -36,7 +36,7 @@ pub const BENCH: &[&str] = &["eggsctl", "eggs-blockd", "eggs-bench"];
 const HOSTS: &[&str] = &["eggs-shuckle", "eggs-shard", "eggs-crossdir"];
 
 /// Runs a load against the release build of a cluster and prints the results.
-pub fn bench(rest: &Rest) -> Result<()> {
+pub fn bench(rest: &ForwardedArgs) -> Result<()> {
     let mut build = cargo(&["build", "--release", "--locked"]);
     let hosts: &[&str] = if rest.arguments.iter().any(|word| word == "hosts") { HOSTS } else { &[] };
     build.args(BENCH.iter().chain(hosts).flat_map(|package| ["--package", package]));
@@ -52,7 +52,7 @@ pub struct Sim {
     #[arg(long)]
     release: bool,
     #[command(flatten)]
-    rest: Rest,
+    rest: ForwardedArgs,
 }
 
 impl Sim {

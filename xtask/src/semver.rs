@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::api::rustdoc::{self, Items};
 use crate::old::{Release, releases};
-use crate::steps::{Steps, cargo_has};
+use crate::steps::{StepRunner, cargo_has};
 
 /// The exit code of cargo-semver-checks if it found a breaking change.
 const FOUND_BREAKS: i32 = 100;
@@ -38,7 +38,7 @@ impl Semver {
             releases.retain(|release| release.name == *name);
             ensure!(!releases.is_empty(), "CHANGELOG.md lists no release {name}");
         }
-        let mut steps = Steps::default();
+        let mut steps = StepRunner::default();
         for release in releases {
             steps.step(release.name.clone().leak(), || check(&release));
         }

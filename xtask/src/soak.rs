@@ -14,7 +14,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 
 use self::journal::Journal;
-use self::plan::{Job, SoakStage, Variable, Work};
+use self::plan::{SoakJob, SoakStage, Variable, SoakWork};
 use crate::fuzz::Fuzz;
 use crate::programs::binary;
 use crate::steps::{git, run};
@@ -68,10 +68,10 @@ impl Soak {
         }
 
         journal.reload()?;
-        let checks = jobs.iter().flat_map(Job::checks).collect::<Vec<_>>();
+        let checks = jobs.iter().flat_map(SoakJob::checks).collect::<Vec<_>>();
         eprint!("\n{}", journal.summary(&checks));
         suite.report_missing()?;
-        let mut required = chosen.into_iter().flat_map(Job::checks);
+        let mut required = chosen.into_iter().flat_map(SoakJob::checks);
         ensure!(
             required.all(|check| journal.state(&check).has_passed()),
             "some checks have failed or have not run; the next run repeats only those"
@@ -105,13 +105,13 @@ impl Soak {
 }
 
 /// Runs the checks of a job that have not passed yet, and records their results.
-fn run_job(job: &Job, suite: &Suite, journal: &mut Journal) -> Result<()> {
+fn run_job(job: &SoakJob, suite: &Suite, journal: &mut Journal) -> Result<()> {
     let began = Instant::now();
     let outcome = match &job.work {
-        Work::Tests { tests, variables } => return run_tests(job, tests, variables, suite, journal),
-        Work::Seeds { workload, seeds } => run_seeds(suite, workload, seeds),
-        Work::Fuzz => Fuzz::all().run(),
-        Work::Semver(release) => semver::check(release),
+        SoakWork::Tests { tests, variables } => return run_tests(job, tests, variables, suite, journal),
+        SoakWork::Seeds { workload, seeds } => run_seeds(suite, workload, seeds),
+        SoakWork::Fuzz => Fuzz::all().run(),
+        SoakWork::Semver(release) => semver::check(release),
     };
     for check in job.checks() {
         journal.record(check, outcome.is_ok(), began.elapsed().as_secs_f64())?;
@@ -120,7 +120,7 @@ fn run_job(job: &Job, suite: &Suite, journal: &mut Journal) -> Result<()> {
 }
 
 fn run_tests(
-    job: &Job,
+    job: &SoakJob,
     tests: &[TestId],
     variables: &[Variable],
     suite: &Suite,

@@ -92,18 +92,18 @@ fn shown(command: &Command) -> String {
 
 /// Runs a sequence of steps and continues after failures, so that one run reports every problem.
 #[derive(Debug, Default)]
-pub struct Steps {
-    done: Vec<Done>,
+pub struct StepRunner {
+    done: Vec<FinishedStep>,
 }
 
 #[derive(Debug)]
-struct Done {
+struct FinishedStep {
     name: &'static str,
     took: Duration,
     error: Option<anyhow::Error>,
 }
 
-impl Steps {
+impl StepRunner {
     pub fn step(&mut self, name: &'static str, work: impl FnOnce() -> Result<()>) {
         eprintln!("==> {name}");
         let began = Instant::now();
@@ -113,7 +113,7 @@ impl Steps {
             None => eprintln!("<== {name}: ok, {:.1} s\n", took.as_secs_f64()),
             Some(error) => eprintln!("<== {name}: FAILED, {:.1} s: {error:#}\n", took.as_secs_f64()),
         }
-        self.done.push(Done { name, took, error });
+        self.done.push(FinishedStep { name, took, error });
     }
 
     /// Prints the result of each step. Returns an error if any step failed.

@@ -17,7 +17,7 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::old::{self, Release};
-use crate::steps::{Steps, cargo_has, run};
+use crate::steps::{StepRunner, cargo_has, run};
 pub use long::LongTests;
 use slice::Slice;
 pub use suite::{Profile, Suite};
@@ -99,7 +99,7 @@ impl Test {
             filter = format!("{regular} - {}", suite.quick());
         }
 
-        let mut steps = Steps::default();
+        let mut steps = StepRunner::default();
         steps.step("every module runs", || coverage::check(&suite, &long, &regular));
         steps.step("doc tests", || run(doc_tests));
         steps.step("regular tests", || suite.run(&filter));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use eggs_backup_core::files::BackupFileName;
 use eggs_backup_core::{PlaceListing, lines, place};
 use eggs_proto::{ClusterId, Time, pb};
-use eggs_shuckle_core::restored::Contents;
+use eggs_shuckle_core::restored::BackupContents;
 use futures_util::stream::{self, StreamExt as _};
 
 use super::given::GivenStorage;
@@ -135,7 +135,7 @@ impl CandidateBackup<'_> {
     /// Fails if a disk or bucket belongs to a different cluster than this backup. Each restore gives a
     /// cluster a new id, so a disk counts as part of the cluster if the backup lists it, or if it shares a
     /// cluster id with a disk that is part of the cluster.
-    pub fn check_one_cluster(&self, given: &[GivenStorage], contents: &Contents) -> Result {
+    pub fn check_one_cluster(&self, given: &[GivenStorage], contents: &BackupContents) -> Result {
         let is_listed = |one: &GivenStorage| {
             one.id == self.place.id || contents.disks.iter().any(|disk| disk.id == one.id)
         };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use eggs_proto::text::utc_minute;
 use eggs_proto::{BlockServiceId, ClusterId, Time};
-use eggs_shuckle_core::restored::{Contents, Disk};
+use eggs_shuckle_core::restored::{BackupContents, BackedUpDisk};
 
 use super::unreadable::UnreadableFiles;
 
@@ -27,7 +27,7 @@ pub struct RestorePlan {
     /// there is such an instant.
     pub complete_at: Option<Time>,
     /// Summary of the old cluster, read from the backup's registry.
-    pub contents: Contents,
+    pub contents: BackupContents,
     /// The id of the new cluster. `restores` is its restore count.
     pub cluster: ClusterId,
     pub restores: u32,
@@ -36,7 +36,7 @@ pub struct RestorePlan {
     pub buckets: Vec<String>,
     /// The old cluster's disks and buckets that were not given to the restore, excluding any that the cluster
     /// had already written off.
-    pub missing: Vec<Disk>,
+    pub missing: Vec<BackedUpDisk>,
     pub unreadable: UnreadableFiles,
     /// The file that contains the old cluster's secret. If `None`, the new cluster gets a new secret.
     pub secret: Option<PathBuf>,

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
 use eggs_proto::{flags, pb};
 
-pub use self::fit::{FitRequest, Fitted, Shortage};
+pub use self::fit::{FitRequest, Fitted, LayoutShortage};
 pub use self::lanes::{RequiredPlacements, Storable};
 
 /// Maximum number of drive losses that an admin can ask spans to survive. At this value, stripes have the

@@ -7,15 +7,15 @@ use eggs_proto::BlockError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::coding::Coding;
-use super::{Answer, Bucket};
-use crate::backups::Put;
+use super::{Answer, BucketBlockService};
+use crate::backups::BackupPutOutcome;
 use crate::limits::BUCKET_BATCH_MAX;
 
 const BACKUP: &str = "backup/";
 
 /// The result of reading a backup file from a bucket.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum BackupObjectLookup {
     File(Bytes),
     Missing,
     Corrupt,
@@ -23,7 +23,7 @@ pub(crate) enum Found {
 
 /// A page of backup file names.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct BackupNamesPage {
     pub names: Vec<String>,
     /// The token for the next page, or `None` on the last page.
     pub next: Option<String>,
@@ -34,23 +34,23 @@ fn path(name: BackupFileName) -> String {
 }
 
 /// Lists a page of backup files. Objects whose names are not valid backup file names are skipped.
-pub(crate) async fn list(objects: &eggs_cloud::Bucket, page: Option<String>) -> eggs_cloud::Result<Page> {
+pub(crate) async fn list(objects: &eggs_cloud::Bucket, page: Option<String>) -> eggs_cloud::Result<BackupNamesPage> {
     let page = objects.list(BACKUP, page).await?;
     let names = page.objects.into_iter().map(|object| object.name);
-    Ok(Page { names: names.filter(|name| BackupFileName::parse(name).is_some()).collect(), next: page.next })
+    Ok(BackupNamesPage { names: names.filter(|name| BackupFileName::parse(name).is_some()).collect(), next: page.next })
 }
 
 pub(crate) async fn read(
     objects: &eggs_cloud::Bucket,
     coding: &Coding,
     name: BackupFileName,
-) -> eggs_cloud::Result<Found> {
+) -> eggs_cloud::Result<BackupObjectLookup> {
     let path = path(name);
     let bytes_max = coding.stored_size(FILE_BYTES_MAX as u64);
     let pieces = match objects.read(&path, 0, bytes_max).await {
-        Ok((object, _)) if object.size > bytes_max => return Ok(Found::Corrupt),
+        Ok((object, _)) if object.size > bytes_max => return Ok(BackupObjectLookup::Corrupt),
         Ok((_, pieces)) => pieces,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::Missing),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BackupObjectLookup::Missing),
         Err(error) if error.kind() == ErrorKind::Away => return Err(error),
         // Servers refuse a range of an empty object, each in its own way.
         Err(error) => match objects.head(&path).await? {
@@ -58,7 +58,7 @@ pub(crate) async fn read(
             _ => return Err(error),
         },
     };
-    Ok(coding.decode(&path, pieces).map_or(Found::Corrupt, Found::File))
+    Ok(coding.decode(&path, pieces).map_or(BackupObjectLookup::Corrupt, BackupObjectLookup::File))
 }
 
 async fn write(
@@ -66,24 +66,24 @@ async fn write(
     coding: &Coding,
     name: BackupFileName,
     bytes: Bytes,
-) -> eggs_cloud::Result<Put> {
+) -> eggs_cloud::Result<BackupPutOutcome> {
     let path = path(name);
     let pieces = coding.encoder(&path, bytes.len() as u64).push(bytes.clone())?;
     match objects.put_new(&path, pieces, &Metadata::new()).await {
         Err(error) if error.kind() == ErrorKind::Exists => {}
-        stored => return stored.map(|()| Put::Stored),
+        stored => return stored.map(|()| BackupPutOutcome::Stored),
     }
     match read(objects, coding, name).await? {
-        Found::File(found) if found == bytes => Ok(Put::Stored),
-        Found::File(_) | Found::Corrupt => Ok(Put::HasOtherBytes),
-        Found::Missing => {
+        BackupObjectLookup::File(found) if found == bytes => Ok(BackupPutOutcome::Stored),
+        BackupObjectLookup::File(_) | BackupObjectLookup::Corrupt => Ok(BackupPutOutcome::HasOtherBytes),
+        BackupObjectLookup::Missing => {
             Err(eggs_cloud::Error::new(ErrorKind::Away, "another request is changing the object"))
         }
     }
 }
 
-impl Bucket {
-    pub async fn put_backup(&self, name: BackupFileName, bytes: Bytes) -> Answer<Put> {
+impl BucketBlockService {
+    pub async fn put_backup(&self, name: BackupFileName, bytes: Bytes) -> Answer<BackupPutOutcome> {
         self.identity()?;
         let _place = self.take(&self.requests, 1).await?;
         self.confirm_owner().await?;
@@ -94,13 +94,13 @@ impl Bucket {
         self.identity()?;
         let _place = self.take(&self.requests, 1).await?;
         match read(&self.objects, self.coding()?, name).await.map_err(|error| self.failure(&error))? {
-            Found::File(bytes) => Ok(bytes),
-            Found::Missing => Err(self.damage(BlockError::UnknownBlock, &path(name)).await),
-            Found::Corrupt => Err(self.damage(BlockError::Corrupt, &path(name)).await),
+            BackupObjectLookup::File(bytes) => Ok(bytes),
+            BackupObjectLookup::Missing => Err(self.damage(BlockError::UnknownBlock, &path(name)).await),
+            BackupObjectLookup::Corrupt => Err(self.damage(BlockError::Corrupt, &path(name)).await),
         }
     }
 
-    pub async fn list_backups(&self, page: Option<String>) -> Answer<Page> {
+    pub async fn list_backups(&self, page: Option<String>) -> Answer<BackupNamesPage> {
         self.identity()?;
         let _place = self.take(&self.requests, 1).await?;
         list(&self.objects, page).await.map_err(|error| self.failure(&error))

@@ -123,7 +123,7 @@ impl Coding {
 
     /// Returns a block's CRC as stored in the object's metadata. For encrypted objects this is a keyed hash,
     /// because a plain CRC could confirm a guess of the contents.
-    pub fn noted_crc(&self, path: &str, crc: u32) -> String {
+    pub fn metadata_crc(&self, path: &str, crc: u32) -> String {
         let Some(root) = &self.root else { return format!("{crc:08x}") };
         let hash = blake3::keyed_hash(root, &[&[FOR_CRC][..], &crc.to_le_bytes(), path.as_bytes()].concat());
         hash.to_hex()[..16].to_owned()
@@ -153,16 +153,16 @@ impl Coding {
         Some(contents.into())
     }
 
-    fn chunks(&self, path: &str, size: u64, range: &Range<u64>) -> Option<Chunks> {
+    fn chunks(&self, path: &str, size: u64, range: &Range<u64>) -> Option<ChunkCipher> {
         let key = blake3::keyed_hash(self.root.as_ref()?, &[&[FOR_KEY], path.as_bytes()].concat());
         let key = UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("a hash has the length of a key");
         let numbers = range.start / CHUNK_BYTES..chunk_count(range.end);
-        Some(Chunks { key: Box::new(LessSafeKey::new(key)), size, numbers, filling: Vec::new() })
+        Some(ChunkCipher { key: Box::new(LessSafeKey::new(key)), size, numbers, filling: Vec::new() })
     }
 }
 
 /// Cuts a stream of bytes into the chunks of one object.
-struct Chunks {
+struct ChunkCipher {
     key: Box<LessSafeKey>,
     /// The size of the object's contents.
     size: u64,
@@ -171,7 +171,7 @@ struct Chunks {
     filling: Vec<u8>,
 }
 
-impl Chunks {
+impl ChunkCipher {
     /// Moves bytes from `piece` into the next chunk. Returns the chunk's number and bytes once it holds all
     /// its contents plus `overhead` bytes.
     fn fill(&mut self, piece: &mut Bytes, overhead: u64) -> Option<(u64, Vec<u8>)> {
@@ -217,7 +217,7 @@ impl Chunks {
 }
 
 /// A streaming encoder from contents to the bytes of an object.
-pub(crate) struct Encoder(Option<Chunks>);
+pub(crate) struct Encoder(Option<ChunkCipher>);
 
 impl Encoder {
     /// Returns the next bytes of the object. The last piece of the contents completes it.
@@ -235,7 +235,7 @@ impl Encoder {
 
 /// A streaming decoder from the bytes of an object to a range of its contents.
 pub(crate) struct Decoder {
-    chunks: Option<Chunks>,
+    chunks: Option<ChunkCipher>,
     range: Range<u64>,
 }
 
@@ -308,7 +308,7 @@ mod tests {
         let object = b"000102030405060708090a0bcbd9d9e10329c7169f0d10fa72134a649acf6bdea15e984d";
         let object = HEXLOWER.decode(object).unwrap();
         assert_eq!(coding(0xabc).decode(PATH, vec![object.into()]).unwrap(), b"contents"[..]);
-        assert_eq!(coding(0xabc).noted_crc(PATH, 0x1234_5678), "18419b6802ca0f5c");
+        assert_eq!(coding(0xabc).metadata_crc(PATH, 0x1234_5678), "18419b6802ca0f5c");
         assert_eq!(identity(0xabc).fingerprint, Some(0xc425_50aa_3aba_1250_f044_0a85_116d_57cc));
         assert_eq!(coding(0xabc).stored_size(128 << 20), (128 << 20) + 2048 * 28);
     }

@@ -12,7 +12,7 @@ use super::{BLOCKS, backups, coding};
 
 pub(super) const IDENTITY: &str = "identity";
 /// A bucket that does not answer for this long is down.
-pub(super) const LOOK_MAX: Duration = Duration::from_secs(10);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a bucket cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,7 @@ pub(super) async fn read_text(
     path: &str,
     bytes_max: u64,
 ) -> eggs_cloud::Result<Option<String>> {
-    match objects.within(LOOK_MAX).read(path, 0, bytes_max).await {
+    match objects.within(PROBE_TIMEOUT).read(path, 0, bytes_max).await {
         Ok((_, pieces)) => Ok(Some(String::from_utf8_lossy(&pieces.concat()).into_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -57,7 +57,7 @@ pub(crate) async fn read(objects: &eggs_cloud::Bucket) -> Result<BucketIdentity,
 
 /// Replaces the identity.
 pub(crate) async fn write(objects: &eggs_cloud::Bucket, identity: &BucketIdentity) -> eggs_cloud::Result<()> {
-    objects.within(LOOK_MAX).put(IDENTITY, vec![identity.encode().into()], &Metadata::new()).await
+    objects.within(PROBE_TIMEOUT).put(IDENTITY, vec![identity.encode().into()], &Metadata::new()).await
 }
 
 /// Initializes an unused prefix as a block service, which is encrypted if there is a key. If several hosts
@@ -67,7 +67,7 @@ pub(super) async fn create(
     cluster: ClusterId,
     key: Option<&BucketKey>,
 ) -> Result<BucketIdentity, Unusable> {
-    let objects = objects.within(LOOK_MAX);
+    let objects = objects.within(PROBE_TIMEOUT);
     let has_blocks = !objects.list(BLOCKS, None).await?.objects.is_empty();
     if has_blocks || !backups::list(&objects, None).await?.names.is_empty() {
         let what = if has_blocks { "objects in blocks/" } else { "backups" };

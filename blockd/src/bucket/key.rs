@@ -11,7 +11,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 
 pub(crate) const KEY: &str = "EGGS_BUCKET_KEY";
 const KEY_FILE: &str = "EGGS_BUCKET_KEY_FILE";
-const MAKE: &str = "`openssl rand -hex 32` makes a good one";
+const GENERATE_HINT: &str = "`openssl rand -hex 32` makes a good one";
 const FILE_BYTES_MAX: u64 = 4096;
 /// Minimum numbers of distinct hex digits and distinct bytes in a key. A random key falls below them with a
 /// probability of less than 1 in 10^11.
@@ -49,7 +49,7 @@ impl BucketKey {
                 (source, text)
             }
         };
-        BucketKey::parse(&text).map(Some).map_err(|why| format!("the key in {source} {why}: {MAKE}"))
+        BucketKey::parse(&text).map(Some).map_err(|why| format!("the key in {source} {why}: {GENERATE_HINT}"))
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<BucketKey, &'static str> {
@@ -117,7 +117,7 @@ pub(super) mod tests {
             counted,
         ] {
             let said = find(&[(KEY, &weak)]).unwrap_err();
-            assert!(said.contains(MAKE) && (weak.is_empty() || !said.contains(&weak)), "{weak}: {said}");
+            assert!(said.contains(GENERATE_HINT) && (weak.is_empty() || !said.contains(&weak)), "{weak}: {said}");
         }
         for n in 0..1000_u32 {
             assert!(BucketKey::parse(blake3::hash(&n.to_le_bytes()).to_hex().as_bytes()).is_ok(), "{n}");

@@ -10,9 +10,9 @@ use eggs_cloud::{ErrorKind, Metadata};
 use eggs_proto::{BlockError, pb};
 use tokio::time::timeout;
 
-use super::identity::{LOOK_MAX, Unusable, read_text};
+use super::identity::{PROBE_TIMEOUT, Unusable, read_text};
 use super::watch::BucketStanding;
-use super::{Answer, Bucket, path};
+use super::{Answer, BucketBlockService, path};
 use crate::disk::Refusal;
 
 const OWNER: &str = "owner";
@@ -35,21 +35,21 @@ pub(crate) async fn outdated(
     Ok(paths)
 }
 
-impl Bucket {
+impl BucketBlockService {
     /// Stores the cluster fingerprints and leader epochs from `map`. Keeps the known ones if the map has no
     /// fingerprints, as is the case with a new leader's map.
     pub(super) fn update_fingerprints(&self, map: &pb::ClusterMapReply) {
         let marks = birthmarks(map);
         if !marks.is_empty() {
             let mut state = self.state.lock();
-            state.birthmarks = marks;
-            state.reigns.clone_from(&map.reigns);
+            state.fingerprints = marks;
+            state.leader_epochs.clone_from(&map.reigns);
         }
     }
 
     pub(super) async fn refresh_fingerprints(&self) {
         if let Some(registry) = self.registry.get()
-            && let Ok(Ok(map)) = timeout(LOOK_MAX, registry.map(false)).await
+            && let Ok(Ok(map)) = timeout(PROBE_TIMEOUT, registry.map(false)).await
         {
             self.update_fingerprints(&map);
         }
@@ -72,7 +72,7 @@ impl Bucket {
     /// Determines the current owner of the bucket. Callers that wait at the same time share one check.
     pub(super) async fn refresh_owner(&self) -> Result<(), Unusable> {
         let asked_at = Instant::now();
-        let mut last = self.owner_look.lock().await;
+        let mut last = self.owner_check.lock().await;
         if let Some((_, outcome)) = last.as_ref().filter(|(began, _)| *began > asked_at) {
             return outcome.clone();
         }
@@ -100,7 +100,7 @@ impl Bucket {
 
     /// Determines which copy of this cluster owns the bucket, and claims the bucket if no copy owns it.
     async fn settle_copies(&self, restores: u32) -> eggs_cloud::Result<Ownership> {
-        let objects = self.objects.within(LOOK_MAX);
+        let objects = self.objects.within(PROBE_TIMEOUT);
         let metadata = Metadata::new();
         let contents = |text| vec![stamped(text, restores).into()];
         let conflict = self.state.lock().conflict;
@@ -116,7 +116,7 @@ impl Bucket {
         let ownership = |owner: &Option<String>| {
             let owner = owner.as_deref().filter(|text| !is_outdated(text, restores));
             let state = self.state.lock();
-            decide(owner, &state.birthmarks, &state.reigns)
+            decide(owner, &state.fingerprints, &state.leader_epochs)
         };
         if let Ownership::Claim(text) = ownership(&owner) {
             let claimed = match owner {

@@ -19,9 +19,9 @@ use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_NEEDS, LEVEL_TIE
 use eggs_proto::{BlockServiceId, Time, flags, mac, pb};
 use tokio::time::sleep;
 
-use super::identity::{self, IDENTITY, LOOK_MAX, Unusable};
+use super::identity::{self, IDENTITY, PROBE_TIMEOUT, Unusable};
 use super::key::KEY;
-use super::{BLOCKS, Bucket, BucketKey, Coding, owner};
+use super::{BLOCKS, BucketBlockService, BucketKey, Coding, owner};
 
 const FAILURE_DOMAIN: &str = "cloud";
 /// Interval between reads of the identity and the owner while the bucket is reachable. These reads cost a few
@@ -62,7 +62,7 @@ pub(super) enum BucketStanding {
     Borrowed,
 }
 
-impl Bucket {
+impl BucketBlockService {
     /// Starts serving the bucket, and keeps monitoring it.
     ///
     /// # Errors
@@ -193,7 +193,7 @@ impl Bucket {
                 let bucket = self.objects.address();
                 tracing::info!(%bucket, "bucket is taken over from the cluster before the restore");
                 for path in owner::outdated(&self.objects, found.owner.restores).await? {
-                    self.objects.within(LOOK_MAX).delete(path).await?;
+                    self.objects.within(PROBE_TIMEOUT).delete(path).await?;
                 }
             }
             FenceDecision::Use => {}
@@ -227,7 +227,7 @@ impl Bucket {
             let seen = self.state.lock().seen.clone();
             if let Some(seen) = seen.filter(|_| !has_probed && !is_down && self.check_owner().is_ok()) {
                 has_probed = true;
-                self.objects.within(LOOK_MAX).try_conditions(IDENTITY, seen.encode().into()).await;
+                self.objects.within(PROBE_TIMEOUT).try_conditions(IDENTITY, seen.encode().into()).await;
             }
             sleep(if is_down { POLL_INTERVAL_WHILE_DOWN } else { POLL_INTERVAL }).await;
             self.refresh_fingerprints().await;

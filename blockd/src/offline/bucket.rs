@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::{OfflineError, next_owner, only_read};
-use crate::bucket::backups::{self, Found};
+use crate::bucket::backups::{self, BackupObjectLookup};
 use crate::bucket::{BucketKey, Coding, POLL_INTERVAL, identity, owner};
 
 /// Time that a host of the old cluster needs to notice a takeover: its registry request times out, and it
@@ -112,9 +112,9 @@ impl BackupStorage for OfflineBucket {
     async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
         let name = BackupFileName::parse(name).ok_or(PlaceError::Missing)?;
         match backups::read(&self.objects, &self.coding, name).await.map_err(failure)? {
-            Found::File(bytes) => Ok(bytes),
-            Found::Missing => Err(PlaceError::Missing),
-            Found::Corrupt => Err(PlaceError::Corrupt),
+            BackupObjectLookup::File(bytes) => Ok(bytes),
+            BackupObjectLookup::Missing => Err(PlaceError::Missing),
+            BackupObjectLookup::Corrupt => Err(PlaceError::Corrupt),
         }
     }
 

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 use super::files::{DiskFile, Faults};
 use super::format::DIRECTORY;
 use super::{Store, StoreError, io_error};
-use crate::backups::Put;
+use crate::backups::BackupPutOutcome;
 
 pub(super) const BACKUP: &str = "backup";
 /// The temporary name of a file while it is being written.
@@ -188,15 +188,15 @@ impl Store {
     }
 
     /// Stores a file durably, unless a file with the same name and different contents exists.
-    pub(crate) fn put_backup(&self, name: BackupFileName, bytes: &[u8]) -> Result<Put, StoreError> {
+    pub(crate) fn put_backup(&self, name: BackupFileName, bytes: &[u8]) -> Result<BackupPutOutcome, StoreError> {
         let mut files = self.backups.files.lock();
         self.backups.listed.lock().take();
         let folder = self.make_backup_folder()?;
         match folder.read(name) {
             Ok(None) => {}
             // The first attempt may have ended before the name was durable.
-            Ok(Some(found)) if found == bytes => return folder.sync().map(|()| Put::Stored),
-            Ok(Some(_)) | Err(StoreError::Corrupt(_)) => return Ok(Put::HasOtherBytes),
+            Ok(Some(found)) if found == bytes => return folder.sync().map(|()| BackupPutOutcome::Stored),
+            Ok(Some(_)) | Err(StoreError::Corrupt(_)) => return Ok(BackupPutOutcome::HasOtherBytes),
             Err(error) => return Err(error),
         }
         self.space()?.admit_backup(bytes.len() as u64)?;
@@ -208,7 +208,7 @@ impl Store {
         }
         *files += 1;
         self.backups.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        folder.sync().map(|()| Put::Stored)
+        folder.sync().map(|()| BackupPutOutcome::Stored)
     }
 
     pub(crate) fn get_backup(&self, name: BackupFileName) -> Result<Bytes, StoreError> {

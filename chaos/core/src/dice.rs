@@ -9,7 +9,7 @@ use crate::{ClientId, FileId, Op};
 
 /// The decision that a random value is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Purpose {
+pub(crate) enum RandomDrawPurpose {
     Delay,
     Cache,
     Latency,
@@ -18,11 +18,11 @@ pub(crate) enum Purpose {
 
 #[derive(Debug, Default)]
 pub(crate) struct Dice {
-    counts: BTreeMap<FileId, BTreeMap<(ClientId, Op, Purpose), u64>>,
+    counts: BTreeMap<FileId, BTreeMap<(ClientId, Op, RandomDrawPurpose), u64>>,
 }
 
 impl Dice {
-    pub fn throw(&mut self, seed: u64, client: ClientId, op: Op, file: FileId, purpose: Purpose) -> u64 {
+    pub fn throw(&mut self, seed: u64, client: ClientId, op: Op, file: FileId, purpose: RandomDrawPurpose) -> u64 {
         let count = self.counts.entry(file).or_default().entry((client, op, purpose)).or_default();
         *count += 1;
         [client.0.into(), purpose as u64, file.0, *count]

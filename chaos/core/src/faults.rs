@@ -136,7 +136,7 @@ impl fmt::Display for Glob {
 
 /// Selects which of the calls that match a fault actually fail.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum When {
+pub(crate) enum FaultTrigger {
     Chance(f64),
     /// Only the n-th matching call fails, counted from 1 for each client.
     Nth(u64),
@@ -153,7 +153,7 @@ pub struct Fault {
     // Skipped because serde would otherwise try to borrow this field from its input.
     #[serde(skip)]
     pub(crate) errno: &'static str,
-    pub(crate) when: When,
+    pub(crate) when: FaultTrigger,
     pub(crate) after: bool,
 }
 
@@ -204,12 +204,12 @@ impl FromStr for Fault {
 
 fn parse_ops(text: &str) -> Result<Vec<Op>, String> {
     let all = || Op::ALL.iter().copied().filter(|op| op.can_fail());
-    let is_meant = |op: &Op| match text {
+    let is_selected = |op: &Op| match text {
         "*" => op.is_dropped(),
         "change" => op.is_change(),
         name => op.name() == name,
     };
-    let ops: Vec<Op> = all().filter(is_meant).collect();
+    let ops: Vec<Op> = all().filter(is_selected).collect();
     if ops.is_empty() {
         return Err(format!(
             "the operations are {}, change and *",
@@ -219,11 +219,11 @@ fn parse_ops(text: &str) -> Result<Vec<Op>, String> {
     Ok(ops)
 }
 
-fn parse_when(text: &str) -> Result<When, String> {
+fn parse_when(text: &str) -> Result<FaultTrigger, String> {
     let when = match text.parse::<u64>() {
-        Ok(nth) => (nth > 0).then_some(When::Nth(nth)),
-        Err(_) if text == "always" => Some(When::Chance(1.0)),
-        Err(_) => parse_chance(text).ok().map(When::Chance),
+        Ok(nth) => (nth > 0).then_some(FaultTrigger::Nth(nth)),
+        Err(_) if text == "always" => Some(FaultTrigger::Chance(1.0)),
+        Err(_) => parse_chance(text).ok().map(FaultTrigger::Chance),
     };
     when.ok_or_else(|| "WHEN is a chance (0.1, 10%, always), or which call fails, counted from 1".to_owned())
 }
@@ -277,10 +277,10 @@ mod tests {
     #[test]
     fn faults_are_read() {
         let fault: Fault = "*:a:b:enospc:3:after".parse().unwrap();
-        assert_eq!((fault.errno, fault.when, fault.after), ("ENOSPC", When::Nth(3), true));
+        assert_eq!((fault.errno, fault.when, fault.after), ("ENOSPC", FaultTrigger::Nth(3), true));
         let matches = |op, path| fault.matches(op, &[Path::new(path)]);
         assert!(matches(Op::Write, "a:b") && !matches(Op::Write, "a") && !matches(Op::Read, "a:b"));
-        assert_eq!("read:*:EIO:1.0:before".parse::<Fault>().unwrap().when, When::Chance(1.0));
+        assert_eq!("read:*:EIO:1.0:before".parse::<Fault>().unwrap().when, FaultTrigger::Chance(1.0));
     }
 
     #[test]

@@ -26,9 +26,9 @@ impl Lock {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Locks(BTreeMap<FileId, Vec<Lock>>);
+pub(crate) struct RangeLockTable(BTreeMap<FileId, Vec<Lock>>);
 
-impl Locks {
+impl RangeLockTable {
     pub fn on(&self, file: FileId) -> &[Lock] {
         self.0.get(&file).map_or(&[], Vec::as_slice)
     }
@@ -60,9 +60,9 @@ impl Locks {
         self.remove(file, |_| false);
     }
 
-    pub fn remove(&mut self, file: FileId, is_meant: impl Fn(&Lock) -> bool) {
+    pub fn remove(&mut self, file: FileId, should_remove: impl Fn(&Lock) -> bool) {
         let Some(locks) = self.0.get_mut(&file) else { return };
-        locks.retain(|lock| !is_meant(lock));
+        locks.retain(|lock| !should_remove(lock));
         if locks.is_empty() {
             self.0.remove(&file);
         }
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn ranges_are_split_and_replaced() {
-        let mut locks = Locks::default();
+        let mut locks = RangeLockTable::default();
         locks.set(FILE, lock(1, 0, u64::MAX, true));
         locks.clear(FILE, lock(1, 10, 19, true));
         locks.set(FILE, lock(1, 30, 39, false));

@@ -20,7 +20,7 @@ const SWEEP_FROM: usize = 1024;
 
 /// The unit of caching. The names of a directory sort after its other parts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum CachedPart {
     /// Attributes and contents.
     File,
     /// A directory listing. Its changes are recorded under the individual names.
@@ -28,7 +28,7 @@ pub(crate) enum Part {
     Name(OsString),
 }
 
-pub(crate) type Subject = (FileId, Part);
+pub(crate) type Subject = (FileId, CachedPart);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Former {
@@ -37,7 +37,7 @@ pub(crate) enum Former {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Change {
+pub(crate) struct RecordedChange {
     pub by: ClientId,
     pub op: Op,
     /// The file that was changed, made, moved or removed.
@@ -56,7 +56,7 @@ pub struct Overwritten {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct View {
+struct ClientCacheView {
     /// The client has seen the changes with lower numbers.
     seen: u64,
     /// The time until which the client uses its cache instead of asking the server.
@@ -65,17 +65,17 @@ struct View {
 
 /// The changes of one subject that some client may not have seen.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct SubjectHistory {
     /// The sequence number of the first element of `changes`.
     first: u64,
-    changes: VecDeque<Change>,
+    changes: VecDeque<RecordedChange>,
     /// Overwritten bytes, with the number of their change. They are stored separately so that a read does not
     /// have to scan all appends.
     overwritten: VecDeque<(u64, Overwritten)>,
-    views: BTreeMap<ClientId, View>,
+    views: BTreeMap<ClientId, ClientCacheView>,
 }
 
-impl History {
+impl SubjectHistory {
     fn end(&self) -> u64 {
         self.first + self.changes.len() as u64
     }
@@ -85,7 +85,7 @@ impl History {
     }
 
     /// The first change that the client has not seen.
-    pub fn unseen(&self, client: ClientId) -> Option<Change> {
+    pub fn unseen(&self, client: ClientId) -> Option<RecordedChange> {
         self.changes.get((self.seen(client) - self.first) as usize).copied()
     }
 
@@ -135,37 +135,37 @@ impl History {
 
     /// Returns whether every client, including one that joins now, would see the first change on its next
     /// access.
-    fn is_first_over(&self, now: Duration) -> bool {
-        let has_it = |view: &View| view.seen > self.first || view.until <= now;
+    fn is_first_expired(&self, now: Duration) -> bool {
+        let has_it = |view: &ClientCacheView| view.seen > self.first || view.until <= now;
         self.changes.front().is_none_or(|first| first.visible <= now && self.views.values().all(has_it))
     }
 }
 
 /// The histories of all subjects.
 #[derive(Debug, Default)]
-pub(crate) struct Past {
-    histories: BTreeMap<Subject, History>,
+pub(crate) struct ChangeHistories {
+    histories: BTreeMap<Subject, SubjectHistory>,
     /// The subject of each change, oldest first.
     order: VecDeque<Subject>,
     bytes: usize,
     subjects_after_sweep: usize,
 }
 
-impl Past {
-    pub fn of(&mut self, subject: Subject) -> &mut History {
+impl ChangeHistories {
+    pub fn of(&mut self, subject: Subject) -> &mut SubjectHistory {
         self.histories.entry(subject).or_default()
     }
 
     /// The histories of the names in a directory.
-    pub fn names(&mut self, directory: FileId) -> impl Iterator<Item = (&OsString, &mut History)> {
-        let from_first = self.histories.range_mut((directory, Part::Name(OsString::new()))..);
+    pub fn names(&mut self, directory: FileId) -> impl Iterator<Item = (&OsString, &mut SubjectHistory)> {
+        let from_first = self.histories.range_mut((directory, CachedPart::Name(OsString::new()))..);
         from_first.map_while(move |((file, part), history)| match part {
-            Part::Name(name) if *file == directory => Some((name, history)),
+            CachedPart::Name(name) if *file == directory => Some((name, history)),
             _ => None,
         })
     }
 
-    pub fn all(&mut self) -> impl Iterator<Item = &mut History> {
+    pub fn all(&mut self) -> impl Iterator<Item = &mut SubjectHistory> {
         self.histories.values_mut()
     }
 
@@ -179,7 +179,7 @@ impl Past {
     }
 
     /// Records a change, which its author sees immediately (CH-2).
-    pub fn record(&mut self, subject: Subject, mut change: Change, overwritten: Overwritten) {
+    pub fn record(&mut self, subject: Subject, mut change: RecordedChange, overwritten: Overwritten) {
         self.bytes += CHANGE_BYTES + overwritten.bytes.len();
         self.order.push_back(subject.clone());
         let history = self.of(subject);
@@ -227,10 +227,10 @@ impl Past {
             self.drop_oldest();
         }
         if self.histories.len() > SWEEP_FROM.max(2 * self.subjects_after_sweep) {
-            let has_room = self.histories.len() < SUBJECTS_MAX;
-            let is_cached = |history: &History| history.views.values().any(|view| view.until > now);
+            let is_below_limit = self.histories.len() < SUBJECTS_MAX;
+            let is_cached = |history: &SubjectHistory| history.views.values().any(|view| view.until > now);
             self.histories
-                .retain(|_, history| !history.changes.is_empty() || (has_room && is_cached(history)));
+                .retain(|_, history| !history.changes.is_empty() || (is_below_limit && is_cached(history)));
             self.subjects_after_sweep = self.histories.len();
         }
     }
@@ -238,9 +238,9 @@ impl Past {
     fn is_over(&self, subject: &Subject, now: Duration) -> bool {
         let Some(history) = self.histories.get(subject) else { return true };
         // A cached listing shows a name as its client has last seen it.
-        let listing = self.histories.get(&(subject.0, Part::Listing)).filter(|_| subject.1 != Part::File);
+        let listing = self.histories.get(&(subject.0, CachedPart::Listing)).filter(|_| subject.1 != CachedPart::File);
         let mut listers = listing.into_iter().flat_map(|listing| &listing.views);
-        history.is_first_over(now)
+        history.is_first_expired(now)
             && listers.all(|(client, view)| view.until <= now || history.seen(*client) > history.first)
     }
 }

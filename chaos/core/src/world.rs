@@ -12,9 +12,9 @@ use std::time::Duration;
 pub use failures::{Injected, Reach};
 pub use names::NameChange;
 
-use crate::dice::{Dice, Purpose, fraction, hash, mix};
-use crate::locks::Locks;
-use crate::past::{Change, Former, Overwritten, Past, Subject};
+use crate::dice::{Dice, RandomDrawPurpose, fraction, hash, mix};
+use crate::locks::RangeLockTable;
+use crate::past::{RecordedChange, Former, Overwritten, ChangeHistories, Subject};
 use crate::{Cause, ClientId, FileId, Knobs, Op, Preset, Reason};
 
 /// The memory limit for data that changes have replaced (CH-4).
@@ -35,13 +35,13 @@ pub struct Call<'a> {
 
 impl Call<'_> {
     /// The change that this call makes. Other clients can see it after `delay`.
-    fn change(&self, file: FileId, former: Former, delay: Duration) -> Change {
-        Change { by: self.client, op: self.op, file, at: self.now, visible: self.now + delay, former }
+    fn change(&self, file: FileId, former: Former, delay: Duration) -> RecordedChange {
+        RecordedChange { by: self.client, op: self.op, file, at: self.now, visible: self.now + delay, former }
     }
 }
 
 #[derive(Debug)]
-struct Client {
+struct SimulatedClient {
     name: String,
     knobs: Knobs,
     /// The number of calls that each of the client's faults has matched.
@@ -51,9 +51,9 @@ struct Client {
 /// All clients of one backing.
 #[derive(Debug, Default)]
 pub struct World {
-    clients: Vec<Client>,
-    past: Past,
-    locks: Locks,
+    clients: Vec<SimulatedClient>,
+    past: ChangeHistories,
+    locks: RangeLockTable,
     dice: Dice,
     /// For each removed file, the client that removed its last name, and when.
     removed: BTreeMap<FileId, (ClientId, Duration)>,
@@ -82,7 +82,7 @@ impl World {
     pub fn join(&mut self, name: &str, knobs: Knobs) -> Option<ClientId> {
         let client = self.id_for(name)?;
         if usize::from(client.0) == self.clients.len() {
-            self.clients.push(Client { name: name.to_owned(), knobs: knobs.clone(), matched: Vec::new() });
+            self.clients.push(SimulatedClient { name: name.to_owned(), knobs: knobs.clone(), matched: Vec::new() });
         }
         self.set(client, knobs);
         Some(client)
@@ -109,7 +109,7 @@ impl World {
 
     /// Makes the views of all clients current.
     pub fn settle(&mut self) {
-        self.past = Past::default();
+        self.past = ChangeHistories::default();
     }
 
     /// Takes the reasons for the answers since the last call (CH-3).
@@ -141,7 +141,7 @@ impl World {
 
     /// Returns how long a request is delayed before it is handled.
     pub fn latency(&mut self, call: &Call<'_>) -> Duration {
-        self.time(call, call.file, Purpose::Latency, self.knobs(call.client).latency)
+        self.time(call, call.file, RandomDrawPurpose::Latency, self.knobs(call.client).latency)
     }
 
     fn is_covered(&self, call: &Call<'_>) -> bool {
@@ -155,7 +155,7 @@ impl World {
     }
 
     /// Returns the actual duration for a delay or TTL that is configured as `knob`.
-    fn time(&mut self, call: &Call<'_>, file: FileId, purpose: Purpose, knob: Duration) -> Duration {
+    fn time(&mut self, call: &Call<'_>, file: FileId, purpose: RandomDrawPurpose, knob: Duration) -> Duration {
         let &Knobs { seed, draws, .. } = self.knobs(call.client);
         match (knob.is_zero() || !self.is_covered(call), draws) {
             (true, _) => Duration::ZERO,
@@ -168,19 +168,19 @@ impl World {
 
     /// Lets the client ask the server about a subject, unless the client has it cached. Returns whether the
     /// client saw a new change.
-    fn look(&mut self, call: &Call<'_>, subject: &Subject, ttl: Duration) -> bool {
+    fn revalidate(&mut self, call: &Call<'_>, subject: &Subject, ttl: Duration) -> bool {
         if self.is_covered(call) && !self.past.of(subject.clone()).cached_for(call.client, call.now).is_zero()
         {
             return false;
         }
-        let until = call.now + self.time(call, subject.0, Purpose::Cache, ttl);
+        let until = call.now + self.time(call, subject.0, RandomDrawPurpose::Cache, ttl);
         let history = self.past.of(subject.clone());
         history.cache(call.client, until);
         history.fetch(call.client, call.now)
     }
 
     /// Records a change, and evicts the oldest changes if the memory limit is exceeded (CH-4).
-    fn record(&mut self, subject: Subject, change: Change, overwritten: Overwritten) {
+    fn record(&mut self, subject: Subject, change: RecordedChange, overwritten: Overwritten) {
         self.past.record(subject, change, overwritten);
         let mut early = 0;
         while self.past.bytes() > self.former_bytes_max {
@@ -213,11 +213,11 @@ impl World {
 
     /// Describes why a client has not seen a change, for example `a made it 212 ms ago (missing name cached
     /// for 1288 ms more)`.
-    fn story(
+    fn describe_staleness(
         &mut self,
         call: &Call<'_>,
         subject: &Subject,
-        change: &Change,
+        change: &RecordedChange,
         did: &str,
         cached: &str,
     ) -> String {

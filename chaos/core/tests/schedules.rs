@@ -43,10 +43,10 @@ enum Value {
     Bytes(Vec<u8>),
 }
 
-struct Run {
+struct ScheduleRun {
     world: World,
     bug: Option<Bug>,
-    chance: u64,
+    rng_state: u64,
     now: Duration,
     /// The prefix of all generated names.
     prefix: &'static str,
@@ -88,10 +88,10 @@ fn play(seed: u64, bug: Option<Bug>, prefix: &'static str) -> Result<Vec<bool>, 
     let versions = BTreeMap::new();
     let floors = BTreeMap::new();
     let now = Duration::ZERO;
-    let mut run = Run {
+    let mut run = ScheduleRun {
         world,
         bug,
-        chance: seed,
+        rng_state: seed,
         now,
         prefix,
         bound: now,
@@ -119,11 +119,11 @@ fn play(seed: u64, bug: Option<Bug>, prefix: &'static str) -> Result<Vec<bool>, 
     Ok(run.stale)
 }
 
-impl Run {
+impl ScheduleRun {
     fn below(&mut self, limit: u64) -> u64 {
-        self.chance =
-            self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.chance >> 33) % limit
+        self.rng_state =
+            self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.rng_state >> 33) % limit
     }
 
     fn name(&self, number: u64) -> OsString {

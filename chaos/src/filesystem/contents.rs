@@ -11,20 +11,20 @@ use rustix::io::{Errno, Result, pread, pwrite, retry_on_intr};
 
 use super::Filesystem;
 use crate::error::errno_name;
-use crate::request::{Answer, Caller, Wanted, writes};
+use crate::request::{KernelReply, RequestOrigin, RequestedAttributes, writes};
 
 impl Filesystem {
-    pub(super) fn stat(&mut self, call: &Call<'_>, caller: Caller) -> Result<Answer> {
+    pub(super) fn stat(&mut self, call: &Call<'_>, caller: RequestOrigin) -> Result<KernelReply> {
         let truth = self.backing.stat(call.file)?;
         let mut seen = self.world.stat(call, truth);
         // The kernel checks permissions against this answer, and a former owner must not keep its access.
         if caller.allow_other {
             (seen.mode, seen.uid, seen.gid) = (truth.mode, truth.uid, truth.gid);
         }
-        Ok(Answer::Attributes(call.file, seen))
+        Ok(KernelReply::Attributes(call.file, seen))
     }
 
-    pub(super) fn open(&mut self, call: &Call<'_>, caller: Caller, flags: OFlags) -> Result<u64> {
+    pub(super) fn open(&mut self, call: &Call<'_>, caller: RequestOrigin, flags: OFlags) -> Result<u64> {
         let opened = self.backing.open(call.file, flags)?;
         self.world.opened(call, &self.backing.stat(call.file)?);
         self.add_handle(caller, call.file, opened, flags)
@@ -56,7 +56,7 @@ impl Filesystem {
         if clears_set_id && set_id != 0 {
             let _ = self
                 .backing
-                .set(call.file, &Wanted { mode: Some(former.mode & !set_id), ..Wanted::default() });
+                .set(call.file, &RequestedAttributes { mode: Some(former.mode & !set_id), ..RequestedAttributes::default() });
         }
         if self.handle(handle)?.is_synchronous() {
             self.world.flush(call);
@@ -83,8 +83,8 @@ impl Filesystem {
         &mut self,
         call: &Call<'_>,
         handle: Option<u64>,
-        wanted: &Wanted,
-    ) -> Result<Answer> {
+        wanted: &RequestedAttributes,
+    ) -> Result<KernelReply> {
         let former = self.backing.stat(call.file)?;
         if let Some(size) = wanted.size {
             let handle = handle.and_then(|handle| self.handles.get(&handle));
@@ -98,7 +98,7 @@ impl Filesystem {
         if wanted.size.is_none() {
             self.world.file_changed(call, former, Some(Overwritten::default()));
         }
-        Ok(Answer::Attributes(call.file, self.backing.stat(call.file)?))
+        Ok(KernelReply::Attributes(call.file, self.backing.stat(call.file)?))
     }
 
     /// Returns a writable file for a truncation without a handle, which is how the kernel sends `O_TRUNC`

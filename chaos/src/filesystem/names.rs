@@ -10,7 +10,7 @@ use rustix::process::geteuid;
 
 use super::Filesystem;
 use crate::backing::Backing;
-use crate::request::{Answer, Caller, New, Wanted};
+use crate::request::{KernelReply, RequestOrigin, NewNodeKind, RequestedAttributes};
 
 /// Number of entries in one page of a listing. This is more than fit into one reply to the kernel.
 const PAGE: usize = 512;
@@ -21,21 +21,21 @@ type NameIn<'a> = (FileId, &'a OsStr);
 impl Filesystem {
     /// Looks up a name. The reply carries the backing's attributes. No program sees them, because the kernel
     /// requests the attributes again for each `stat`.
-    pub(super) fn lookup(&mut self, call: &Call<'_>, name: &OsStr) -> Result<Answer> {
+    pub(super) fn lookup(&mut self, call: &Call<'_>, name: &OsStr) -> Result<KernelReply> {
         let truth = self.backing.find(call.file, name)?;
         let seen = self.world.lookup(call, name, truth.map(|(entry, _)| entry)).ok_or(Errno::NOENT)?;
         if truth.is_none_or(|(entry, _)| entry != seen) {
             match self.backing.stat(seen.file) {
-                Ok(former) => return Ok(Answer::Attributes(seen.file, former)),
+                Ok(former) => return Ok(KernelReply::Attributes(seen.file, former)),
                 // The removed file was dropped, because there were more removed files than descriptors to
                 // keep them open.
                 Err(_) => self.world.learn(call, call.file, name),
             }
         }
-        truth.map(|(entry, attributes)| Answer::Attributes(entry.file, attributes)).ok_or(Errno::NOENT)
+        truth.map(|(entry, attributes)| KernelReply::Attributes(entry.file, attributes)).ok_or(Errno::NOENT)
     }
 
-    pub(super) fn list(&mut self, call: &Call<'_>, handle: u64, offset: u64) -> Result<Answer> {
+    pub(super) fn list(&mut self, call: &Call<'_>, handle: u64, offset: u64) -> Result<KernelReply> {
         if offset == 0 {
             let opened = self.handle(handle)?.opened.clone();
             let seen = self.world.list(call, self.backing.list(call.file, &opened)?);
@@ -45,29 +45,29 @@ impl Filesystem {
             self.handle(handle)?.names = dots.into_iter().chain(seen).collect();
         }
         let rest = self.handle(handle)?.names.get(offset as usize..).unwrap_or_default();
-        Ok(Answer::Names(offset, rest.iter().take(PAGE).cloned().collect()))
+        Ok(KernelReply::Names(offset, rest.iter().take(PAGE).cloned().collect()))
     }
 
     pub(super) fn make(
         &mut self,
         call: &Call<'_>,
-        caller: Caller,
+        caller: RequestOrigin,
         name: &OsStr,
-        new: &New,
+        new: &NewNodeKind,
         mode: u32,
         owner: (u32, u32),
-    ) -> Result<Answer> {
+    ) -> Result<KernelReply> {
         let place = (call.file, name);
         let made = self
             .change_names(call, &[place], None, |backing| backing.make(call.client, place, new, mode, owner));
         let opened = match (made, new) {
-            (Err(Errno::EXIST), New::File(flags)) if !flags.contains(OFlags::EXCL) => None,
+            (Err(Errno::EXIST), NewNodeKind::File(flags)) if !flags.contains(OFlags::EXCL) => None,
             (made, _) => made?,
         };
         let (Entry { file, .. }, attributes) = self.backing.find(call.file, name)?.ok_or(Errno::NOENT)?;
-        let &New::File(flags) = new else { return Ok(Answer::Attributes(file, attributes)) };
+        let &NewNodeKind::File(flags) = new else { return Ok(KernelReply::Attributes(file, attributes)) };
         if let Some(opened) = opened {
-            return Ok(Answer::Created(file, attributes, self.add_handle(caller, file, opened, flags)?));
+            return Ok(KernelReply::Created(file, attributes, self.add_handle(caller, file, opened, flags)?));
         }
         // Another client created the name first. Only the kernel can follow a symlink or check another user's
         // permissions, so `ESTALE` makes it repeat the lookup.
@@ -76,25 +76,25 @@ impl Filesystem {
         }
         let handle = self.open(&Call { file, ..*call }, caller, flags)?;
         if flags.contains(OFlags::TRUNC) {
-            let empty = Wanted { size: Some(0), ..Wanted::default() };
+            let empty = RequestedAttributes { size: Some(0), ..RequestedAttributes::default() };
             self.set_attributes(&Call { file, op: Op::Truncate, ..*call }, Some(handle), &empty)
                 .inspect_err(|_| self.release(call, handle))?;
         }
-        Ok(Answer::Created(
+        Ok(KernelReply::Created(
             file,
             self.backing.stat(file).inspect_err(|_| self.release(call, handle))?,
             handle,
         ))
     }
 
-    pub(super) fn link(&mut self, call: &Call<'_>, name: &OsStr, target: FileId) -> Result<Answer> {
+    pub(super) fn link(&mut self, call: &Call<'_>, name: &OsStr, target: FileId) -> Result<KernelReply> {
         self.change_names(call, &[(call.file, name)], Some(target), |backing| {
             let directory = backing.descriptor(call.file)?;
             // `SYMLINK_FOLLOW` follows only the link in /proc.
             backing
                 .by_path(target, |path| fs::linkat(fs::CWD, path, directory, name, AtFlags::SYMLINK_FOLLOW))
         })?;
-        Ok(Answer::Attributes(target, self.backing.stat(target)?))
+        Ok(KernelReply::Attributes(target, self.backing.stat(target)?))
     }
 
     pub(super) fn remove(&mut self, call: &Call<'_>, name: &OsStr, is_directory: bool) -> Result<()> {

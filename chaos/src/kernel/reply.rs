@@ -8,7 +8,7 @@ use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 use rustix::io::{Errno, Result};
 
 use super::{READ_LOCK, UNLOCK, WRITE_LOCK};
-use crate::request::Answer;
+use crate::request::KernelReply;
 
 /// The size of reads and writes that `stat` suggests to programs.
 const BLOCK_BYTES: u32 = 128 << 10;
@@ -32,7 +32,7 @@ pub(crate) enum ChaosReply {
 }
 
 impl ChaosReply {
-    pub fn send(self, answer: Result<Answer>) {
+    pub fn send(self, answer: Result<KernelReply>) {
         let never = &Duration::ZERO;
         let direct = FopenFlags::FOPEN_DIRECT_IO;
         let answer = match answer {
@@ -40,23 +40,23 @@ impl ChaosReply {
             Err(errno) => return self.fail(errno),
         };
         match (self, answer) {
-            (ChaosReply::Empty(reply), Answer::Done) => reply.ok(),
-            (ChaosReply::Entry(reply), Answer::Attributes(file, found)) => {
+            (ChaosReply::Empty(reply), KernelReply::Done) => reply.ok(),
+            (ChaosReply::Entry(reply), KernelReply::Attributes(file, found)) => {
                 reply.entry(never, &attr(file, &found), Generation(0));
             }
-            (ChaosReply::Attr(reply), Answer::Attributes(file, found)) => {
+            (ChaosReply::Attr(reply), KernelReply::Attributes(file, found)) => {
                 reply.attr(never, &attr(file, &found));
             }
-            (ChaosReply::Create(reply), Answer::Created(file, found, handle)) => {
+            (ChaosReply::Create(reply), KernelReply::Created(file, found, handle)) => {
                 reply.created(never, &attr(file, &found), Generation(0), FileHandle(handle), direct);
             }
-            (ChaosReply::Open(reply), Answer::Opened(handle)) => reply.opened(FileHandle(handle), direct),
-            (ChaosReply::OpenDirectory(reply), Answer::Opened(handle)) => {
+            (ChaosReply::Open(reply), KernelReply::Opened(handle)) => reply.opened(FileHandle(handle), direct),
+            (ChaosReply::OpenDirectory(reply), KernelReply::Opened(handle)) => {
                 reply.opened(FileHandle(handle), FopenFlags::empty());
             }
-            (ChaosReply::Data(reply), Answer::Bytes(bytes)) => reply.data(&bytes),
-            (ChaosReply::Write(reply), Answer::Written(size)) => reply.written(size as u32),
-            (ChaosReply::Directory(mut reply), Answer::Names(offset, names)) => {
+            (ChaosReply::Data(reply), KernelReply::Bytes(bytes)) => reply.data(&bytes),
+            (ChaosReply::Write(reply), KernelReply::Written(size)) => reply.written(size as u32),
+            (ChaosReply::Directory(mut reply), KernelReply::Names(offset, names)) => {
                 for ((name, entry), next) in names.iter().zip(offset.saturating_add(1)..) {
                     if reply.add(INodeNo(entry.file.0), next, kind(entry.kind), name) {
                         break;
@@ -64,7 +64,7 @@ impl ChaosReply {
                 }
                 reply.ok();
             }
-            (ChaosReply::StatFs(reply), Answer::Space(space)) => {
+            (ChaosReply::StatFs(reply), KernelReply::Space(space)) => {
                 let [block, name, fragment] =
                     [space.f_bsize, space.f_namemax, space.f_frsize].map(|size| size as u32);
                 reply.statfs(
@@ -78,8 +78,8 @@ impl ChaosReply {
                     fragment,
                 );
             }
-            (ChaosReply::Lock(reply), Answer::Conflict(None)) => reply.locked(0, 0, UNLOCK, 0),
-            (ChaosReply::Lock(reply), Answer::Conflict(Some(lock))) => {
+            (ChaosReply::Lock(reply), KernelReply::Conflict(None)) => reply.locked(0, 0, UNLOCK, 0),
+            (ChaosReply::Lock(reply), KernelReply::Conflict(Some(lock))) => {
                 reply.locked(
                     lock.start,
                     lock.end,
@@ -87,8 +87,8 @@ impl ChaosReply {
                     lock.pid,
                 );
             }
-            (ChaosReply::Xattr(reply, 0), Answer::Bytes(bytes)) => reply.size(bytes.len() as u32),
-            (ChaosReply::Xattr(reply, buffer_size), Answer::Bytes(bytes))
+            (ChaosReply::Xattr(reply, 0), KernelReply::Bytes(bytes)) => reply.size(bytes.len() as u32),
+            (ChaosReply::Xattr(reply, buffer_size), KernelReply::Bytes(bytes))
                 if bytes.len() <= buffer_size as usize =>
             {
                 reply.data(&bytes);

@@ -104,11 +104,11 @@ impl Ahead {
 #[derive(Debug, Default)]
 pub struct Sequences {
     /// The tracked sequences, most recently read first.
-    recent: VecDeque<Sequence>,
+    recent: VecDeque<ReadAheadSequence>,
 }
 
 #[derive(Debug, Default)]
-struct Sequence {
+struct ReadAheadSequence {
     ahead: Ahead,
     wanted: Option<Range<u64>>,
     read_at: Duration,
@@ -126,7 +126,7 @@ impl Sequences {
     ) -> Option<Range<u64>> {
         // A random read is often near one of many earlier reads. So a nearby read that is not exactly
         // adjacent only continues the most recent read, or an established sequence.
-        let belongs = |(at, Sequence { ahead, wanted, .. }): (usize, &Sequence)| {
+        let belongs = |(at, ReadAheadSequence { ahead, wanted, .. }): (usize, &ReadAheadSequence)| {
             ahead.end == range.start || ahead.is_near(&range) && (at == 0 || wanted.is_some())
         };
         let found = self.recent.iter().enumerate().position(belongs);
@@ -135,7 +135,7 @@ impl Sequences {
         let share = AHEAD_MIN.max(ahead_max / (1 + self.wanted().count() as u64));
         let wanted = ahead.read(range, file_size);
         let wanted = wanted.map(|wanted| wanted.start..wanted.end.min(ahead.end.saturating_add(share)));
-        self.recent.push_front(Sequence { ahead, wanted: wanted.clone(), read_at: now });
+        self.recent.push_front(ReadAheadSequence { ahead, wanted: wanted.clone(), read_at: now });
         wanted
     }
 
@@ -154,7 +154,7 @@ impl Sequences {
     /// Reports that the most recent read has to wait. If its sequence is long, its window grows from now on,
     /// up to `wide_bytes`.
     pub fn widen(&mut self, wide_bytes: u64) {
-        let Some(Sequence { ahead, .. }) = self.recent.front_mut() else { return };
+        let Some(ReadAheadSequence { ahead, .. }) = self.recent.front_mut() else { return };
         let read = ahead.end.saturating_sub(ahead.began);
         if read >= AHEAD_MAX / 2 {
             ahead.wide_bytes = wide_bytes.min(read.saturating_mul(4));

@@ -20,7 +20,7 @@ const HALF_LIFE: Duration = Duration::from_millis(250);
 pub struct Ticket(u64);
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct QueuedFetch {
     disk: BlockServiceId,
     bytes: u64,
 }
@@ -29,8 +29,8 @@ struct Entry {
 #[derive(Debug)]
 pub struct FetchQueue<W> {
     next: u64,
-    waiting: BTreeMap<Ticket, (Entry, W)>,
-    running: BTreeMap<Ticket, Entry>,
+    waiting: BTreeMap<Ticket, (QueuedFetch, W)>,
+    running: BTreeMap<Ticket, QueuedFetch>,
     running_bytes: u64,
     delivered_bytes: f64,
     delivered_at: Duration,
@@ -54,7 +54,7 @@ impl<W> FetchQueue<W> {
     pub fn add(&mut self, disk: BlockServiceId, bytes: u64, waker: W) -> Ticket {
         self.next += 1;
         let ticket = Ticket(self.next);
-        self.start_or_keep(ticket, Entry { disk, bytes }, waker);
+        self.start_or_keep(ticket, QueuedFetch { disk, bytes }, waker);
         ticket
     }
 
@@ -74,9 +74,9 @@ impl<W> FetchQueue<W> {
 
     /// Starts a fetch, or keeps it waiting. Every disk may have one running fetch, so that a hung disk does
     /// not hold up the others.
-    fn start_or_keep(&mut self, ticket: Ticket, entry: Entry, waker: W) {
-        let has_room = self.running_bytes < RUNNING_BYTES_MIN.max(self.delivered_bytes as u64);
-        if has_room
+    fn start_or_keep(&mut self, ticket: Ticket, entry: QueuedFetch, waker: W) {
+        let has_capacity = self.running_bytes < RUNNING_BYTES_MIN.max(self.delivered_bytes as u64);
+        if has_capacity
             || entry.bytes < LONG_FETCH_BYTES
             || self.running.values().all(|other| other.disk != entry.disk)
         {

@@ -38,8 +38,8 @@ use eggs_proto::pb::{crossdir_request, shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use self::bypass::Expectation;
-use self::choice::Activity;
-use self::holder::Holder;
+use self::choice::DirectoryActivity;
+use self::holder::ShardHolder;
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
 use self::name_cache::CachedName;
 use self::scope::WriteScope;
@@ -47,7 +47,7 @@ pub use self::scope::changed_by;
 
 // Aliases for the names that were released in 0.3.0.
 #[doc(hidden)]
-pub use self::{Barrier as Mark, Bypass as Pass, Sequence as Ticket};
+pub use self::{Barrier as Mark, Bypass as Pass, HoldSequence as Ticket};
 
 /// The lifetime of a lease, which is how long other clients wait for a holder that has died.
 pub const LIFETIME: Duration = Duration::from_secs(5);
@@ -59,13 +59,13 @@ const FAILURES_MAX: usize = 1024;
 
 /// A position in the total order of everything that a client has queued, requested and learned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Sequence(u64);
+pub struct HoldSequence(u64);
 
 /// A barrier that covers everything queued up to a sequence, for one shard or for all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
     shard: Option<ShardId>,
-    sequence: Sequence,
+    sequence: HoldSequence,
 }
 
 /// The client's monotonic clock, which keeps running while the host is suspended, and the cluster's time.
@@ -97,10 +97,10 @@ struct Halt {
     error: pb::Error,
     /// The sequence at which the halt began. Removals requested earlier are refused however long they have
     /// waited.
-    began: Sequence,
+    began: HoldSequence,
     until: Duration,
     /// The sequence at which a program was notified of the failure. Removals requested later are not refused.
-    acknowledged: Option<Sequence>,
+    acknowledged: Option<HoldSequence>,
 }
 
 /// The decision on how to handle a read.
@@ -109,7 +109,7 @@ pub enum Read {
     Answered(Box<shard_reply::Result>),
     /// Send the request, which may have been modified, once the barrier has passed. Then call
     /// [`Holds::on_read_reply`].
-    Send(Barrier, Sequence),
+    Send(Barrier, HoldSequence),
 }
 
 /// The decision on how to handle a change that may be queued.
@@ -117,7 +117,7 @@ pub enum Read {
 pub enum Change {
     Answered(Box<pb::WriteResult>),
     /// The change is queued. Wait for [`Holds::outcome`], or call [`Holds::abandon`].
-    Awaited(Sequence),
+    Awaited(HoldSequence),
     /// Try again after a job has finished.
     Later,
     /// The change cannot be queued. Send it directly, using [`Holds::pass`].
@@ -131,7 +131,7 @@ pub struct Bypass {
     pub after: Barrier,
     shard: ShardId,
     names: Vec<Place>,
-    asked: Sequence,
+    asked: HoldSequence,
     removes: bool,
     expectation: Option<Box<Expectation>>,
 }
@@ -157,7 +157,7 @@ pub enum Urgency {
 pub struct Holds {
     /// The human-readable name of the client.
     name: String,
-    holders: BTreeMap<ShardId, Holder>,
+    holders: BTreeMap<ShardId, ShardHolder>,
     shared: SharedState,
 }
 
@@ -168,9 +168,9 @@ struct SharedState {
     defers: bool,
     /// See [`Holds::set_covers_files`].
     covers_files: bool,
-    activity: Activity,
+    activity: DirectoryActivity,
     token: u64,
-    last: Sequence,
+    last: HoldSequence,
     /// Names that writes in flight may change. The empty name stands for the attributes of its inode.
     passing: BTreeMap<Place, u32>,
     /// Directories that other clients use, each with the time until which this client does not try to hold
@@ -178,7 +178,7 @@ struct SharedState {
     contended: BTreeMap<InodeId, Duration>,
     /// No directory is held before this time, so that programs see errors immediately.
     paused_until: Duration,
-    outcomes: BTreeMap<Sequence, pb::WriteResult>,
+    outcomes: BTreeMap<HoldSequence, pb::WriteResult>,
     failures: Vec<Failure>,
     failure_count: u64,
     halt: Option<Halt>,
@@ -189,7 +189,7 @@ struct SharedState {
 }
 
 impl SharedState {
-    fn next_sequence(&mut self) -> Sequence {
+    fn next_sequence(&mut self) -> HoldSequence {
         self.last.0 += 1;
         self.last
     }
@@ -199,7 +199,7 @@ impl SharedState {
         from.take_while(move |(of, _)| *of == directory).map(|(_, name)| name)
     }
 
-    fn leave_alone(&mut self, directory: InodeId, now: Duration) {
+    fn mark_contended(&mut self, directory: InodeId, now: Duration) {
         if self.contended.len() >= REMEMBERED_MAX {
             self.contended.clear();
         }
@@ -208,7 +208,7 @@ impl SharedState {
     }
 
     /// Returns the error for a removal that was requested at sequence `asked`, if a halt applies to it.
-    fn halted(&self, asked: Sequence, now: Duration) -> Option<pb::Error> {
+    fn halted(&self, asked: HoldSequence, now: Duration) -> Option<pb::Error> {
         let halt = self.halt.as_ref().filter(|halt| asked < halt.began || now < halt.until)?;
         halt.acknowledged.is_none_or(|at| asked < at).then(|| halt.error.clone())
     }
@@ -253,7 +253,7 @@ impl Holds {
     /// Decides how to handle a request that is not a write.
     pub fn read(&mut self, shard: ShardId, op: &mut shard_request::Op, now: Duration) -> Read {
         let asked = self.shared.next_sequence();
-        let is_behind = self.holders.values().any(Holder::has_changes);
+        let is_behind = self.holders.values().any(ShardHolder::has_changes);
         match op {
             shard_request::Op::Walk(walk) if walk.at == 0 => {
                 walk.token = self.shared.token;
@@ -271,7 +271,7 @@ impl Holds {
         let after = match self.holders.get_mut(&shard).map(|holder| holder.read(op, now)) {
             Some(Ok(answer)) => return Read::Answered(Box::new(answer)),
             Some(Err(after)) => after,
-            None => Sequence::default(),
+            None => HoldSequence::default(),
         };
         if let shard_request::Op::Walk(walk) = op
             && walk.at == 0
@@ -289,7 +289,7 @@ impl Holds {
     pub fn on_read_reply(
         &mut self,
         op: &shard_request::Op,
-        asked: Sequence,
+        asked: HoldSequence,
         reply: &mut shard_reply::Result,
         now: Duration,
     ) {
@@ -303,7 +303,7 @@ impl Holds {
     pub fn have_read(
         &mut self,
         op: &shard_request::Op,
-        asked: Sequence,
+        asked: HoldSequence,
         reply: &mut shard_reply::Result,
         now: Duration,
     ) {
@@ -360,13 +360,13 @@ impl Holds {
     }
 
     /// The result of an awaited change, once it is durable or refused.
-    pub fn outcome(&mut self, sequence: Sequence) -> Option<pb::WriteResult> {
+    pub fn outcome(&mut self, sequence: HoldSequence) -> Option<pb::WriteResult> {
         self.shared.outcomes.remove(&sequence)
     }
 
     /// Records that the caller of an awaited change has stopped waiting. If the change was not sent yet, it
     /// never will be.
-    pub fn abandon(&mut self, shard: ShardId, sequence: Sequence) {
+    pub fn abandon(&mut self, shard: ShardId, sequence: HoldSequence) {
         if self.outcome(sequence).is_none()
             && let Some(holder) = self.holders.get_mut(&shard)
         {
@@ -403,7 +403,7 @@ impl Holds {
     /// Prepares for a write that is not queued.
     pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Bypass {
         let mut names = Vec::new();
-        let mut after = Sequence::default();
+        let mut after = HoldSequence::default();
         let mut waits_for_all = false;
         for op in ops {
             let scope = scope::of(op);
@@ -501,21 +501,21 @@ impl Holds {
         self.hurry(Some(shard), self.shared.last)
     }
 
-    fn hurry(&mut self, shard: Option<ShardId>, sequence: Sequence) -> Barrier {
-        let meant = self.holders.iter_mut().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
-        meant.for_each(|(_, holder)| holder.hurry(sequence));
+    fn hurry(&mut self, shard: Option<ShardId>, sequence: HoldSequence) -> Barrier {
+        let selected = self.holders.iter_mut().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
+        selected.for_each(|(_, holder)| holder.hurry(sequence));
         Barrier { shard, sequence }
     }
 
     /// Returns whether everything up to the barrier has left the queues.
     pub fn has_passed(&self, Barrier { shard, sequence }: Barrier) -> bool {
-        let mut meant = self.holders.iter().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
-        meant.all(|(_, holder)| holder.has_passed(sequence))
+        let mut selected = self.holders.iter().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
+        selected.all(|(_, holder)| holder.has_passed(sequence))
     }
 
     /// Sends the queues, and then ends the leases.
     pub fn end(&mut self) {
-        self.holders.values_mut().for_each(Holder::retire);
+        self.holders.values_mut().for_each(ShardHolder::retire);
     }
 
     /// Whether no lease is left.
@@ -534,7 +534,7 @@ impl Holds {
 
     /// Returns the names whose changes were acknowledged but are still queued.
     pub fn unsent(&self) -> Vec<(InodeId, Bytes)> {
-        self.holders.values().flat_map(Holder::unsent).collect()
+        self.holders.values().flat_map(ShardHolder::unsent).collect()
     }
 
     /// Returns the jobs to start now. Call this after every other call that may have created jobs, and at
@@ -545,7 +545,7 @@ impl Holds {
     }
 
     pub fn due_at(&self) -> Option<Duration> {
-        self.holders.values().filter_map(Holder::due_at).min()
+        self.holders.values().filter_map(ShardHolder::due_at).min()
     }
 
     pub fn done(&mut self, id: JobId, done: Done, now: Duration) {

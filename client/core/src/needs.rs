@@ -161,7 +161,7 @@ impl Destroyer {
 /// The reason why a version is spared. A time in a variant is the earliest time at which the reason can
 /// expire.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Reason {
+pub enum SpareReason {
     Retention(Time),
     OldName(DeadEntry, Time),
     HardLink,
@@ -170,16 +170,16 @@ pub enum Reason {
     ObjectLock(VersionState),
 }
 
-impl Reason {
+impl SpareReason {
     pub fn need(&self) -> Need {
         match self {
-            Reason::Retention(_) => Need::Retention,
-            Reason::OldName(..) => Need::OldName,
-            Reason::HardLink => Need::HardLink,
-            Reason::Snapshot(pin) if pin.is_locked() => Need::LockedSnapshot,
-            Reason::Snapshot(_) => Need::Snapshot,
-            Reason::InUse(_) => Need::InUse,
-            Reason::ObjectLock(_) => Need::ObjectLock,
+            SpareReason::Retention(_) => Need::Retention,
+            SpareReason::OldName(..) => Need::OldName,
+            SpareReason::HardLink => Need::HardLink,
+            SpareReason::Snapshot(pin) if pin.is_locked() => Need::LockedSnapshot,
+            SpareReason::Snapshot(_) => Need::Snapshot,
+            SpareReason::InUse(_) => Need::InUse,
+            SpareReason::ObjectLock(_) => Need::ObjectLock,
         }
     }
 }
@@ -292,7 +292,7 @@ impl Version {
     /// Returns why `destroyer` must keep the entry, or `None` if it may be removed.
     ///
     /// If a purge must keep a directory because of [`Need::OldName`], it must also keep everything below it.
-    pub fn spared_from(&self, destroyer: Destroyer, now: Time, lock_date: Date) -> Option<Reason> {
+    pub fn spared_from(&self, destroyer: Destroyer, now: Time, lock_date: Date) -> Option<SpareReason> {
         // Report this reason before a snapshot, which may keep only part of a tree.
         if destroyer == Destroyer::Purge
             && let Some(reason) = self.kept_where_published()
@@ -302,14 +302,14 @@ impl Version {
         let mut needs = Need::ALL.into_iter().filter(|&need| destroyer.owes(need) == Duty::Spare);
         needs.find_map(|need| match need {
             Need::Name | Need::Borrower => None,
-            Need::Retention => self.name.kept_until.map(Reason::Retention),
+            Need::Retention => self.name.kept_until.map(SpareReason::Retention),
             Need::OldName => self.old_name(destroyer, now),
-            Need::HardLink => (self.other_links > 0).then_some(Reason::HardLink),
-            Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(Reason::Snapshot),
-            Need::Snapshot => self.pins().next().cloned().map(Reason::Snapshot),
-            Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
+            Need::HardLink => (self.other_links > 0).then_some(SpareReason::HardLink),
+            Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(SpareReason::Snapshot),
+            Need::Snapshot => self.pins().next().cloned().map(SpareReason::Snapshot),
+            Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(SpareReason::InUse),
             Need::ObjectLock => {
-                self.name.state.is_locked(lock_date).then_some(Reason::ObjectLock(self.name.state))
+                self.name.state.is_locked(lock_date).then_some(SpareReason::ObjectLock(self.name.state))
             }
         })
     }
@@ -334,13 +334,13 @@ impl Version {
         [&self.name].into_iter().chain(&self.older).filter_map(|name| name.pin.as_ref())
     }
 
-    fn kept_where_published(&self) -> Option<Reason> {
+    fn kept_where_published(&self) -> Option<SpareReason> {
         let published = &self.older[self.published_name()?];
         let until = published.kept_until.filter(|_| published.is_outside || !published.is_covered)?;
-        Some(Reason::OldName(published.entry.clone(), until))
+        Some(SpareReason::OldName(published.entry.clone(), until))
     }
 
-    fn old_name(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
+    fn old_name(&self, destroyer: Destroyer, now: Time) -> Option<SpareReason> {
         let counts = |older: &&DeadName| {
             // The collector removes names in the order in which the inode had them, whether or not they are
             // retained (GC-2).
@@ -348,7 +348,7 @@ impl Version {
         };
         let older = self.older.iter().filter(counts).max_by_key(|older| older.kept_until);
         let older = older.or_else(|| self.key_outside())?;
-        Some(Reason::OldName(older.entry.clone(), older.kept_until.unwrap_or(now)))
+        Some(SpareReason::OldName(older.entry.clone(), older.kept_until.unwrap_or(now)))
     }
 
     fn is_kept_elsewhere(&self, older: &DeadName) -> bool {

@@ -115,7 +115,7 @@ enum CellState {
 
 /// The data that a read should return.
 #[derive(Debug, Clone, Copy)]
-enum Target {
+enum SpanReadGoal {
     /// The bytes of the range.
     Bytes,
     /// The cells of one data or parity block.
@@ -132,7 +132,7 @@ struct PendingFetch {
 #[derive(Debug)]
 pub struct ReadSpan {
     span: Arc<StoredSpan>,
-    target: Target,
+    target: SpanReadGoal,
     range: Range<usize>,
     /// The stripes that the range overlaps.
     stripes: Range<usize>,
@@ -161,7 +161,7 @@ impl ReadSpan {
     ) -> ReadSpan {
         let end = range.end.min(span.size) as usize;
         let range = (range.start as usize).min(end)..end;
-        let mut read = ReadSpan::idle(span, Target::Bytes, range.clone(), turn);
+        let mut read = ReadSpan::idle(span, SpanReadGoal::Bytes, range.clone(), turn);
         let span = read.span.clone();
         match &span.body {
             _ if range.is_empty() => read.finish(Vec::new()),
@@ -188,7 +188,7 @@ impl ReadSpan {
         standing: impl Fn(BlockServiceId) -> S,
         turn: usize,
     ) -> ReadSpan {
-        let mut read = ReadSpan::idle(span, Target::Block(index), 0..0, turn);
+        let mut read = ReadSpan::idle(span, SpanReadGoal::Block(index), 0..0, turn);
         let span = read.span.clone();
         match &span.body {
             Body::Blocks { layout, blocks }
@@ -203,7 +203,7 @@ impl ReadSpan {
         read
     }
 
-    fn idle(span: Arc<StoredSpan>, target: Target, range: Range<usize>, turn: usize) -> ReadSpan {
+    fn idle(span: Arc<StoredSpan>, target: SpanReadGoal, range: Range<usize>, turn: usize) -> ReadSpan {
         ReadSpan {
             span,
             target,
@@ -366,7 +366,7 @@ impl ReadSpan {
 
     /// Returns the indexes of the blocks whose cells are wanted in `stripe`.
     fn columns(&self, layout: Layout, stripe: usize) -> Range<usize> {
-        if let Target::Block(index) = self.target {
+        if let SpanReadGoal::Block(index) = self.target {
             return index..index + 1;
         }
         let start = stripe * layout.stripe_size();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use eggs_proto::backups::takes_backups;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
-use eggs_shuckle_core::backups::{Backups, Place};
+use eggs_shuckle_core::backups::{BackupSummary, BackupLocationStatus};
 
 use crate::{Error, Result, Wait};
 
@@ -88,7 +88,7 @@ fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> BackupWaitState {
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
         return BackupWaitState::Failing("no janitor is running".to_owned());
     }
-    let Some(backups) = Backups::of(map).filter(|backups| backups.is_reported) else {
+    let Some(backups) = BackupSummary::of(map).filter(|backups| backups.is_reported) else {
         return BackupWaitState::Failing("the janitor has not begun, or is of an earlier version".to_owned());
     };
     // A janitor that has just started may not have chosen all disks yet.
@@ -99,7 +99,7 @@ fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> BackupWaitState {
     if backups.places.is_empty() {
         return BackupWaitState::Failing("no disk can take a backup".to_owned());
     }
-    let lacks = |place: &&Place| place.cut < asked_at || place.is_bucket && place.complete_at < asked_at;
+    let lacks = |place: &&BackupLocationStatus| place.cut < asked_at || place.is_bucket && place.complete_at < asked_at;
     let left = backups.places.iter().filter(lacks).collect::<Vec<_>>();
     if let Some(place) = left.iter().find(|place| !place.problem.is_empty()) {
         return BackupWaitState::Failing(format!("{}: {}", place.name(), place.problem));

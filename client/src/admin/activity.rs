@@ -145,10 +145,10 @@ async fn report(shared: Weak<ClientShared>) {
     }
 }
 
-async fn send(shared: &Arc<ClientShared>, patience: Duration) {
+async fn send(shared: &Arc<ClientShared>, timeout: Duration) {
     let Some(report) = end_period(shared) else { return };
-    let sending = Box::pin(shared.registry(registry_request::Op::ReportActivity(report), patience));
-    if let Ok(Err(error)) = tokio::time::timeout(patience, sending).await {
+    let sending = Box::pin(shared.registry(registry_request::Op::ReportActivity(report), timeout));
+    if let Ok(Err(error)) = tokio::time::timeout(timeout, sending).await {
         tracing::debug!(%error, "activity not reported");
     }
 }

@@ -27,7 +27,7 @@ use self::files::CacheDirectory;
 use self::ledger::Ledger;
 pub use self::prune::Pruned;
 use self::threads::Threads;
-use crate::metrics::{CacheMetrics, Counter};
+use crate::metrics::{CacheMetrics, MetricCounter};
 
 /// Number of threads that read the cache. If the cache's disk hangs, only these threads block.
 const READERS: usize = 8;
@@ -92,11 +92,11 @@ struct CacheInner {
     /// Alive while a late lookup is still running.
     late: Mutex<Weak<()>>,
     has_warned: AtomicBool,
-    late_lookups: Counter,
-    written: Counter,
-    dropped: Counter,
-    evicted: Counter,
-    errors: Counter,
+    late_lookups: MetricCounter,
+    written: MetricCounter,
+    dropped: MetricCounter,
+    evicted: MetricCounter,
+    errors: MetricCounter,
 }
 
 /// The part of a cache that belongs to one cluster and one login.
@@ -145,11 +145,11 @@ impl Cache {
             seen: Mutex::default(),
             late: Mutex::default(),
             has_warned: AtomicBool::new(false),
-            late_lookups: Counter::default(),
-            written: Counter::default(),
-            dropped: Counter::default(),
-            evicted: Counter::default(),
-            errors: Counter::default(),
+            late_lookups: MetricCounter::default(),
+            written: MetricCounter::default(),
+            dropped: MetricCounter::default(),
+            evicted: MetricCounter::default(),
+            errors: MetricCounter::default(),
         }))
     }
 

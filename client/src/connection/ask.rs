@@ -17,7 +17,7 @@ use crate::connection::map::Map;
 use crate::connection::peer::{DaemonConnections, OVERDUE_AFTER};
 use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 
 /// Time after which a leader replies to a bulk write that is still waiting in its queue.
 const QUEUED_MAX: Duration = Duration::from_secs(2);
@@ -149,7 +149,7 @@ impl ClientShared {
     /// newer credentials, the request is retried once.
     pub async fn ask<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
-        kind: Kind,
+        kind: MeasuredRequestKind,
         target: Target,
         deadline: Deadline,
         attempt: impl Fn(DaemonConnections, bool) -> F,

@@ -24,7 +24,7 @@ use crate::connection::peer::DaemonConnections;
 use crate::connection::requests::{CrossdirRequest, ShardRead};
 use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 use crate::types::ClusterSecret;
 
 /// Timeout for one attempt of a metadata request. The coordinator itself replies "in progress" after 10 s.
@@ -336,7 +336,7 @@ impl ClientShared {
                 )
             };
             let kind =
-                if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
+                if matches!(op, shard_request::Op::Write(_)) { MeasuredRequestKind::ShardWrite } else { MeasuredRequestKind::ShardRead };
             let deadline = if is_large { deadline.queued() } else { deadline.kept_for(op.kept_for()) };
             let asking = self
                 .with_new_rights(|| self.ask(kind, Target::of(shard, &op), deadline, &attempt), is_denied);
@@ -421,9 +421,9 @@ impl ClientShared {
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
             let ask =
-                || self.ask(Kind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.deadline(), &attempt);
+                || self.ask(MeasuredRequestKind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.deadline(), &attempt);
             let asking = self.with_new_rights(ask, is_denied);
-            self.counters.measure(Kind::Coordinator, debug_span!("coordinator_request"), asking).await
+            self.counters.measure(MeasuredRequestKind::Coordinator, debug_span!("coordinator_request"), asking).await
         })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::holds::{
-    self, Barrier, Bypass, Change, Done, Holds, Job, JobId, Now, Read, Sequence, Urgency, Work,
+    self, Barrier, Bypass, Change, Done, Holds, Job, JobId, Now, Read, HoldSequence, Urgency, Work,
 };
 use eggs_proto::pb::{crossdir_request, shard_reply, shard_request, write_op, write_result};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
@@ -203,7 +203,7 @@ impl HoldsDriver {
 }
 
 /// A guard that notifies `Holds` if the caller of a queued change stops waiting.
-struct AwaitGuard<'a>(&'a HoldsDriver, ShardId, Option<Sequence>);
+struct AwaitGuard<'a>(&'a HoldsDriver, ShardId, Option<HoldSequence>);
 
 impl Drop for AwaitGuard<'_> {
     fn drop(&mut self) {

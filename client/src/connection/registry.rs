@@ -23,7 +23,7 @@ use crate::connection::peer::DaemonConnections;
 use crate::connection::requests::RegistryRequest;
 use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 use crate::types::{ClusterSecret, Options};
 
 impl ClientShared {
@@ -69,8 +69,8 @@ impl ClientShared {
             }
         };
         let asking =
-            self.ask(Kind::Registry, Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), attempt);
-        self.counters.measure(Kind::Registry, debug_span!("registry_request"), asking).await
+            self.ask(MeasuredRequestKind::Registry, Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), attempt);
+        self.counters.measure(MeasuredRequestKind::Registry, debug_span!("registry_request"), asking).await
     }
 
     pub async fn registry_try(

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_client_core::layout::Layout;
-use eggs_client_core::slow_hosts::{CompletedCall, HostAddress, HostStatus, TransferProgress, Wait, is_long};
+use eggs_client_core::slow_hosts::{CompletedCall, HostAddress, HostStatus, TransferProgress, FetchWait, is_long};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::BUSY_DISKS_MAX;
 use eggs_proto::{BlockId, BlockServiceId};
@@ -60,7 +60,7 @@ impl SendGuard<'_> {
             host_bytes += sent;
             let host_quiet_for = if sent < MOVING_BYTES_MIN { patience } else { Duration::ZERO };
             let asked_bytes = BUFFERED_BYTES * self.shared.sending.lock().blocks.len() as u64;
-            let wait = Wait { lasts: patience, host_bytes, host_quiet_for, asked_bytes };
+            let wait = FetchWait { lasts: patience, host_bytes, host_quiet_for, asked_bytes };
             if wait.stalled_for() >= patience {
                 return None;
             }

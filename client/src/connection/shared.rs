@@ -37,7 +37,7 @@ use crate::connection::sending::OutgoingBlocks;
 use crate::connection::shared_holds::SharedHoldsDriver;
 use crate::connection::tickets::TicketCache;
 use crate::error::Result;
-use crate::metrics::Counters;
+use crate::metrics::ClientCounters;
 use crate::types::Options;
 
 /// A map older than this is renewed in the background when it is used.
@@ -107,7 +107,7 @@ pub(crate) struct ClientShared {
     pub reservations: Mutex<Reservations>,
     pub uses: super::in_use::Uses,
     pub tasks: TaskTracker,
-    pub counters: Counters,
+    pub counters: ClientCounters,
     /// Set if this client reports its activity.
     pub reporter: Mutex<Option<Reporter>>,
     pub placings: Mutex<PlacementCache>,
@@ -186,7 +186,7 @@ impl ClientShared {
             reservations: Mutex::default(),
             uses: super::in_use::Uses::default(),
             tasks: TaskTracker::new(),
-            counters: Counters::default(),
+            counters: ClientCounters::default(),
             reporter: Mutex::default(),
             placings: Mutex::default(),
             budgets: Mutex::default(),

@@ -26,7 +26,7 @@ use crate::connection::peer::DaemonConnections;
 use crate::connection::shared::ClientShared;
 use crate::contents::fetching::Fetching;
 use crate::error::block_error_message;
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 
 /// How long to retry a block service that drops or refuses the connection. A restarting daemon is back within
 /// this time, and any other daemon is replaced soon enough.
@@ -85,7 +85,7 @@ impl ClientShared {
         busy_max: Duration,
     ) -> BoxFuture<'a, Result<Bytes, String>> {
         let span = debug_span!("block_write", block = %block.block, block_service = %block.service, bytes = block.size);
-        Box::pin(self.counters.measure(Kind::BlockWrite, span, async move {
+        Box::pin(self.counters.measure(MeasuredRequestKind::BlockWrite, span, async move {
             // Each kind of failure has its own deadline, so a service that restarts after being busy for a
             // long time still gets the full time to restart.
             let mut busy = None;
@@ -124,7 +124,7 @@ impl ClientShared {
                     self.renew_within(seen, pause).await;
                 }
                 tokio::time::sleep(pause).await;
-                self.counters.retried(Kind::BlockWrite);
+                self.counters.retried(MeasuredRequestKind::BlockWrite);
             }
         }))
     }
@@ -198,7 +198,7 @@ impl ClientShared {
             }
         };
         let span = debug_span!("block_fetch", %block, block_service = %service, bytes = length);
-        let pieces = self.counters.measure(Kind::BlockFetch, span, fetched).await?;
+        let pieces = self.counters.measure(MeasuredRequestKind::BlockFetch, span, fetched).await?;
         self.counters.block_bytes_read.add(length.into());
         Ok(pieces)
     }
@@ -274,7 +274,7 @@ impl ClientShared {
         };
         let span = debug_span!("block_fetch", %block, block_service = %service, bytes = length);
         let mut reply: pb::FetchBlocksReply =
-            self.counters.measure(Kind::BlockFetch, span, fetching).await.ok()?;
+            self.counters.measure(MeasuredRequestKind::BlockFetch, span, fetching).await.ok()?;
         let pb::FetchedRange { result: Some(fetched_range::Result::Data(bytes)), rest, .. } =
             reply.results.pop()?
         else {

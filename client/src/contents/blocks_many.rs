@@ -25,7 +25,7 @@ use crate::connection::peer::DaemonConnections;
 use crate::connection::shared::ClientShared;
 use crate::contents::blocks::{client, fetch_failure, no_answer_message};
 use crate::error::block_error_message;
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 
 /// Maximum block data in one request or reply. Together with the per-block metadata, this stays well below
 /// the message size limit.
@@ -64,7 +64,7 @@ impl ClientShared {
                 let service = BlockServiceId(blocks.first().map_or(0, |block| block.block_service));
                 self.unless_silent(service, self.write_to(peer, blocks))
             };
-            let results = self.send_batched(Kind::BlockWrite, blocks, about, &BY_BYTES, write).await;
+            let results = self.send_batched(MeasuredRequestKind::BlockWrite, blocks, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
                     Err(NotWritten::Busy(block_error_message(error)))
@@ -114,7 +114,7 @@ impl ClientShared {
                 return Ok(results);
             }
             tokio::time::sleep(pause).await;
-            self.counters.retried(Kind::BlockWrite);
+            self.counters.retried(MeasuredRequestKind::BlockWrite);
         }
     }
 
@@ -185,7 +185,7 @@ impl ClientShared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.send_batched(Kind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
+            let results = self.send_batched(MeasuredRequestKind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
             let data_of = |(result, length): (Result<pb::FetchedRange, String>, usize)| match result
                 .map_err(FetchFailure::Unreachable)?
                 .result
@@ -225,7 +225,7 @@ impl ClientShared {
                 Ok(results)
             };
             let cut = BatchLimits { bytes_max: usize::MAX, items_max: CHECKS_MAX };
-            let results = self.send_batched(Kind::BlockCheck, blocks, about, &cut, check).await;
+            let results = self.send_batched(MeasuredRequestKind::BlockCheck, blocks, about, &cut, check).await;
             let verdict =
                 |checked: pb::CheckedBlock| checked.error.as_ref().map(fetch_failure).map_or(Ok(()), Err);
             results.into_iter().map(|result| verdict(result.map_err(FetchFailure::Unreachable)?)).collect()
@@ -246,7 +246,7 @@ impl ClientShared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.send_batched(Kind::BlockErase, blocks, about, &BY_BYTES, erase).await;
+            let results = self.send_batched(MeasuredRequestKind::BlockErase, blocks, about, &BY_BYTES, erase).await;
             results.into_iter().map(|result| result.and_then(proof_of)).collect()
         })
     }
@@ -255,7 +255,7 @@ impl ClientShared {
     /// items.
     async fn send_batched<I, R, F>(
         self: &Arc<Self>,
-        kind: Kind,
+        kind: MeasuredRequestKind,
         items: Vec<I>,
         about: impl Fn(&I) -> (u64, usize),
         cut: &BatchLimits,
@@ -288,7 +288,7 @@ impl ClientShared {
                 let call = &call;
                 async move {
                     let limit =
-                        if matches!(kind, Kind::BlockWrite) { &self.write_limit } else { &self.read_limit };
+                        if matches!(kind, MeasuredRequestKind::BlockWrite) { &self.write_limit } else { &self.read_limit };
                     let _turn = limit.acquire().await;
                     let span =
                         debug_span!("block_batch", ?kind, address = %peer.address, blocks = items.len());

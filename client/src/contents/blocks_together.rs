@@ -23,7 +23,7 @@ use crate::contents::blocks::no_answer_message;
 use crate::contents::blocks_many::REQUEST_BYTES_MAX;
 use crate::contents::reader::join;
 use crate::error::block_error_message;
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 
 /// Blocks that are sent to one host in a single call.
 pub(crate) enum BlockBatch {
@@ -149,7 +149,7 @@ impl ClientShared {
         };
         let writing = self.write_to_once(peer, blocks.iter().map(whole).collect());
         let traced = debug_span!("block_batch", address = %peer.address, blocks = blocks.len());
-        let answers = self.counters.measure(Kind::BlockWrite, traced, writing).await?;
+        let answers = self.counters.measure(MeasuredRequestKind::BlockWrite, traced, writing).await?;
         for (block, answer) in blocks.iter().zip(&answers) {
             if matches!(answer.result, Some(Proven::Proof(_))) {
                 self.counters.block_bytes_written.add(block.size.into());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client_core::fetch_queue::Ticket;
 use eggs_client_core::read::Fetch;
-use eggs_client_core::slow_hosts::{TransferProgress, Wait};
+use eggs_client_core::slow_hosts::{TransferProgress, FetchWait};
 use eggs_wire::Traffic;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -127,10 +127,10 @@ impl Fetching {
     }
 
     /// Describes the wait since the fetch last made progress. Returns `None` while the fetch is in the queue.
-    pub fn wait(&self) -> Option<Wait> {
+    pub fn wait(&self) -> Option<FetchWait> {
         let since = self.state.lock().last_progress?;
         let now = TrafficSnapshot::now(self.peer());
-        Some(Wait {
+        Some(FetchWait {
             lasts: now.at - since.at,
             host_bytes: now.traffic.received_bytes - since.traffic.received_bytes,
             host_quiet_for: now.at - now.traffic.received_at.unwrap_or(since.at),

@@ -25,7 +25,7 @@ use self::hedging::FetchMonitor;
 use crate::Client;
 use crate::contents::fetching::Fetching;
 use crate::error::{ClientError, Refusal, Result};
-use crate::metrics::Kind;
+use crate::metrics::MeasuredRequestKind;
 
 /// Maximum number of fetches that are recorded for one read. Later fetches are omitted.
 const RECORDED_FETCHES_MAX: usize = 100_000;
@@ -201,7 +201,7 @@ impl SpanReader {
                 }
                 shared.renew_within(seen, pause).await;
                 sleep(pause).await;
-                shared.counters.retried(Kind::BlockFetch);
+                shared.counters.retried(MeasuredRequestKind::BlockFetch);
             }
         })
     }

@@ -291,7 +291,7 @@ impl FileWriter {
     }
 
     async fn flush_if_full(&mut self) -> Result<()> {
-        self.check_room(0)?;
+        self.check_can_append(0)?;
         if self.span_bytes_left() > 0 { Ok(()) } else { self.flush().await }
     }
 
@@ -343,7 +343,7 @@ impl FileWriter {
         progress: &'a mut (dyn FnMut(u64) + Send),
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            self.check_room(0)?;
+            self.check_can_append(0)?;
             if self.claim.is_limited() {
                 let size = source.metadata().map_or(0, |source| source.len());
                 self.admit(size).await.inspect_err(|_| self.failed = true)?;

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use crate::error::Result;
 
 /// The number of directories that are processed concurrently.
-pub(crate) const DIRECTORIES_AT_ONCE: usize = 16;
+pub(crate) const CONCURRENT_DIRECTORIES: usize = 16;
 
 /// Visits up to `most` directories, stopping at the first error. `enter` returns a result for one directory,
 /// and its subdirectories. `found` receives each result with its depth.
@@ -20,7 +20,7 @@ pub async fn walk_levels<D, T, F: Future<Output = Result<(T, Vec<D>)>>>(
     while !level.is_empty() {
         most = most.saturating_sub(level.len());
         let entered = stream::iter(std::mem::take(&mut level)).map(&enter);
-        let mut entered = entered.buffer_unordered(DIRECTORIES_AT_ONCE);
+        let mut entered = entered.buffer_unordered(CONCURRENT_DIRECTORIES);
         while let Some((result, below)) = entered.next().await.transpose()? {
             found(depth, result);
             level.extend(below);

@@ -27,7 +27,7 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o755;
 
 /// The permissions with which missing directories are created.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Missing {
+pub(crate) enum MissingDirPermissions {
     Given(Option<NewAttributes>),
     /// Permissions are inherited from the parent. `mode` applies to the last directory only.
     Inherited {
@@ -37,16 +37,16 @@ pub(crate) enum Missing {
     },
 }
 
-impl Missing {
+impl MissingDirPermissions {
     /// Returns the attributes for a new directory whose parent has the permissions `above`.
     fn attributes(self, above: &Permissions, is_last: bool) -> (NewAttributes, MoreAttributes) {
         match self {
-            Missing::Given(given) => {
+            MissingDirPermissions::Given(given) => {
                 let last = attributes_or(given.as_ref(), DIRECTORY_MODE);
                 let on_the_way = NewAttributes { mode: DIRECTORY_MODE, mtime: None, ..last };
                 (if is_last { last } else { on_the_way }, MoreAttributes::default())
             }
-            Missing::Inherited { uid, gid, mode } => {
+            MissingDirPermissions::Inherited { uid, gid, mode } => {
                 let asked = Creation::asked(InodeType::Directory, mode.filter(|_| is_last), USUAL_UMASK, gid);
                 let Permissions { mode, uid, gid, xattrs } = above.of_new(uid, asked);
                 (
@@ -181,7 +181,7 @@ impl Client {
     /// # Errors
     /// `TooDeep`: more than [`MKDIR_NAMES_MAX`] are missing.
     pub async fn mkdir_all(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
-        self.mkdir_missing(path.as_ref(), Missing::Given(None)).await
+        self.mkdir_missing(path.as_ref(), MissingDirPermissions::Given(None)).await
     }
 
     /// Like [`Client::mkdir_all`], but the directories get this owner and [inherit](crate::NewEntry::inherit)
@@ -194,19 +194,19 @@ impl Client {
         gid: u32,
         mode: Option<u32>,
     ) -> Result<InodeId> {
-        self.mkdir_missing(path.as_ref(), Missing::Inherited { uid, gid, mode }).await
+        self.mkdir_missing(path.as_ref(), MissingDirPermissions::Inherited { uid, gid, mode }).await
     }
 
     /// All missing directories are created in one request. The parents have the default mode.
     pub(crate) fn mkdir_missing<'a>(
         &'a self,
         path: &'a [u8],
-        new: Missing,
+        new: MissingDirPermissions,
     ) -> BoxFuture<'a, Result<InodeId>> {
         Box::pin(async move {
             let path = ParsedPath::parse(path)?;
             let what = path.to_string();
-            let inherits = matches!(new, Missing::Inherited { .. });
+            let inherits = matches!(new, MissingDirPermissions::Inherited { .. });
             // Try again if another client has made or removed some of them meanwhile.
             let mut again = 2 * path.names.len();
             loop {
@@ -240,10 +240,10 @@ impl Client {
     }
 
     /// Creates the directories that a walk found missing. Returns the last one.
-    async fn mkdir_rest(&self, walked: WalkOutcome, new: Missing, what: &str) -> Result<InodeId> {
+    async fn mkdir_rest(&self, walked: WalkOutcome, new: MissingDirPermissions, what: &str) -> Result<InodeId> {
         let WalkOutcome { inode, rest: names, policies, attributes, .. } = walked;
         let above = match (new, attributes) {
-            (Missing::Given(_), _) => Permissions::default(),
+            (MissingDirPermissions::Given(_), _) => Permissions::default(),
             (_, Some(found)) => Metadata::from_wire(inode, found)?.permissions(),
             (_, None) => self.stat_inode(inode).await?.permissions(),
         };
@@ -331,8 +331,8 @@ impl Client {
             fn are_known(map: &pb::ClusterMapReply) -> Option<()> {
                 (level::of_all(map, pb::StoreKind::StoreShard) >= LEVEL_PAST).then_some(())
             }
-            let patience = UPGRADE_TIMEOUT.min(self.shared.options.timeout);
-            self.wait_for(patience, are_known).await?.ok_or_else(|| {
+            let timeout = UPGRADE_TIMEOUT.min(self.shared.options.timeout);
+            self.wait_for(timeout, are_known).await?.ok_or_else(|| {
                 let reason = format_args!(
                     "a host of an earlier version would {would}; this works once all hosts are upgraded \
                      and running"

@@ -45,14 +45,14 @@ impl SomeNames {
 
 /// Collects the changed names from several queries about one directory.
 #[derive(Debug, Default)]
-pub(crate) struct Gathered {
+pub(crate) struct ChangedNamesCollector {
     pub names: BTreeSet<Bytes>,
     bytes: usize,
     /// The `next_death` from the reply to the last query.
     pub next_death: Time,
 }
 
-impl Gathered {
+impl ChangedNamesCollector {
     /// Runs one query and adds its names. Returns false if the shard cannot tell which names have changed, or
     /// if too many have.
     pub async fn ask(

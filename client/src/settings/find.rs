@@ -11,13 +11,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::policies::SinglePolicy;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
-use crate::names::breadth_first::DIRECTORIES_AT_ONCE;
+use crate::names::breadth_first::CONCURRENT_DIRECTORIES;
 use crate::types::{ListOptions, Policies};
 
 /// Maximum length of a chain of successors that is followed.
 const SUCCESSORS_MAX: usize = 1024;
 /// Number of directories that the walk reads before it descends into their subdirectories.
-const WAVE: usize = 16 * DIRECTORIES_AT_ONCE;
+const WAVE: usize = 16 * CONCURRENT_DIRECTORIES;
 
 /// The settings of one directory.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ impl Client {
             let mut batch = Vec::new();
             while !waiting.is_empty() {
                 let wave = waiting.split_off(waiting.len().saturating_sub(WAVE));
-                let mut entered = stream::iter(wave).map(&enter).buffer_unordered(DIRECTORIES_AT_ONCE);
+                let mut entered = stream::iter(wave).map(&enter).buffer_unordered(CONCURRENT_DIRECTORIES);
                 while let Some((settings, below)) = entered.try_next().await? {
                     batch.extend(settings);
                     waiting.extend(below);

@@ -23,7 +23,7 @@ use super::stored;
 use super::usage::{ChildUsage, Usage};
 use crate::Client;
 use crate::error::{Result, if_found};
-use crate::names::changed::Gathered;
+use crate::names::changed::ChangedNamesCollector;
 
 /// How long [`Client::patient_census`] keeps retrying, at intervals of `TRY_EVERY`. A shard that stays
 /// offline must not block the caller forever.
@@ -287,7 +287,7 @@ impl Census {
         changes: &'a Changes,
     ) -> BoxFuture<'a, Result<Option<BTreeSet<Bytes>>>> {
         Box::pin(async move {
-            let mut gathered = Gathered::default();
+            let mut gathered = ChangedNamesCollector::default();
             let wanted = pb::ChangesWanted { since: since.0, ..Default::default() };
             if !changes.is_changed
                 || !changes.is_large

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client_core::needs::redundancy::{Claim, strongest};
+use eggs_client_core::needs::redundancy::{RedundancyClaim, strongest};
 use eggs_client_core::needs::{DeadName, Need};
 use eggs_client_core::retention::LinkPlaces;
 use eggs_proto::limits::{LEVEL_LOANS, PAGE_ENTRIES_MAX};
@@ -63,7 +63,7 @@ struct DirectoryPlacement {
 /// The claims of the names of an inode, and the inodes that need its contents.
 #[derive(Debug, Default)]
 struct InodeClaims {
-    claims: Vec<Claim>,
+    claims: Vec<RedundancyClaim>,
     users: Vec<(InodeId, Need)>,
 }
 
@@ -102,7 +102,7 @@ impl ClaimFinder {
     }
 
     /// Returns the claims that a file's hard links have on its next version, which has no other needs yet.
-    pub fn of_links(&self, anchor: InodeId) -> BoxFuture<'_, Result<Vec<Claim>>> {
+    pub fn of_links(&self, anchor: InodeId) -> BoxFuture<'_, Result<Vec<RedundancyClaim>>> {
         Box::pin(async move {
             let mut directories = BTreeSet::new();
             for links in self.links(anchor).await?.chunks(PAGE_ENTRIES_MAX as usize / 4) {
@@ -165,7 +165,7 @@ impl ClaimFinder {
         })
     }
 
-    fn with_defaults(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
+    fn with_defaults(&self, mut claims: Vec<RedundancyClaim>) -> Vec<RedundancyClaim> {
         for claim in &mut claims {
             claim.policies = claim.policies.take().map(|policies| self.upkeep.client.with_defaults(policies));
         }
@@ -178,7 +178,7 @@ impl ClaimFinder {
         &self,
         version: InodeId,
         listed: Option<(InodeId, &Entry)>,
-    ) -> BoxFuture<'_, Result<Vec<Claim>>> {
+    ) -> BoxFuture<'_, Result<Vec<RedundancyClaim>>> {
         let name = listed.map(|(directory, entry)| EntryHint {
             directory,
             name: entry.name.clone(),
@@ -265,7 +265,7 @@ impl ClaimFinder {
     }
 
     /// Adds the claims of the entry that owns an inode, and of its former names that are still kept.
-    async fn names(&self, inode: InodeId, name: Option<EntryHint>, claims: &mut Vec<Claim>) -> Result<()> {
+    async fn names(&self, inode: InodeId, name: Option<EntryHint>, claims: &mut Vec<RedundancyClaim>) -> Result<()> {
         let Some((directory, mut entry)) = self.owner(inode, name).await? else {
             add(claims, Need::Name, None);
             return Ok(());
@@ -288,7 +288,7 @@ impl ClaimFinder {
 
     /// Adds a claim if a locked snapshot contains the name. The claim has no policies, because a login can
     /// weaken policies (BK-7).
-    async fn lock(&self, directory: InodeId, life: Range<Time>, claims: &mut Vec<Claim>) -> Result<()> {
+    async fn lock(&self, directory: InodeId, life: Range<Time>, claims: &mut Vec<RedundancyClaim>) -> Result<()> {
         // An anchor has no claims of its own. Its links provide them.
         if directory.is_anchor() || !self.keepers.pins().iter().any(pb::Pin::is_locked) {
             return Ok(());
@@ -407,7 +407,7 @@ impl ClaimFinder {
         directory: InodeId,
         life: Range<Time>,
         need: Need,
-        claims: &mut Vec<Claim>,
+        claims: &mut Vec<RedundancyClaim>,
     ) -> Result<()> {
         // An anchor has no claims of its own. Its links provide them.
         if directory.is_anchor() {
@@ -476,8 +476,8 @@ fn life(entry: &pb::Entry) -> Range<Time> {
     Time(entry.created_at)..if entry.died_at == 0 { Time::MAX } else { Time(entry.died_at) }
 }
 
-fn add(claims: &mut Vec<Claim>, need: Need, policies: Option<pb::Policies>) {
-    let claim = Claim { need, policies };
+fn add(claims: &mut Vec<RedundancyClaim>, need: Need, policies: Option<pb::Policies>) {
+    let claim = RedundancyClaim { need, policies };
     if !claims.contains(&claim) {
         claims.push(claim);
     }

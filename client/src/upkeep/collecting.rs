@@ -17,7 +17,7 @@ use futures_util::stream::{self, StreamExt};
 use crate::Client;
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Result, if_found};
-use crate::names::changed::{Gathered, SomeNames};
+use crate::names::changed::{ChangedNamesCollector, SomeNames};
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Maximum number of concurrent requests for directory locations. The directories of snapshots may be spread
@@ -184,7 +184,7 @@ impl Upkeep {
         directory: InodeId,
         windows: &[(Time, Time)],
     ) -> Result<Option<(DeadEntries, Vec<Option<Time>>)>> {
-        let mut gathered = Gathered::default();
+        let mut gathered = ChangedNamesCollector::default();
         let mut next_deaths = Vec::new();
         for (since, until) in windows {
             // A `died_until` of 0 would also request newly created names.
@@ -203,7 +203,7 @@ impl Upkeep {
     /// no index or the index cannot answer.
     #[doc(hidden)]
     pub async fn changed_names(&self, directory: InodeId, since: Time) -> Result<Option<BTreeSet<Bytes>>> {
-        let mut gathered = Gathered::default();
+        let mut gathered = ChangedNamesCollector::default();
         let wanted = pb::ChangesWanted { since: since.0, ..Default::default() };
         let is_known = gathered.ask(&self.client, directory, wanted).await?;
         Ok(is_known.then_some(gathered.names))

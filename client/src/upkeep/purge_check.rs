@@ -4,7 +4,7 @@
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_client_core::needs::{DeadName, Destroyer, Need, Reason, Version, is_replaced};
+use eggs_client_core::needs::{DeadName, Destroyer, Need, SpareReason, Version, is_replaced};
 use eggs_proto::access::{Role, granted};
 use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, Time, pb};
@@ -328,10 +328,10 @@ impl PurgeCheck<'_> {
         }
     }
 
-    async fn message(&self, version: &Version, reason: &Reason, commands: &Commands) -> String {
+    async fn message(&self, version: &Version, reason: &SpareReason, commands: &Commands) -> String {
         let published = version.published_name().map(|index| &version.older[index]);
         let message = match reason {
-            Reason::Snapshot(pin) if pin.is_locked() => {
+            SpareReason::Snapshot(pin) if pin.is_locked() => {
                 let which = if self.visible.contains(pin) {
                     format!("the snapshot {}", pin.name)
                 } else {
@@ -339,7 +339,7 @@ impl PurgeCheck<'_> {
                 };
                 return format!("{which} keeps it, and is locked until {}", pin.lock_ends());
             }
-            Reason::Snapshot(pin) if self.visible.contains(pin) => {
+            SpareReason::Snapshot(pin) if self.visible.contains(pin) => {
                 let mut commands = commands.lock().await;
                 let command = match commands.entry((pin.directory, pin.name.clone())) {
                     Slot::Occupied(known) => known.into_mut(),
@@ -349,23 +349,23 @@ impl PurgeCheck<'_> {
                 };
                 return format!("the snapshot {} keeps it; `{command}` removes the snapshot", pin.name);
             }
-            Reason::Snapshot(_) => "a snapshot keeps it; an admin of the cluster can remove the snapshot",
-            Reason::Retention(_) => "retention keeps it",
-            Reason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
+            SpareReason::Snapshot(_) => "a snapshot keeps it; an admin of the cluster can remove the snapshot",
+            SpareReason::Retention(_) => "retention keeps it",
+            SpareReason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
                 "`publish` has replaced it, and the retention of its former place keeps it; to remove it all the same, purge the \
                  path that ends with .replaced-by-publish"
             }
-            Reason::OldName(..) if version.key_outside().is_some() => {
+            SpareReason::OldName(..) if version.key_outside().is_some() => {
                 "it was moved here, and is still a version of its former key; purge it by its name, or a directory with both places"
             }
-            Reason::OldName(..) => {
+            SpareReason::OldName(..) => {
                 "the retention of a former name keeps it; an admin of both directories can purge it"
             }
-            Reason::HardLink => {
+            SpareReason::HardLink => {
                 "another hard link keeps this version; purge a directory that has all its names"
             }
-            Reason::InUse(_) => "a program has it open",
-            Reason::ObjectLock(state) => {
+            SpareReason::InUse(_) => "a program has it open",
+            SpareReason::ObjectLock(state) => {
                 let lock = state.lock_text(Internal(&self.upkeep.client).lock_date());
                 return lock.unwrap_or_else(|| "the file was locked until just now".to_owned());
             }

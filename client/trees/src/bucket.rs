@@ -28,7 +28,7 @@ use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use self::left_out::LeftOutTally;
 use crate::path::stat_behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{
     About as _, ClusterPath, Error, Event, Hint, NotKept, Operation, Progress, Result, SyncChange,
     SyncOptions, Synced, TreePath, Trees,
@@ -161,7 +161,7 @@ enum BucketSyncDirection {
 
 /// State shared by the tasks of one copy.
 struct BucketSyncJob {
-    run: Run,
+    run: OperationRun,
     /// Checks the existing files that an import would keep for lost data.
     damage: crate::damage::DamageCheck,
     bucket: Bucket,
@@ -189,7 +189,7 @@ impl BucketSyncJob {
         let memory = Semaphore::new(MEMORY_UNITS as usize);
         let summary = Mutex::default();
         BucketSyncJob {
-            run: Run::new(trees),
+            run: OperationRun::new(trees),
             damage: crate::damage::DamageCheck::new(&trees.client, options.checksum),
             bucket: bucket.paced(),
             direction,

@@ -7,10 +7,10 @@ use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
 use crate::error::unless_refused;
-use crate::pages::{self, Node, PageVisitor};
+use crate::pages::{self, PagedDirectory, PageVisitor};
 use crate::path::stat_behind_links;
-use crate::run::Run;
-use crate::transfer::Budget;
+use crate::run::OperationRun;
+use crate::transfer::TransferMemoryBudget;
 use crate::{About as _, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
 /// Maximum memory reserved for one file.
@@ -50,9 +50,9 @@ impl Trees {
         action: CacheAction,
     ) -> Operation<'a, CacheTotals> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let view = view.clone();
-            let budget = Budget::new();
+            let budget = TransferMemoryBudget::new();
             let tree = Arc::new(CacheTree { run, view, action, budget, sum: Mutex::default() });
             let result = tree.paths(paths).await;
             tree.run.finish(result, *tree.sum.lock())
@@ -61,10 +61,10 @@ impl Trees {
 }
 
 struct CacheTree {
-    run: Run,
+    run: OperationRun,
     view: View,
     action: CacheAction,
-    budget: Budget,
+    budget: TransferMemoryBudget,
     sum: Mutex<CacheTotals>,
 }
 
@@ -74,7 +74,7 @@ impl CacheTree {
         let mut files = Vec::new();
         for path in paths {
             match stat_behind_links(&self.view, path).await {
-                Ok(found) if found.is_directory() => trees.push(Node::root(found.inode, path.into(), ())),
+                Ok(found) if found.is_directory() => trees.push(PagedDirectory::root(found.inode, path.into(), ())),
                 Ok(found) => files.push((TreePath::from(path), found.inode)),
                 Err(error) => self.run.tolerate(error)?,
             }
@@ -105,7 +105,7 @@ impl CacheTree {
             opened => opened.about(&path)?,
         };
         self.run.progress().expect_bytes(file.size());
-        let _room = self.budget.room(file.size().min(FILE_BYTES_MAX)).await;
+        let _room = self.budget.reserve(file.size().min(FILE_BYTES_MAX)).await;
         let (cached, freed) = match self.action {
             CacheAction::Look => (file.cached(0..file.size()).await.about(&path)?, 0),
             CacheAction::Warm => (file.warm_cache(0..file.size()).await.about(&path)?, 0),
@@ -135,11 +135,11 @@ impl PageVisitor for CacheTree {
     type State = ();
     const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    fn below(&self, _: &Node, _: &Entry) -> Option<()> {
+    fn below(&self, _: &PagedDirectory, _: &Entry) -> Option<()> {
         Some(())
     }
 
-    async fn page(&self, node: &Node, mut entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory, mut entries: Vec<Entry>) -> Result<bool> {
         let is_read = |found: &Metadata| found.is_file() || found.is_symlink();
         entries.retain(|entry| entry.metadata.as_ref().is_some_and(is_read));
         self.run.each(entries, |entry| self.entry(node.path.join(&entry.name), entry.target)).await

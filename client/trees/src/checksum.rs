@@ -53,7 +53,7 @@ impl Trees {
             {
                 return Ok(Checksum { hex: format!("{crc:08x}"), metadata });
             }
-            let mut sum = Sum::new(options.algorithm);
+            let mut sum = ChecksumHasher::new(options.algorithm);
             let mut stream = file.stream(0);
             while let Some(bytes) = stream.next().await.about(path)? {
                 // Hashing takes longer than reading, so run it on a blocking thread where it does not delay
@@ -70,34 +70,34 @@ impl Trees {
 }
 
 /// A checksum that is being computed.
-enum Sum {
+enum ChecksumHasher {
     Crc32(crc32fast::Hasher),
     Sha256(Box<sha2::Sha256>),
     Blake3(Box<blake3::Hasher>),
 }
 
-impl Sum {
-    fn new(algorithm: Algorithm) -> Sum {
+impl ChecksumHasher {
+    fn new(algorithm: Algorithm) -> ChecksumHasher {
         match algorithm {
-            Algorithm::Crc32 => Sum::Crc32(crc32fast::Hasher::new()),
-            Algorithm::Sha256 => Sum::Sha256(Box::default()),
-            Algorithm::Blake3 => Sum::Blake3(Box::default()),
+            Algorithm::Crc32 => ChecksumHasher::Crc32(crc32fast::Hasher::new()),
+            Algorithm::Sha256 => ChecksumHasher::Sha256(Box::default()),
+            Algorithm::Blake3 => ChecksumHasher::Blake3(Box::default()),
         }
     }
 
     fn update(&mut self, bytes: &[u8]) {
         match self {
-            Sum::Crc32(sum) => sum.update(bytes),
-            Sum::Sha256(sum) => sum.update(bytes),
-            Sum::Blake3(sum) => drop(sum.update(bytes)),
+            ChecksumHasher::Crc32(sum) => sum.update(bytes),
+            ChecksumHasher::Sha256(sum) => sum.update(bytes),
+            ChecksumHasher::Blake3(sum) => drop(sum.update(bytes)),
         }
     }
 
     fn finish(self) -> String {
         match self {
-            Sum::Crc32(sum) => format!("{:08x}", sum.finalize()),
-            Sum::Sha256(sum) => data_encoding::HEXLOWER.encode(&sum.finalize()),
-            Sum::Blake3(sum) => sum.finalize().to_string(),
+            ChecksumHasher::Crc32(sum) => format!("{:08x}", sum.finalize()),
+            ChecksumHasher::Sha256(sum) => data_encoding::HEXLOWER.encode(&sum.finalize()),
+            ChecksumHasher::Blake3(sum) => sum.finalize().to_string(),
         }
     }
 }
@@ -113,7 +113,7 @@ mod tests {
             (Algorithm::Sha256, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
             (Algorithm::Blake3, "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85"),
         ] {
-            let mut sum = Sum::new(algorithm);
+            let mut sum = ChecksumHasher::new(algorithm);
             sum.update(b"a");
             sum.update(b"bc");
             assert_eq!(sum.finish(), expected);

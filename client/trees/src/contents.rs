@@ -8,8 +8,8 @@ use eggs_client::{Entry, View};
 use eggs_proto::InodeId;
 
 use crate::error::unless_missing;
-use crate::pages::{self, Node, PageVisitor};
-use crate::run::Run;
+use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::run::OperationRun;
 use crate::{About, ClusterPath, Event, Result, TreePath, Trees};
 
 impl Trees {
@@ -18,35 +18,35 @@ impl Trees {
     /// it were the root, including paths in errors. Links are not followed.
     #[doc(hidden)]
     pub async fn contents(&self, view: &View, directory: InodeId, names: BTreeSet<Bytes>) -> Result {
-        let contents = Arc::new(Contents { run: Run::new(self), view: view.clone(), names });
-        let top = Node::root(directory, TreePath::from(&ClusterPath::root()), ());
+        let contents = Arc::new(ContentsLister { run: OperationRun::new(self), view: view.clone(), names });
+        let top = PagedDirectory::root(directory, TreePath::from(&ClusterPath::root()), ());
         let visited = pages::visit(contents.clone(), view, vec![top], &contents.run).await;
         Ok(contents.run.finish(visited, ())?)
     }
 }
 
-struct Contents {
-    run: Run,
+struct ContentsLister {
+    run: OperationRun,
     view: View,
     names: BTreeSet<Bytes>,
 }
 
-impl Contents {
-    fn has(&self, node: &Node, entry: &Entry) -> bool {
+impl ContentsLister {
+    fn has(&self, node: &PagedDirectory, entry: &Entry) -> bool {
         node.depth > 0 || self.names.is_empty() || self.names.contains(&entry.name)
     }
 }
 
-impl PageVisitor for Contents {
+impl PageVisitor for ContentsLister {
     type State = ();
     const NEEDS_EVERY_DIRECTORY: bool = true;
     const LEAVES_OUT_PLACEHOLDERS: bool = true;
 
-    fn below(&self, node: &Node, entry: &Entry) -> Option<()> {
+    fn below(&self, node: &PagedDirectory, entry: &Entry) -> Option<()> {
         self.has(node, entry).then_some(())
     }
 
-    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory, entries: Vec<Entry>) -> Result<bool> {
         for entry in entries {
             if !self.has(node, &entry) {
                 continue;

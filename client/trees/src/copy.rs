@@ -9,18 +9,18 @@ use eggs_client::{
 use eggs_proto::{InodeId, InodeType, Time, policy};
 
 use crate::error::unless_refused;
-use crate::pages::{self, Node, PageVisitor};
+use crate::pages::{self, PagedDirectory, PageVisitor};
 use crate::path::behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::transfer::destination::{
     INTO_ITSELF, give_more, is_below, make_or_find, make_or_update, named_file, update,
 };
 use crate::transfer::hard_links::{CopyName, LinkedFile};
-use crate::transfer::inherit::{Carried, Filling};
-use crate::transfer::sending::{Original, Sending};
+use crate::transfer::inherit::{CopyAttributes, EmptyDestinationCache};
+use crate::transfer::sending::{Original, ClusterFileUpload};
 use crate::walk;
-use crate::xattrs::Mirrored;
+use crate::xattrs::MirroredXattrs;
 use crate::{
     About, ClusterPath, Copied, CopyOptions, Error, Hint, NotKept, Operation, Result, TreePath, Trees, xattrs,
 };
@@ -38,7 +38,7 @@ impl Trees {
         options: &'a CopyOptions,
     ) -> Operation<'a, Copied> {
         Box::pin(async move {
-            let transfer = Transfer::new(&Run::new(self));
+            let transfer = Transfer::new(&OperationRun::new(self));
             let view = self.client.at(options.at).with_whole_trees();
             let replace = options.replace();
             let exactly = options.preserve;
@@ -50,7 +50,7 @@ impl Trees {
                 keeps_access_times: exactly,
                 shares: !options.no_share,
                 keeps_layouts: options.keeps_layouts,
-                filling: Filling::default(),
+                filling: EmptyDestinationCache::default(),
             });
             let result = copy(&copier, from, to, options.recursive).await;
             copier.transfer.finish(result)
@@ -74,10 +74,10 @@ pub(crate) struct CopyTree {
     /// Whether files are stored according to the policies of the original directories. The copied directories
     /// receive those policies afterwards.
     keeps_layouts: bool,
-    filling: Filling,
+    filling: EmptyDestinationCache,
 }
 
-pub(crate) struct Destination {
+pub(crate) struct TreeCopyDestination {
     path: TreePath,
     /// The parent of the copy until the directory is entered, and then the copy.
     directory: Directory,
@@ -119,7 +119,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
         return Err(Error::refused(to, INTO_ITSELF));
     }
     let destination = copier.destination(Some(&found), to.into(), parent);
-    let root = Node::root(found.inode, source.into(), destination);
+    let root = PagedDirectory::root(found.inode, source.into(), destination);
     pages::visit(copier.clone(), &copier.view, vec![root], &copier.transfer.run).await
 }
 
@@ -145,7 +145,7 @@ impl CopyTree {
             keeps_access_times: false,
             shares: true,
             keeps_layouts: false,
-            filling: Filling::default(),
+            filling: EmptyDestinationCache::default(),
         }
     }
 
@@ -156,12 +156,12 @@ impl CopyTree {
             return self.copy_entry(InodeId::NULL, path.clone(), path, &into, entry).await;
         }
         let destination = self.destination(entry.metadata.as_ref(), path.clone(), into);
-        let root = Node::root(entry.target, path, destination);
+        let root = PagedDirectory::root(entry.target, path, destination);
         pages::visit(self.clone(), &self.view, vec![root], &self.transfer.run).await
     }
 
-    fn destination(&self, found: Option<&Metadata>, path: TreePath, parent: Directory) -> Destination {
-        Destination {
+    fn destination(&self, found: Option<&Metadata>, path: TreePath, parent: Directory) -> TreeCopyDestination {
+        TreeCopyDestination {
             path,
             directory: parent,
             attributes: self.attributes(found, 0o755),
@@ -170,15 +170,15 @@ impl CopyTree {
     }
 
     /// Creates the destination directory, or opens it if it exists.
-    async fn arrive(&self, to: &Destination) -> eggs_client::Result<Directory> {
+    async fn create_or_open_destination(&self, to: &TreeCopyDestination) -> eggs_client::Result<Directory> {
         let client = self.view.client();
         let more = to.more.clone();
         match to.path.name() {
             Some(name) if self.exactly => {
-                make_or_update(client, &to.directory, name, to.attributes, more, Mirrored::Objects).await
+                make_or_update(client, &to.directory, name, to.attributes, more, MirroredXattrs::Objects).await
             }
             Some(name) => {
-                let own = Carried { attributes: to.attributes, more };
+                let own = CopyAttributes { attributes: to.attributes, more };
                 let new = self
                     .filling
                     .inherit(client, own, InodeType::Directory, &to.directory, name, Replace::Refuse)
@@ -189,7 +189,7 @@ impl CopyTree {
             }
             None if self.exactly => {
                 let root = client.stat_inode(to.directory.inode()).await?;
-                update(client, &root, to.attributes, &more.xattrs, Mirrored::Objects).await?;
+                update(client, &root, to.attributes, &more.xattrs, MirroredXattrs::Objects).await?;
                 Ok(to.directory.clone())
             }
             None => Ok(to.directory.clone()),
@@ -199,7 +199,7 @@ impl CopyTree {
     /// Reports a historical original whose attributes come from a later instant than the one being copied.
     fn report_if_later(&self, found: &Metadata, path: impl FnOnce() -> TreePath) {
         if self.exactly && found.is_later {
-            self.transfer.lacks(path(), NotKept { former_attributes: 1, ..NotKept::default() });
+            self.transfer.note_not_kept(path(), NotKept { former_attributes: 1, ..NotKept::default() });
         }
     }
 
@@ -228,13 +228,13 @@ impl CopyTree {
     }
 
     /// Adds the attributes that the copy of `original` inherits at `to`, which is in the directory `into`.
-    async fn placed(
+    async fn with_inherited(
         &self,
-        own: Carried,
+        own: CopyAttributes,
         original: InodeId,
         to: &TreePath,
         into: &Directory,
-    ) -> Result<Carried> {
+    ) -> Result<CopyAttributes> {
         if self.exactly {
             return Ok(own);
         }
@@ -258,9 +258,9 @@ impl CopyTree {
         into: &Directory,
     ) -> Result {
         let own =
-            Carried { attributes: self.attributes(found, 0o644), more: self.more(Some(file.metadata())) };
-        let Carried { attributes, more } = self.placed(own, file.inode(), to, into).await?;
-        let sending = Sending {
+            CopyAttributes { attributes: self.attributes(found, 0o644), more: self.more(Some(file.metadata())) };
+        let CopyAttributes { attributes, more } = self.with_inherited(own, file.inode(), to, into).await?;
+        let sending = ClusterFileUpload {
             transfer: &self.transfer,
             source: Original::Cluster(file, from),
             directory: into,
@@ -299,8 +299,8 @@ impl CopyTree {
         into: &Directory,
     ) -> Result {
         let name = to.name().unwrap_or_default();
-        let own = Carried { attributes: self.attributes(found, 0o644), more: self.more(found) };
-        let Carried { attributes, more } = self.placed(own, inode, to, into).await?;
+        let own = CopyAttributes { attributes: self.attributes(found, 0o644), more: self.more(found) };
+        let CopyAttributes { attributes, more } = self.with_inherited(own, inode, to, into).await?;
         let options = self.options(attributes, None);
         let made = match inode.special_file() {
             Some(special) => {
@@ -335,7 +335,7 @@ impl CopyTree {
             return self.copy_inode(entry.target, listed, &from, &to, into).await;
         }
         let size = listed.map_or(0, |found| found.size);
-        let _room = self.transfer.budget.room(size).await;
+        let _room = self.transfer.budget.reserve(size).await;
         self.transfer.progress.expect_bytes(size);
         let opened = walk::open_listed(&self.view, listed_in, &entry).await;
         let Some(file) = opened.about(&from)? else { return Ok(()) };
@@ -365,13 +365,13 @@ impl CopyTree {
 }
 
 impl PageVisitor for CopyTree {
-    type State = Destination;
+    type State = TreeCopyDestination;
     const NEEDS_EVERY_DIRECTORY: bool = true;
     const LEAVES_OUT_PLACEHOLDERS: bool = true;
 
-    async fn enter(&self, node: &mut Node<Destination>) -> Result {
+    async fn enter(&self, node: &mut PagedDirectory<TreeCopyDestination>) -> Result {
         let to = &mut node.state;
-        to.directory = self.arrive(to).await.about(&to.path)?;
+        to.directory = self.create_or_open_destination(to).await.about(&to.path)?;
         if self.keeps_layouts
             && let Some(own) = self.view.stat_inode(node.inode).await.about(&node.path)?.policies
         {
@@ -384,12 +384,12 @@ impl PageVisitor for CopyTree {
         Ok(())
     }
 
-    fn below(&self, node: &Node<Destination>, entry: &Entry) -> Option<Destination> {
+    fn below(&self, node: &PagedDirectory<TreeCopyDestination>, entry: &Entry) -> Option<TreeCopyDestination> {
         let to = &node.state;
         Some(self.destination(entry.metadata.as_ref(), to.path.join(&entry.name), to.directory.clone()))
     }
 
-    async fn page(&self, node: &Node<Destination>, mut entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory<TreeCopyDestination>, mut entries: Vec<Entry>) -> Result<bool> {
         for entry in &entries {
             if let Some(found) = &entry.metadata {
                 self.report_if_later(found, || node.path.join(&entry.name));
@@ -400,7 +400,7 @@ impl PageVisitor for CopyTree {
     }
 
     /// Sets the times last, because adding files changes them.
-    async fn leave(&self, node: &Node<Destination>) -> Result {
+    async fn leave(&self, node: &PagedDirectory<TreeCopyDestination>) -> Result {
         if !self.exactly {
             self.filling.leave(node.state.directory.inode());
             return Ok(());

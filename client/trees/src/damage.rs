@@ -6,7 +6,7 @@ use eggs_client::{Client, DamageSearch, KnownDamage};
 use eggs_proto::InodeId;
 use tokio::sync::{OnceCell, Semaphore};
 
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{Error, Event, Result};
 
 /// Maximum number of files checked concurrently. Each holds a batch of 8 MiB in memory, plus its parity in
@@ -47,7 +47,7 @@ impl DamageCheck {
     }
 
     /// Returns whether a file has lost data. A file that cannot be checked is reported, and counts as intact.
-    pub(crate) async fn is_damaged(&self, run: &Run, file: InodeId, path: &str) -> Result<bool> {
+    pub(crate) async fn is_damaged(&self, run: &OperationRun, file: InodeId, path: &str) -> Result<bool> {
         if !self.is_needed().await {
             return Ok(false);
         }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::path::find_behind_links;
 use crate::placeholders::is_uploads;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
 
@@ -57,7 +57,7 @@ impl Trees {
         matching: Matching,
     ) -> Operation<'a, Differences> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let counts = Arc::<Mutex<Differences>>::default();
             let result = async {
                 // Any reply from a shard updates the client's view of the cluster's time.
@@ -79,35 +79,35 @@ impl Trees {
 }
 
 struct Differ {
-    run: Run,
+    run: OperationRun,
     census: Census,
     /// The views at `from` and `to`.
     views: [View; 2],
     matching: Matching,
     counts: Arc<Mutex<Differences>>,
-    held: Mutex<Held>,
+    held: Mutex<MoveCandidates>,
 }
 
 /// Names that may be one end of a move, keyed by inode. A file with hard links may have several.
 #[derive(Default)]
-struct Held {
-    gone: BTreeMap<InodeId, Vec<Found>>,
-    come: BTreeMap<InodeId, Vec<Found>>,
+struct MoveCandidates {
+    gone: BTreeMap<InodeId, Vec<DiffEntry>>,
+    come: BTreeMap<InodeId, Vec<DiffEntry>>,
     /// Whether removed names are now reported immediately instead of being held back. `reports_come` does the
     /// same for added names.
     reports_gone: bool,
     reports_come: bool,
 }
 
-impl Held {
-    fn has_room(&self) -> bool {
+impl MoveCandidates {
+    fn has_capacity(&self) -> bool {
         self.gone.len() + self.come.len() < HELD_MAX
     }
 }
 
 /// The inode that a path pointed to at one of the two instants.
 #[derive(Clone)]
-struct Found {
+struct DiffEntry {
     path: TreePath,
     inode: InodeId,
     size: u64,
@@ -119,9 +119,9 @@ struct Found {
 type Attributes = Option<(u32, u32, u32, Time, Vec<(Bytes, Bytes)>)>;
 
 /// A directory at the earlier and the later instant. Either side may be missing.
-type Node = [Option<Found>; 2];
+type Node = [Option<DiffEntry>; 2];
 
-fn take(held: &mut BTreeMap<InodeId, Vec<Found>>, inode: InodeId) -> Option<Found> {
+fn take(held: &mut BTreeMap<InodeId, Vec<DiffEntry>>, inode: InodeId) -> Option<DiffEntry> {
     let names = held.get_mut(&inode)?;
     let taken = names.pop();
     if names.is_empty() {
@@ -169,7 +169,7 @@ impl Differ {
         let sides = sides.map(|side| {
             side.filter(|(path, of)| !is_uploads(path.name().unwrap_or_default(), of.is_directory()))
         });
-        let found = |(path, of): &(TreePath, Metadata)| Found {
+        let found = |(path, of): &(TreePath, Metadata)| DiffEntry {
             path: path.clone(),
             inode: of.inode,
             size: of.size,
@@ -209,20 +209,20 @@ impl Differ {
         }
     }
 
-    fn gone(&self, found: Found, below: &mut Vec<Node>) -> Result {
+    fn gone(&self, found: DiffEntry, below: &mut Vec<Node>) -> Result {
         let mut held = self.held.lock();
         let after = take(&mut held.come, found.inode);
-        if after.is_none() && !held.reports_gone && held.has_room() {
+        if after.is_none() && !held.reports_gone && held.has_capacity() {
             held.gone.entry(found.inode).or_default().push(found);
             return Ok(());
         }
         self.report([Some(found), after], None, below)
     }
 
-    fn come(&self, found: Found, is_old: bool, below: &mut Vec<Node>) -> Result {
+    fn come(&self, found: DiffEntry, is_old: bool, below: &mut Vec<Node>) -> Result {
         let mut held = self.held.lock();
         let before = take(&mut held.gone, found.inode);
-        if before.is_none() && is_old && !held.reports_come && held.has_room() {
+        if before.is_none() && is_old && !held.reports_come && held.has_capacity() {
             held.come.entry(found.inode).or_default().push(found);
             return Ok(());
         }
@@ -283,7 +283,7 @@ impl Visitor for Differ {
             let names = self.census.changed_names(after.inode, since, &changes).await.about(&after.path)?;
             only = names.map(SomeNames::new);
             for child in changes.directories {
-                let found = |above: &Found| Found {
+                let found = |above: &DiffEntry| DiffEntry {
                     path: above.path.join(&child.name),
                     inode: child.inode,
                     size: 0,
@@ -324,13 +324,13 @@ struct Side {
 }
 
 impl Side {
-    fn new(view: &View, directory: Option<&Found>, only: Option<SomeNames>) -> Side {
+    fn new(view: &View, directory: Option<&DiffEntry>, only: Option<SomeNames>) -> Side {
         let listing = directory
             .map(|found| (view.list_inode(found.inode, with_attributes()).only(only), found.path.clone()));
         Side { listing, page: Vec::new(), is_broken: false }
     }
 
-    async fn peek(&mut self, run: &Run) -> Result<Option<Bytes>> {
+    async fn peek(&mut self, run: &OperationRun) -> Result<Option<Bytes>> {
         while self.page.is_empty()
             && let Some((listing, path)) = &mut self.listing
         {

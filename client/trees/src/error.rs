@@ -222,7 +222,7 @@ impl Error {
     }
 
     /// Returns whether the cluster was unreachable or busy, so that the same call may succeed later.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.kind == ErrorKind::Unreachable || self.refusal() == Some(Refusal::Busy)
     }
 

@@ -9,9 +9,9 @@ use eggs_proto::{InodeId, InodeType, SpecialFile};
 use parking_lot::Mutex;
 
 use crate::options::options;
-use crate::pages::{self, Node, PageVisitor};
+use crate::pages::{self, PagedDirectory, PageVisitor};
 use crate::path::stat_behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
@@ -76,13 +76,13 @@ impl Trees {
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
             let finder = Arc::new(FindTree {
-                run: Run::new(self),
+                run: OperationRun::new(self),
                 options: options.clone(),
                 matched: Mutex::default(),
             });
             let result = async {
                 let found = stat_behind_links(view, path).await?;
-                let root = Node::root(found.inode, path.into(), ());
+                let root = PagedDirectory::root(found.inode, path.into(), ());
                 if finder.options.matches(path.name().unwrap_or(b"/"), &found) {
                     finder.report(&root.path, &found)?;
                 }
@@ -95,7 +95,7 @@ impl Trees {
 }
 
 struct FindTree {
-    run: Run,
+    run: OperationRun,
     options: FindOptions,
     matched: Mutex<Totals>,
 }
@@ -115,11 +115,11 @@ impl PageVisitor for FindTree {
     type State = ();
     const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    fn below(&self, node: &Node, entry: &Entry) -> Option<()> {
+    fn below(&self, node: &PagedDirectory, entry: &Entry) -> Option<()> {
         self.enters(entry.target, node.depth + 1).then_some(())
     }
 
-    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory, entries: Vec<Entry>) -> Result<bool> {
         for entry in entries {
             if let Some(found) = entry.metadata.filter(|found| self.options.matches(&entry.name, found)) {
                 self.report(&node.path.join(&entry.name), &found)?;

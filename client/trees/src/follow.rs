@@ -32,17 +32,17 @@ use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
 use crate::has_file::has_file;
-use crate::lookout::{Lookout, present};
+use crate::lookout::{TreeChangePoller, present};
 use crate::options::options;
-use crate::run::Run;
-use crate::sync::earlier::{Earlier, Since};
+use crate::run::OperationRun;
+use crate::sync::earlier::{PreviousSync, Since};
 use crate::sync::{Remote, check_other_cluster};
-use crate::xattrs::Mirrored;
+use crate::xattrs::MirroredXattrs;
 use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Result, SyncOptions, Synced, Trees};
-use moves::Moves;
-use record::{CLAIMED_EVERY, Complete, Record};
-use replica::Replica;
-use source::Settled;
+use moves::ReplayedMoves;
+use record::{CLAIMED_EVERY, CompletedRound, FollowRecord};
+use replica::FollowDestination;
+use source::SettledSource;
 
 options! {
     /// Options of [`Trees::follow`].
@@ -82,13 +82,13 @@ pub struct Follower {
     from: ClusterPath,
     to: ClusterPath,
     options: FollowOptions,
-    lookout: Lookout,
+    lookout: TreeChangePoller,
     /// The connection to the source. It is reopened after a failure, because the cluster may have been
     /// restored with a new id.
     source: Option<Client>,
     /// The destination directory, once it has been found or created.
     copy: Option<InodeId>,
-    replica: Option<Replica>,
+    replica: Option<FollowDestination>,
     is_confirmed: bool,
     last: Option<LastRound>,
     /// The last failure reported since the last round, to avoid reporting it repeatedly.
@@ -100,7 +100,7 @@ pub struct Follower {
 struct LastRound {
     at: Time,
     entries: Entries,
-    /// See [`Moves::directories`].
+    /// See [`ReplayedMoves::directories`].
     directories: HashMap<InodeId, InodeId>,
 }
 
@@ -123,7 +123,7 @@ impl Trees {
             from: from.clone(),
             to: to.clone(),
             options: options.clone(),
-            lookout: Lookout::new(options.every.unwrap_or(FollowOptions::EVERY)),
+            lookout: TreeChangePoller::new(options.every.unwrap_or(FollowOptions::EVERY)),
             source: None,
             copy: None,
             replica: None,
@@ -146,7 +146,7 @@ impl Follower {
     /// start.
     pub fn next_round(&mut self) -> BoxFuture<'_, Result<Round>> {
         Box::pin(async move {
-            let run = Run::new(&self.trees);
+            let run = OperationRun::new(&self.trees);
             loop {
                 let is_new_connection = self.source.is_none();
                 let mut began = Instant::now();
@@ -175,7 +175,7 @@ impl Follower {
     fn ends_with(&self, error: &Error, is_new_connection: bool) -> bool {
         match error.kind() {
             ErrorKind::Invalid | ErrorKind::Stopped => true,
-            _ if error.is_passing() || error.kind() == ErrorKind::Incomplete => false,
+            _ if error.is_transient() || error.kind() == ErrorKind::Incomplete => false,
             // The paths may be mistyped.
             _ if self.copy.is_none() => true,
             _ if error.refusal() == Some(Refusal::PermissionDenied) => is_new_connection,
@@ -184,7 +184,7 @@ impl Follower {
     }
 
     /// Waits for the source and attempts one round. Sets `began` when the wait is over.
-    async fn attempt(&mut self, run: &Run, began: &mut Instant) -> Result<Round> {
+    async fn attempt(&mut self, run: &OperationRun, began: &mut Instant) -> Result<Round> {
         let source = self.wait(run).await?;
         *began = Instant::now();
         // Check that the source exists before creating the destination.
@@ -193,7 +193,7 @@ impl Follower {
         self.copy = Some(directory.inode());
         let replica = match self.replica.take() {
             Some(replica) => replica,
-            None => Replica::take(&self.trees, path, directory).await?,
+            None => FollowDestination::take(&self.trees, path, directory).await?,
         };
         let round = tokio::select! {
             biased;
@@ -204,7 +204,7 @@ impl Follower {
         round
     }
 
-    async fn wait(&mut self, run: &Run) -> Result<Client> {
+    async fn wait(&mut self, run: &OperationRun) -> Result<Client> {
         if let Some(source) = &self.source {
             let since = self.last.as_ref().map_or(Time::ZERO, |last| last.at);
             self.lookout.wait(run, source, &self.from, since).await?;
@@ -216,7 +216,7 @@ impl Follower {
         Ok(self.source.insert(source).clone())
     }
 
-    fn round<'a>(&'a mut self, source: &'a Client, replica: &'a Replica) -> BoxFuture<'a, Result<Round>> {
+    fn round<'a>(&'a mut self, source: &'a Client, replica: &'a FollowDestination) -> BoxFuture<'a, Result<Round>> {
         Box::pin(async move {
             let every = self.options.every.unwrap_or(FollowOptions::EVERY);
             let before = self.last.as_ref().map(|last| last.entries);
@@ -240,7 +240,7 @@ impl Follower {
             let (moves, synced) = copied?;
             let ended = present(&self.trees.client).await?;
             let (snapshot, is_changed) = replica.keep_state(settled.at).await?;
-            record.finish(Complete::new(&settled, replica.inode(), began..ended)).await?;
+            record.finish(CompletedRound::new(&settled, replica.inode(), began..ended)).await?;
             replica.remove_older_snapshots().await?;
             self.lookout.note_comparison(moves.search_took);
             self.last =
@@ -252,7 +252,7 @@ impl Follower {
 
     /// Snapshots the result of an incomplete round. A failover goes back to the newest snapshot, so it must
     /// contain the files that were copied.
-    async fn keep_incomplete(&self, replica: &Replica, record: &mut Record, at: Time) -> Result {
+    async fn keep_incomplete(&self, replica: &FollowDestination, record: &mut FollowRecord, at: Time) -> Result {
         let (snapshot, is_new) = replica.keep_state(at).await?;
         replica.remove_older_snapshots().await?;
         record.note_problem("some files cannot be copied, and the follower's log names them").await?;
@@ -260,12 +260,12 @@ impl Follower {
             let what = format!(
                 "snapshot {snapshot} lacks the files that were just named, and still has those that the source has removed"
             );
-            Run::new(&self.trees).report(Event::Skipped(&Error::refused(&replica.path, what)))?;
+            OperationRun::new(&self.trees).report(Event::Skipped(&Error::refused(&replica.path, what)))?;
         }
         Ok(())
     }
 
-    async fn check_not_emptied(&self, source: &Client, settled: &Settled, replica: &Replica) -> Result {
+    async fn check_not_emptied(&self, source: &Client, settled: &SettledSource, replica: &FollowDestination) -> Result {
         let then = source.at(settled.at);
         let now = self.trees.client.at(Time::ZERO);
         if settled.surely_has_files
@@ -274,7 +274,7 @@ impl Follower {
         {
             return Ok(());
         }
-        let record = Record::read(&self.trees.client, replica.directory(), source, &self.from).await?;
+        let record = FollowRecord::read(&self.trees.client, replica.directory(), source, &self.from).await?;
         if let Some(complete) = record.complete()
             && Internal(source).has_expired(settled.top, complete.at()).await.unwrap_or(false)
         {
@@ -285,15 +285,15 @@ impl Follower {
 
     /// Checks that the destination may be replaced, and records that the following changes are made by this
     /// follower.
-    async fn claim(&mut self, source: &Client, replica: &Replica, now: Time) -> Result<Record> {
-        let mut record = Record::read(&self.trees.client, replica.directory(), source, &self.from).await?;
-        if let Some(doubt) = replica.doubt(&record, now).await? {
+    async fn claim(&mut self, source: &Client, replica: &FollowDestination, now: Time) -> Result<FollowRecord> {
+        let mut record = FollowRecord::read(&self.trees.client, replica.directory(), source, &self.from).await?;
+        if let Some(doubt) = replica.reason_to_confirm(&record, now).await? {
             if !self.is_confirmed {
                 record.note_problem(&doubt).await?;
                 return Err(Error::refused(&replica.path, doubt).with_hint(Hint::ConfirmFollow));
             }
             replica.keep_former_state(now).await?;
-            record.begin_afresh();
+            record.reset();
         }
         record.claim().await?;
         self.is_confirmed = false;
@@ -304,12 +304,12 @@ impl Follower {
     fn copy_changes<'a>(
         &'a self,
         source: &'a Client,
-        settled: &'a Settled,
-        replica: &'a Replica,
-        complete: Option<Complete>,
-    ) -> BoxFuture<'a, Result<(Moves, Synced)>> {
+        settled: &'a SettledSource,
+        replica: &'a FollowDestination,
+        complete: Option<CompletedRound>,
+    ) -> BoxFuture<'a, Result<(ReplayedMoves, Synced)>> {
         Box::pin(async move {
-            let mut moves = Moves::default();
+            let mut moves = ReplayedMoves::default();
             let mut earlier = None;
             if let Some(complete) = complete {
                 moves =
@@ -318,7 +318,7 @@ impl Follower {
             }
             let options = SyncOptions::new().delete(true).at(settled.at);
             let options = options.bytes_per_second(self.options.bytes_per_second);
-            let remote = Remote { client: source, mirrored: Mirrored::All, earlier };
+            let remote = Remote { client: source, mirrored: MirroredXattrs::All, earlier };
             let synced = self.trees.sync_remote(remote, &self.from, &replica.path, &options).await?;
             Ok((moves, synced))
         })
@@ -327,10 +327,10 @@ impl Follower {
     async fn earlier(
         &self,
         source: &Client,
-        settled: &Settled,
-        complete: &Complete,
-        moves: &Moves,
-    ) -> Result<Earlier> {
+        settled: &SettledSource,
+        complete: &CompletedRound,
+        moves: &ReplayedMoves,
+    ) -> Result<PreviousSync> {
         let client = &self.trees.client;
         let from = source.census_after(settled.at).await.about(&self.from)?;
         let to = client.census_after(client.now()).await.about(&self.to)?;
@@ -339,7 +339,7 @@ impl Follower {
         let mut copies = last.map(|last| last.directories.clone()).unwrap_or_default();
         copies.extend(&moves.directories);
         copies.insert(settled.top, complete.copy());
-        Ok(Earlier::new(
+        Ok(PreviousSync::new(
             Since { census: from, time: complete.at() },
             Since { census: to, time: complete.began() },
             copies,

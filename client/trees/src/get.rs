@@ -18,15 +18,15 @@ use eggs_client::{Entry, Metadata, file_time};
 use eggs_proto::names;
 
 use crate::local::leftovers::{make_or_tidy, remove_leftovers};
-use crate::local::write::Attributes;
+use crate::local::write::LocalFileAttributes;
 use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
-use crate::pages::{self, Node, PageVisitor};
-use crate::run::Run;
+use crate::pages::{self, PagedDirectory, PageVisitor};
+use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::transfer::hard_links::LinkedFile;
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
-use files::{Downloader, Listed};
+use files::{Downloader, DownloadDirectory};
 use large::{begin_to_fill, is_half_filled};
 
 impl Trees {
@@ -43,7 +43,7 @@ impl Trees {
         options: &'a CopyOptions,
     ) -> Operation<'a, Copied> {
         Box::pin(async move {
-            let transfer = Transfer::new(&Run::new(self));
+            let transfer = Transfer::new(&OperationRun::new(self));
             let view = self.client.at(options.at).with_whole_trees();
             let downloader = Arc::new(Downloader {
                 transfer,
@@ -79,7 +79,7 @@ async fn get(
     let fetch = |(path, local): (ClusterPath, PathBuf)| async move {
         let file = downloader.view.open(&path).await.about(&path)?;
         progress.expect_bytes(file.size());
-        let _room = budget.room(file.size()).await;
+        let _room = budget.reserve(file.size()).await;
         if is_directory {
             let original = (LinkedFile::of(file.metadata()), file.size());
             let to = downloader.copy_name(local.clone());
@@ -117,14 +117,14 @@ struct GetPlan<'a> {
     recursive: bool,
     /// The source files, each with the path of its copy.
     files: Vec<(ClusterPath, PathBuf)>,
-    trees: Vec<Node<Download>>,
+    trees: Vec<PagedDirectory<Download>>,
 }
 
 pub(crate) struct Download {
     source: ClusterPath,
     local: PathBuf,
     /// Attributes to set on the directory. `None` for an existing directory that the caller named.
-    attributes: Option<Attributes>,
+    attributes: Option<LocalFileAttributes>,
     /// Whether the local directory already existed when it was entered, and its files may be replaced.
     may_overwrite: bool,
 }
@@ -164,9 +164,9 @@ impl GetPlan<'_> {
         let local = local(self.into)?;
         CopyEnds::new(&local, source, Direction::OutOfCluster).check(view).await?;
         let is_ours = self.into || !self.is_directory || is_half_filled(&local);
-        let attributes = is_ours.then(|| Attributes::of(&found));
+        let attributes = is_ours.then(|| LocalFileAttributes::of(&found));
         let download = Download { source: source.clone(), local, attributes, may_overwrite: false };
-        self.trees.push(Node::root(found.inode, source.into(), download));
+        self.trees.push(PagedDirectory::root(found.inode, source.into(), download));
         Ok(())
     }
 }
@@ -199,7 +199,7 @@ impl PageVisitor for Downloader {
     const NEEDS_EVERY_DIRECTORY: bool = true;
     const LEAVES_OUT_PLACEHOLDERS: bool = true;
 
-    async fn enter(&self, node: &mut Node<Download>) -> Result {
+    async fn enter(&self, node: &mut PagedDirectory<Download>) -> Result {
         let Download { local, attributes, may_overwrite, .. } = &mut node.state;
         let short = ShortPath::to(local).about(local.display())?;
         *may_overwrite = !self.no_clobber && short.path().is_dir();
@@ -210,18 +210,18 @@ impl PageVisitor for Downloader {
         Ok(())
     }
 
-    fn below(&self, node: &Node<Download>, entry: &Entry) -> Option<Download> {
+    fn below(&self, node: &PagedDirectory<Download>, entry: &Entry) -> Option<Download> {
         // Skip an invalid name here, because `page` reports it.
         names::validate(&entry.name).ok()?;
         Some(Download {
             source: node.state.source.join(&entry.name),
             local: node.state.local.join(OsStr::from_bytes(&entry.name)),
-            attributes: Some(entry.metadata.as_ref().map_or_else(Attributes::usual, Attributes::of)),
+            attributes: Some(entry.metadata.as_ref().map_or_else(LocalFileAttributes::usual, LocalFileAttributes::of)),
             may_overwrite: false,
         })
     }
 
-    async fn page(&self, node: &Node<Download>, entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory<Download>, entries: Vec<Entry>) -> Result<bool> {
         let Download { source, local, may_overwrite, .. } = &node.state;
         let short = ShortPath::to(local).about(local.display())?;
         let mut files = Vec::with_capacity(entries.len());
@@ -240,17 +240,17 @@ impl PageVisitor for Downloader {
                 files.push(entry);
             }
         }
-        let listed = Listed { path: source, inode: node.inode, local: short.path() };
+        let listed = DownloadDirectory { path: source, inode: node.inode, local: short.path() };
         refused |= self.get_files(listed, files).await?;
         Ok(refused)
     }
 
     /// Sets the directory's attributes after it has been filled, because its mode may forbid writing, and
     /// filling it changes its modification time.
-    async fn leave(&self, node: &Node<Download>) -> Result {
+    async fn leave(&self, node: &PagedDirectory<Download>) -> Result {
         let Some(attributes) = &node.state.attributes else { return Ok(()) };
         let given = attributes.give_to_path(&node.state.local);
-        self.transfer.lacks(&node.path, given.about(node.state.local.display())?);
+        self.transfer.note_not_kept(&node.path, given.about(node.state.local.display())?);
         Ok(())
     }
 }

@@ -14,22 +14,22 @@ const MATCHES_MAX: usize = 1_000_000;
 /// `[` is replaced by all matching paths, in name order. A pattern without matches is kept unchanged, and
 /// later fails like any other missing path.
 pub async fn expand(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
-    expand_in(view, typed, Names::Living).await
+    expand_in(view, typed, GlobNameScope::Living).await
 }
 
 /// Like `expand`, but the last component of a pattern also matches dead names.
 pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
-    expand_in(view, typed, Names::Dead).await
+    expand_in(view, typed, GlobNameScope::Dead).await
 }
 
 /// Like [`expand_dead`], but excludes names whose files were only moved elsewhere.
 pub async fn expand_deleted(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
-    expand_in(view, typed, Names::Deleted).await
+    expand_in(view, typed, GlobNameScope::Deleted).await
 }
 
 /// The set of a directory's names that a pattern is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Names {
+enum GlobNameScope {
     Living,
     Dead,
     /// Dead names that still own their target, because it was deleted and not moved.
@@ -37,7 +37,7 @@ enum Names {
 }
 
 /// Expands patterns. The last component of a pattern matches living names and the names selected by `last`.
-async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Vec<ClusterPath>> {
+async fn expand_in(view: &View, typed: &[ClusterPath], last: GlobNameScope) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
         let mut found = if is_pattern(path.as_bytes()) && !is_among(view, path, last).await? {
@@ -45,7 +45,7 @@ async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Ve
         } else {
             Vec::new()
         };
-        if last != Names::Living {
+        if last != GlobNameScope::Living {
             // Remove duplicates, because a living name may also have dead versions.
             found.sort_by(|a, b| a.as_bytes().cmp(b.as_bytes()));
             found.dedup();
@@ -67,15 +67,15 @@ async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
 }
 
 /// Returns whether the path exists, or is among the dead names selected by `names`.
-async fn is_among(view: &View, path: &ClusterPath, names: Names) -> Result<bool> {
-    Ok(exists(view, path).await? || names != Names::Living && has_died(view, path, names).await?)
+async fn is_among(view: &View, path: &ClusterPath, names: GlobNameScope) -> Result<bool> {
+    Ok(exists(view, path).await? || names != GlobNameScope::Living && has_died(view, path, names).await?)
 }
 
-async fn has_died(view: &View, path: &ClusterPath, among: Names) -> Result<bool> {
+async fn has_died(view: &View, path: &ClusterPath, among: GlobNameScope) -> Result<bool> {
     let search = async {
         let mut deaths = view.client().list_deaths(path.as_bytes(), view.time()).await?;
         while let Some(death) = deaths.next().await? {
-            if death.owned || among != Names::Deleted {
+            if death.owned || among != GlobNameScope::Deleted {
                 return Ok(true);
             }
         }
@@ -84,7 +84,7 @@ async fn has_died(view: &View, path: &ClusterPath, among: Names) -> Result<bool>
     Ok(unless_refused(search.await).about(path)?.unwrap_or(false))
 }
 
-async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<ClusterPath>> {
+async fn matching(view: &View, path: &ClusterPath, last: GlobNameScope) -> Result<Vec<ClusterPath>> {
     let mut found = vec![ClusterPath::root()];
     let names: Vec<&[u8]> = path.components().collect();
     for (at, name) in names.iter().enumerate() {
@@ -96,8 +96,8 @@ async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<Cl
             std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern must be valid UTF-8"))?;
         let pattern = Pattern::typed(text).map_err(|why| Error::refused(path, why))?;
         let mut next = Vec::new();
-        let widest = if at + 1 == names.len() { last } else { Names::Living };
-        let parts: &[Names] = if widest == Names::Living { &[widest] } else { &[Names::Living, widest] };
+        let widest = if at + 1 == names.len() { last } else { GlobNameScope::Living };
+        let parts: &[GlobNameScope] = if widest == GlobNameScope::Living { &[widest] } else { &[GlobNameScope::Living, widest] };
         for above in &found {
             let literal = above.join(name);
             if is_among(view, &literal, widest).await? {
@@ -134,11 +134,11 @@ async fn names_in(
     directory: &ClusterPath,
     text: &[u8],
     pattern: &Pattern,
-    among: Names,
+    among: GlobNameScope,
     found: &mut Vec<ClusterPath>,
 ) -> Result<bool> {
     let prefix = text.split(|letter| b"*?[{\\".contains(letter)).next().unwrap_or_default();
-    let dead = among != Names::Living;
+    let dead = among != GlobNameScope::Living;
     let options = ListOptions { dead, prefix: prefix.to_vec().into(), ..ListOptions::default() };
     let mut listing = match view.list(directory.as_bytes(), options).await {
         Ok(listing) => listing,
@@ -148,7 +148,7 @@ async fn names_in(
         Err(error) => return Err(Error::of(directory, error)),
     };
     while let Some(page) = listing.next_page().await.about(directory)? {
-        let entries = page.into_iter().filter(|entry| entry.owned || among != Names::Deleted);
+        let entries = page.into_iter().filter(|entry| entry.owned || among != GlobNameScope::Deleted);
         let names = entries.map(|entry| entry.name);
         let names = names.filter(|name| pattern.matches(name) && (name[0] != b'.' || text[0] == b'.'));
         let mut paths: Vec<ClusterPath> = names.map(|name| directory.join(&name)).collect();

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::path::behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Operation, Result, Totals, TreePath, Trees};
 
@@ -37,7 +37,7 @@ impl Trees {
         options: &'a WalkOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let view = view.clone();
             let options = options.clone();
             let tree = Arc::new(OrderedTree {
@@ -60,7 +60,7 @@ impl Trees {
 }
 
 struct OrderedTree {
-    run: Run,
+    run: OperationRun,
     view: View,
     options: WalkOptions,
     totals: Mutex<Totals>,
@@ -68,7 +68,7 @@ struct OrderedTree {
     has_more: Mutex<Vec<bool>>,
 }
 
-struct Node {
+struct OrderedWalkNode {
     listing: Listing,
     path: TreePath,
     /// The depth of the directory's entries.
@@ -78,11 +78,11 @@ struct Node {
 }
 
 impl Visitor for OrderedTree {
-    type Node = Node;
+    type Node = OrderedWalkNode;
     const IN_ORDER: bool = true;
 
     /// Reports the entries up to the next directory, whose contents come before the rest.
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut OrderedWalkNode, entered: &mut Entered<OrderedWalkNode>) -> Result {
         while let Some(entry) = node.next.take() {
             self.read_ahead(node).await?;
             entered.has_more = node.next.is_some();
@@ -98,13 +98,13 @@ impl Visitor for OrderedTree {
 }
 
 impl OrderedTree {
-    async fn open(&self, inode: InodeId, path: TreePath, depth: u32) -> Result<Node> {
+    async fn open(&self, inode: InodeId, path: TreePath, depth: u32) -> Result<OrderedWalkNode> {
         let options = ListOptions { attributes: self.options.attributes, ..ListOptions::default() };
-        let mut node = Node { listing: self.view.list_inode(inode, options), path, depth, next: None };
+        let mut node = OrderedWalkNode { listing: self.view.list_inode(inode, options), path, depth, next: None };
         self.read_ahead(&mut node).await.map(|()| node)
     }
 
-    fn report(&self, node: &Node, path: &TreePath, entry: &Entry) -> Result {
+    fn report(&self, node: &OrderedWalkNode, path: &TreePath, entry: &Entry) -> Result {
         self.totals.lock().count(entry.target, entry.metadata.as_ref());
         let has_more = &mut *self.has_more.lock();
         has_more.truncate(node.depth as usize - 1);
@@ -114,7 +114,7 @@ impl OrderedTree {
 
     /// Reads the next entry. A refusal ends only this directory. It can occur in a historical view, which may
     /// lack names whose old versions have been collected.
-    async fn read_ahead(&self, node: &mut Node) -> Result {
+    async fn read_ahead(&self, node: &mut OrderedWalkNode) -> Result {
         while node.next.is_none() {
             match node.listing.next().await {
                 Ok(Some(entry)) if self.options.only_directories && !entry.target.is_directory() => {}

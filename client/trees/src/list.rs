@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::error::unless_missing;
 use crate::options::options;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, ListedEntry, Operation, Result, Totals, TreePath, Trees};
 
@@ -75,17 +75,17 @@ impl Trees {
         options: &'a ListingOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let view = view.clone();
             let options = options.clone();
-            let lister = Arc::new(Lister { run, view, options, totals: Mutex::default() });
+            let lister = Arc::new(TreeLister { run, view, options, totals: Mutex::default() });
             lister.run.finish(lister.path(path).await, *lister.totals.lock())
         })
     }
 }
 
-struct Lister {
-    run: Run,
+struct TreeLister {
+    run: OperationRun,
     view: View,
     options: ListingOptions,
     totals: Mutex<Totals>,
@@ -93,7 +93,7 @@ struct Lister {
 
 type Node = (TreePath, InodeId);
 
-impl Visitor for Lister {
+impl Visitor for TreeLister {
     type Node = Node;
     const IN_ORDER: bool = true;
 
@@ -104,7 +104,7 @@ impl Visitor for Lister {
     }
 }
 
-impl Lister {
+impl TreeLister {
     async fn path(self: &Arc<Self>, path: &ClusterPath) -> Result {
         let found = self.view.lookup(path.as_bytes()).await;
         let is_gone = found.as_ref().is_err_and(ClientError::is_not_found);

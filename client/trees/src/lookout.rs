@@ -10,7 +10,7 @@ use eggs_client::Client;
 use eggs_proto::{InodeId, Time};
 
 use crate::path::find_behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{About, ClusterPath, Result};
 
 /// Maximum time between comparisons, regardless of the stored change time, which lags while no janitor is
@@ -24,7 +24,7 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(crate) struct Lookout {
+pub(crate) struct TreeChangePoller {
     every: Duration,
     /// The pause before the next poll.
     pause: Duration,
@@ -34,15 +34,15 @@ pub(crate) struct Lookout {
     top: Option<InodeId>,
 }
 
-impl Lookout {
-    pub(crate) fn new(every: Duration) -> Lookout {
-        Lookout { every, pause: Duration::ZERO, compared: None, top: None }
+impl TreeChangePoller {
+    pub(crate) fn new(every: Duration) -> TreeChangePoller {
+        TreeChangePoller { every, pause: Duration::ZERO, compared: None, top: None }
     }
 
     /// Waits until the tree at `path` may have changed after `since`.
     pub(crate) async fn wait(
         &mut self,
-        run: &Run,
+        run: &OperationRun,
         client: &Client,
         path: &ClusterPath,
         since: Time,
@@ -58,9 +58,9 @@ impl Lookout {
         }
     }
 
-    pub(crate) async fn pause(&mut self, run: &Run) -> Result {
+    pub(crate) async fn pause(&mut self, run: &OperationRun) -> Result {
         tokio::time::sleep(std::mem::replace(&mut self.pause, self.every)).await;
-        run.goes_on()
+        run.check_not_stopped()
     }
 
     /// Makes the next wait end immediately.

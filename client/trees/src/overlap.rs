@@ -44,7 +44,7 @@ pub(crate) struct CopyEnds<'a> {
 }
 
 /// A part of the local end that is in a mount of some cluster.
-struct Part {
+struct MountedSubtree {
     mounted: Mounted,
     /// The part's path relative to the local end. Empty if the local end itself is in the mount.
     below: PathBuf,
@@ -83,7 +83,7 @@ impl<'a> CopyEnds<'a> {
 
     /// Returns the mounted parts that the copy does not exclude. If `/proc` is unavailable, no mounts are
     /// found.
-    fn parts(&self) -> Vec<Part> {
+    fn parts(&self) -> Vec<MountedSubtree> {
         let top = local::real_path(self.local);
         let mut parts = Vec::new();
         let mut above: Option<Mounted> = None;
@@ -100,11 +100,11 @@ impl<'a> CopyEnds<'a> {
                 let is_left_out =
                     (self.leaves_out)(&below) || self.one_file_system && !is_seen_at(&mounted, &top);
                 if !is_left_out && is_seen_at(&mounted, &path) {
-                    parts.push(Part { mounted, below, path });
+                    parts.push(MountedSubtree { mounted, below, path });
                 }
             }
         }
-        parts.extend(above.map(|mounted| Part { mounted, below: PathBuf::new(), path: top }));
+        parts.extend(above.map(|mounted| MountedSubtree { mounted, below: PathBuf::new(), path: top }));
         parts
     }
 
@@ -132,7 +132,7 @@ impl<'a> CopyEnds<'a> {
 
     /// Returns whether the copy would both read and modify the current tree there. Reading history is safe,
     /// because writes do not change it.
-    async fn is_reached(&self, view: &View, part: &Part, shown: &Path, cluster: &Path) -> Result<bool> {
+    async fn is_reached(&self, view: &View, part: &MountedSubtree, shown: &Path, cluster: &Path) -> Result<bool> {
         match self.direction {
             // Virtual paths such as `.eggs/at/TIME` do not exist in the cluster.
             Direction::IntoCluster => Ok(exists(view, shown).await? && !part.shows_past()),
@@ -144,7 +144,7 @@ impl<'a> CopyEnds<'a> {
     }
 }
 
-impl Part {
+impl MountedSubtree {
     fn is_inside(&self) -> bool {
         self.below != Path::new("")
     }

@@ -8,9 +8,9 @@ use eggs_proto::Time;
 
 use crate::error::unless_missing;
 use crate::options::options;
-use crate::pages::{self, Node, PageVisitor};
+use crate::pages::{self, PagedDirectory, PageVisitor};
 use crate::path::stat_behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{About, ClusterPath, Operation, Result, Trees};
 
 const SET_USER: u32 = 0o4000;
@@ -34,14 +34,14 @@ impl Trees {
     /// on Linux, a program loses its set-user-id and set-group-id bits.
     pub fn chown<'a>(&'a self, path: &'a ClusterPath, options: &'a ChownOptions) -> Operation<'a, u64> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let chown = Arc::new(Chown { run: run.clone(), options: options.clone(), changed: 0.into() });
             let result = async {
                 let view = self.client.at(Time::ZERO);
                 let found = stat_behind_links(&view, path).await?;
                 chown.change(&found).await.about(path)?;
                 if options.recursive && found.is_directory() {
-                    let root = Node::root(found.inode, path.into(), ());
+                    let root = PagedDirectory::root(found.inode, path.into(), ());
                     pages::visit(chown.clone(), &view, vec![root], &run).await?;
                 }
                 Ok(())
@@ -52,7 +52,7 @@ impl Trees {
 }
 
 struct Chown {
-    run: Run,
+    run: OperationRun,
     options: ChownOptions,
     changed: AtomicU64,
 }
@@ -73,12 +73,12 @@ impl PageVisitor for Chown {
     type State = ();
     const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    fn below(&self, _: &Node, entry: &Entry) -> Option<()> {
+    fn below(&self, _: &PagedDirectory, entry: &Entry) -> Option<()> {
         entry.metadata.is_some().then_some(())
     }
 
     /// Changes the entries of a page, skipping any that are removed concurrently.
-    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory, entries: Vec<Entry>) -> Result<bool> {
         let change = |entry: Entry| async move {
             let Some(found) = &entry.metadata else { return Ok(()) };
             unless_missing(self.change(found).await).map(drop).about(node.path.join(&entry.name))

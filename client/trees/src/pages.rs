@@ -10,12 +10,12 @@ use std::sync::Arc;
 use eggs_client::{Entry, View};
 use eggs_proto::InodeId;
 
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{Error, Result, TreePath, placeholders};
 
 /// A directory, with the visitor's state for it.
-pub(crate) struct Node<S = ()> {
+pub(crate) struct PagedDirectory<S = ()> {
     pub(crate) inode: InodeId,
     /// The directory's path. Used only for messages and events, because a deep tree may exceed the maximum
     /// path length.
@@ -25,9 +25,9 @@ pub(crate) struct Node<S = ()> {
     pub(crate) state: S,
 }
 
-impl<S> Node<S> {
-    pub(crate) fn root(inode: InodeId, path: TreePath, state: S) -> Node<S> {
-        Node { inode, path, depth: 0, state }
+impl<S> PagedDirectory<S> {
+    pub(crate) fn root(inode: InodeId, path: TreePath, state: S) -> PagedDirectory<S> {
+        PagedDirectory { inode, path, depth: 0, state }
     }
 }
 
@@ -44,24 +44,24 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
     const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
     /// Runs before the first page.
-    fn enter(&self, _node: &mut Node<Self::State>) -> impl Future<Output = Result> + Send {
+    fn enter(&self, _node: &mut PagedDirectory<Self::State>) -> impl Future<Output = Result> + Send {
         ready(Ok(()))
     }
 
     /// Returns the state for a subdirectory of `node`, or `None` to skip it.
-    fn below(&self, node: &Node<Self::State>, entry: &Entry) -> Option<Self::State>;
+    fn below(&self, node: &PagedDirectory<Self::State>, entry: &Entry) -> Option<Self::State>;
 
     /// Processes a page of entries, including directories. Returns true if it has reported a refusal.
     ///
     /// An entry lacks its metadata if its inode has vanished, or is outside the user's grants.
     fn page(
         &self,
-        node: &Node<Self::State>,
+        node: &PagedDirectory<Self::State>,
         entries: Vec<Entry>,
     ) -> impl Future<Output = Result<bool>> + Send;
 
     /// Runs when everything below the directory is done.
-    fn leave(&self, _node: &Node<Self::State>) -> impl Future<Output = Result> + Send {
+    fn leave(&self, _node: &PagedDirectory<Self::State>) -> impl Future<Output = Result> + Send {
         ready(Ok(()))
     }
 
@@ -75,8 +75,8 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
 pub(crate) async fn visit<V: PageVisitor>(
     visitor: Arc<V>,
     view: &View,
-    roots: Vec<Node<V::State>>,
-    run: &Run,
+    roots: Vec<PagedDirectory<V::State>>,
+    run: &OperationRun,
 ) -> Result {
     let pager = Pager { visitor, view: view.clone(), run: run.clone() };
     walk::visit(Arc::new(pager), roots, run).await
@@ -85,28 +85,28 @@ pub(crate) async fn visit<V: PageVisitor>(
 /// Returns whether a missing directory is skipped, as if it had been removed before the walk. A missing
 /// directory is an error instead if the caller named it, if it is missing from history, or if the visitor
 /// needs every directory.
-fn skips_vanished<V: PageVisitor>(view: &View, node: &Node<V::State>) -> bool {
+fn skips_vanished<V: PageVisitor>(view: &View, node: &PagedDirectory<V::State>) -> bool {
     node.depth > 0 && view.time().is_unset() && !V::NEEDS_EVERY_DIRECTORY
 }
 
 struct Pager<V> {
     visitor: Arc<V>,
     view: View,
-    run: Run,
+    run: OperationRun,
 }
 
 impl<V: PageVisitor> Pager<V> {
-    fn child(&self, node: &Node<V::State>, entry: &Entry) -> Option<Node<V::State>> {
+    fn child(&self, node: &PagedDirectory<V::State>, entry: &Entry) -> Option<PagedDirectory<V::State>> {
         if !entry.target.is_directory() {
             return None;
         }
         let state = self.visitor.below(node, entry)?;
-        Some(Node { inode: entry.target, path: node.path.join(&entry.name), depth: node.depth + 1, state })
+        Some(PagedDirectory { inode: entry.target, path: node.path.join(&entry.name), depth: node.depth + 1, state })
     }
 }
 
 impl<V: PageVisitor> Visitor for Pager<V> {
-    type Node = Node<V::State>;
+    type Node = PagedDirectory<V::State>;
 
     async fn enter(&self, node: &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
         self.visitor.enter(node).await?;

@@ -13,11 +13,11 @@ use eggs_client::{Client, ListOptions, View};
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::error::unless_missing;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Result, TreePath, Trees};
 
-pub(crate) fn report_left_out(run: &Run, path: impl Display) -> Result {
+pub(crate) fn report_left_out(run: &OperationRun, path: impl Display) -> Result {
     run.report(Event::Skipped(&Error::refused(path, "it is left out: a mount has not finished writing it")))
 }
 
@@ -26,8 +26,8 @@ pub(crate) async fn find(trees: &Trees, path: &ClusterPath) -> Result<Option<Tre
     let client = trees.client();
     let top = client.stat(path).await.about(path)?;
     if top.is_directory() {
-        let run = Run::new(trees);
-        let search = Arc::new(Search { view: client.at(Time::ZERO), found: OnceLock::new() });
+        let run = OperationRun::new(trees);
+        let search = Arc::new(PlaceholderSearch { view: client.at(Time::ZERO), found: OnceLock::new() });
         let visited = walk::visit(search.clone(), vec![(top.inode, path.into())], &run).await;
         return Ok(run.finish(visited, search.found.get().cloned())?);
     }
@@ -57,12 +57,12 @@ async fn is_written(
     Ok(found.is_some_and(|found| found.written_until > client.now().0))
 }
 
-struct Search {
+struct PlaceholderSearch {
     view: View,
     found: OnceLock<TreePath>,
 }
 
-impl Visitor for Search {
+impl Visitor for PlaceholderSearch {
     type Node = (InodeId, TreePath);
 
     async fn enter(&self, (directory, path): &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {

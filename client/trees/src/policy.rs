@@ -28,7 +28,7 @@ use self::shortage::lower_parity;
 pub use self::shortage::{Shortage, shortages, survival};
 use crate::policy_text::{self as text, KINDS, Parsed};
 use crate::retention::collect_and_estimate;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
 /// Part of a shard's error when a directory cannot record any more former policies. Replicas store this text,
@@ -332,7 +332,7 @@ impl Trees {
             }
             // The janitor rereads the policies when it gets a collection job.
             if is_about_past || changes_locking || changes_lifetimes {
-                changed.collectable = collect_and_estimate(&Run::new(self), path, *at_once).await?;
+                changed.collectable = collect_and_estimate(&OperationRun::new(self), path, *at_once).await?;
             }
             Ok(changed)
         })

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
-struct Counters {
+struct TreeProgressCounters {
     files: AtomicU64,
     /// Bytes processed for all files, including files that were refused partway through.
     bytes: AtomicU64,
@@ -36,7 +36,7 @@ thread_local! {
 /// Progress counters for operations. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
-    counts: Arc<Counters>,
+    counts: Arc<TreeProgressCounters>,
     /// The rate limit in bytes per second, and the time by which all bytes counted so far would have been
     /// sent at that rate.
     limit: Option<Arc<(u64, Mutex<Instant>)>>,
@@ -91,7 +91,7 @@ impl Progress {
         move |so_far: u64| {
             let more = so_far.saturating_sub(before);
             progress.counts.bytes.fetch_add(more, Relaxed);
-            progress.hold_back(more as f64 * share);
+            progress.throttle(more as f64 * share);
             before = so_far;
         }
     }
@@ -113,10 +113,10 @@ impl Progress {
 
     pub(crate) fn bytes(&self, bytes: u64) {
         self.counts.bytes.fetch_add(bytes, Relaxed);
-        self.hold_back(bytes as f64);
+        self.throttle(bytes as f64);
     }
 
-    fn hold_back(&self, bytes: f64) {
+    fn throttle(&self, bytes: f64) {
         let Some((rate, sent)) = self.limit.as_deref() else { return };
         let continues_at = {
             let mut sent = sent.lock();

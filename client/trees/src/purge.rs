@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 
 use crate::error::unless_missing;
 use crate::options::options;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Operation, Result, TreePath, Trees};
 
 /// Maximum number of names in one request.
 const NAMES_AT_ONCE: usize = 256;
 /// Number of purged files to collect before asking the shards which of them are still stored.
-const UNASKED_MAX: usize = 4096;
+const UNCHECKED_FILES_MAX: usize = 4096;
 
 options! {
     /// Options of [`Trees::purge`]. By default, everything that was deleted is purged, however recently.
@@ -111,7 +111,7 @@ impl Trees {
     /// only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let mut purged = Purged::default();
             let result = purge(&run, path, options, &mut purged).await;
             if !options.dry_run && purged.files + purged.directories + purged.names > 0 {
@@ -124,7 +124,7 @@ impl Trees {
     }
 }
 
-async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
+async fn purge(run: &OperationRun, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
     let living = unless_missing(run.client().stat(path).await).about(path)?;
     // The reply from the path's shard has just updated the client's view of the cluster's time.
     let ago = |age: Duration| run.client().instant_at(run.client().date().saturating_sub(age));
@@ -135,7 +135,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         dry_run: options.dry_run,
         on_lock: if options.break_locks { OnLock::Break } else { OnLock::Spare },
         purged: Mutex::default(),
-        unasked: Mutex::default(),
+        unchecked: Mutex::default(),
         shared: Mutex::default(),
         links_left: Mutex::default(),
         linked: Mutex::default(),
@@ -147,7 +147,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
     *purged = *visitor.purged.lock();
     result?;
     // Check the shared files again, because the files that shared their contents may have been purged later.
-    let files = [&visitor.unasked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
+    let files = [&visitor.unchecked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
     for (_, bytes) in Upkeep::new(run.client()).nameless(files).await.about(path)? {
         purged.shared_files += 1;
         purged.shared_bytes = purged.shared_bytes.saturating_add(bytes);
@@ -156,7 +156,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
 }
 
 struct PurgeTree {
-    run: Run,
+    run: OperationRun,
     began: Instant,
     /// Only entries deleted before this instant are purged.
     until: Option<Time>,
@@ -165,12 +165,12 @@ struct PurgeTree {
     purged: Mutex<Purged>,
     /// Purged files that may still be stored and have not been checked yet. `shared` holds those that were
     /// still stored when their shards were asked.
-    unasked: Mutex<Vec<InodeId>>,
+    unchecked: Mutex<Vec<InodeId>>,
     shared: Mutex<Vec<InodeId>>,
     /// Number of links of each anchor that the walk has not seen yet.
     links_left: Mutex<HashMap<Option<InodeId>, u64>>,
     /// The hard-linked files that the walk has seen, keyed by anchor.
-    linked: Mutex<HashMap<InodeId, Linked>>,
+    linked: Mutex<HashMap<InodeId, HardLinkedFile>>,
     /// Deleted directories that must be kept because they contain an open file at some depth. Each is tracked
     /// until the walk leaves it.
     staying: Mutex<HashSet<InodeId>>,
@@ -181,18 +181,18 @@ struct PurgeTree {
 }
 
 /// A directory whose deleted entries are purged.
-struct Node {
+struct PurgeDirectory {
     inode: InodeId,
     /// Set for a deleted directory that is itself being purged.
     death: Option<Death>,
     lives: bool,
     path: TreePath,
-    scope: Scope,
+    scope: PurgeScope,
 }
 
 /// The extent of the purge request.
 #[derive(Clone, Copy)]
-struct Scope {
+struct PurgeScope {
     /// Whether the requested path is an existing directory.
     is_tree: bool,
     /// For an anchor, the number of the file's names that the purge covers.
@@ -201,46 +201,46 @@ struct Scope {
     top: Option<InodeId>,
 }
 
-impl Scope {
-    const NAME: Scope = Scope { is_tree: false, links: 0, top: None };
+impl PurgeScope {
+    const NAME: PurgeScope = PurgeScope { is_tree: false, links: 0, top: None };
 
-    fn tree(top: InodeId) -> Scope {
-        Scope { is_tree: true, links: 0, top: Some(top) }
+    fn tree(top: InodeId) -> PurgeScope {
+        PurgeScope { is_tree: true, links: 0, top: Some(top) }
     }
 
     /// Returns the scope for the entries that had the final name of `path`. A tree that `publish` has
     /// replaced is covered only if `path` names it directly.
-    fn name(path: &ClusterPath) -> Scope {
-        Scope { top: (!is_replaced_name(path.as_bytes())).then_some(InodeId::NULL), ..Scope::NAME }
+    fn name(path: &ClusterPath) -> PurgeScope {
+        PurgeScope { top: (!is_replaced_name(path.as_bytes())).then_some(InodeId::NULL), ..PurgeScope::NAME }
     }
 
     /// Returns the scope for the entries of a deleted directory.
-    fn below(self, directory: InodeId) -> Scope {
+    fn below(self, directory: InodeId) -> PurgeScope {
         let top = self.top.filter(|top| !top.is_null()).unwrap_or(directory);
-        Scope { top: Some(top), ..self }
+        PurgeScope { top: Some(top), ..self }
     }
 }
 
-impl Node {
+impl PurgeDirectory {
     /// Creates a node for a directory that is not itself purged, and whose living entries are not visited.
-    fn new(inode: InodeId, path: TreePath, scope: Scope) -> Node {
-        Node { inode, death: None, lives: false, path, scope }
+    fn new(inode: InodeId, path: TreePath, scope: PurgeScope) -> PurgeDirectory {
+        PurgeDirectory { inode, death: None, lives: false, path, scope }
     }
 }
 
 /// A file that has or had hard links.
 #[derive(Default)]
-struct Linked {
+struct HardLinkedFile {
     /// The node for the file's anchor, if the walk has seen a living name.
-    versions: Option<Node>,
+    versions: Option<PurgeDirectory>,
     /// Number of living names seen, plus the deleted names that a dry run would have purged.
     links: u32,
 }
 
 impl Visitor for PurgeTree {
-    type Node = Node;
+    type Node = PurgeDirectory;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut PurgeDirectory, entered: &mut Entered<PurgeDirectory>) -> Result {
         if node.lives {
             self.living(node, entered).await?;
         }
@@ -257,7 +257,7 @@ impl Visitor for PurgeTree {
     }
 
     /// Purges a deleted directory itself, now that its contents have been purged.
-    async fn leave(&self, node: &Node, broken: bool) -> Result {
+    async fn leave(&self, node: &PurgeDirectory, broken: bool) -> Result {
         let stays = self.staying.lock().remove(&node.inode);
         let Some(death) = node.death.as_ref().filter(|_| !broken) else { return Ok(()) };
         if stays {
@@ -265,7 +265,7 @@ impl Visitor for PurgeTree {
             return Ok(());
         }
         // `spares_tree` has already compared the directory's former location with the path.
-        let scope = Scope { top: None, ..node.scope };
+        let scope = PurgeScope { top: None, ..node.scope };
         for outcome in self.remove(death.directory, std::slice::from_ref(death), scope).await {
             self.note(node, death, || node.path.clone(), outcome).await?;
         }
@@ -286,15 +286,15 @@ impl PurgeTree {
         if names.as_ref().is_err_and(|error| error.kind() != ErrorKind::Incomplete) {
             return names;
         }
-        let anchor = |Linked { versions, links }| {
-            versions.map(|node| Node { scope: Scope { links, ..node.scope }, ..node })
+        let anchor = |HardLinkedFile { versions, links }| {
+            versions.map(|node| PurgeDirectory { scope: PurgeScope { links, ..node.scope }, ..node })
         };
         let anchors = std::mem::take(&mut *self.linked.lock()).into_values().filter_map(anchor).collect();
         walk::visit(self.clone(), anchors, &self.run).await.and(names)
     }
 
     /// Counts one name of a hard-linked file. For a living name, `versions` is the node of the file's anchor.
-    fn meet_link(&self, anchor: InodeId, versions: Option<Node>) {
+    fn meet_link(&self, anchor: InodeId, versions: Option<PurgeDirectory>) {
         let mut all = self.linked.lock();
         let linked = all.entry(anchor).or_default();
         linked.links = linked.links.saturating_add(1);
@@ -305,10 +305,10 @@ impl PurgeTree {
         &self,
         directory: InodeId,
         deaths: &[Death],
-        scope: Scope,
+        scope: PurgeScope,
     ) -> Vec<eggs_client::Result<Option<pb::Spared>>> {
         let client = self.run.client();
-        let Scope { links, top, .. } = scope;
+        let PurgeScope { links, top, .. } = scope;
         if self.dry_run {
             client.check_purge_within(deaths, links, top, self.began, self.on_lock).await
         } else {
@@ -318,7 +318,7 @@ impl PurgeTree {
 
     /// Returns whether a subdirectory of `node` is spared together with everything below it. Such a tree
     /// counts as one entry.
-    async fn spares_tree(&self, node: &Node, death: &Death, entered: &mut Entered<Node>) -> Result<bool> {
+    async fn spares_tree(&self, node: &PurgeDirectory, death: &Death, entered: &mut Entered<PurgeDirectory>) -> Result<bool> {
         // Only trees replaced by `publish` need a request, because other directories take their history with
         // them.
         if !is_replaced_name(&death.name) {
@@ -343,7 +343,7 @@ impl PurgeTree {
         path: &ClusterPath,
         found: Option<Metadata>,
         only: Option<PurgeOnly>,
-    ) -> Result<Vec<Node>> {
+    ) -> Result<Vec<PurgeDirectory>> {
         let anchor = found.as_ref().filter(|_| only != Some(PurgeOnly::Below)).and_then(Metadata::anchor);
         let mut living = found.map(|found| found.inode).filter(|inode| inode.is_directory());
         let mut listing = None;
@@ -370,12 +370,12 @@ impl PurgeTree {
             return Err(Error::refused(path, reason));
         }
         if let Some(anchor) = anchor {
-            self.meet_link(anchor, Some(Node::new(anchor, path.into(), Scope::NAME)));
+            self.meet_link(anchor, Some(PurgeDirectory::new(anchor, path.into(), PurgeScope::NAME)));
         }
         let there =
-            living.map(|inode| Node { lives: true, ..Node::new(inode, path.into(), Scope::tree(inode)) });
+            living.map(|inode| PurgeDirectory { lives: true, ..PurgeDirectory::new(inode, path.into(), PurgeScope::tree(inode)) });
         let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
-        let above = Node::new(parent, TreePath::from(&path.parent()), Scope::name(path));
+        let above = PurgeDirectory::new(parent, TreePath::from(&path.parent()), PurgeScope::name(path));
         while !deaths.is_empty() {
             self.purge(&above, deaths, &mut roots).await?;
             deaths = self.due(path, &mut listing).await?;
@@ -391,7 +391,7 @@ impl PurgeTree {
     /// name.
     async fn note(
         &self,
-        node: &Node,
+        node: &PurgeDirectory,
         death: &Death,
         path: impl Fn() -> TreePath,
         outcome: eggs_client::Result<Option<pb::Spared>>,
@@ -447,12 +447,12 @@ impl PurgeTree {
         Ok(due)
     }
 
-    async fn living(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
+    async fn living(&self, node: &PurgeDirectory, entered: &mut Entered<PurgeDirectory>) -> Result {
         let mut listing = self.run.client().list_inode(node.inode, ListOptions::default());
         while let Some(page) = listing.next_page().await.about(&node.path)? {
             for entry in &page {
                 if let Some(anchor) = entry.metadata.as_ref().and_then(Metadata::anchor) {
-                    self.meet_link(anchor, Some(Node::new(anchor, node.path.join(&entry.name), node.scope)));
+                    self.meet_link(anchor, Some(PurgeDirectory::new(anchor, node.path.join(&entry.name), node.scope)));
                 }
             }
             for Entry { name, target, created_at, .. } in
@@ -470,7 +470,7 @@ impl PurgeTree {
                 };
                 if !self.spares_tree(node, &entry, entered).await? {
                     let path = node.path.join(&entry.name);
-                    entered.children.push(Node { lives: true, ..Node::new(target, path, node.scope) });
+                    entered.children.push(PurgeDirectory { lives: true, ..PurgeDirectory::new(target, path, node.scope) });
                 }
             }
         }
@@ -479,8 +479,8 @@ impl PurgeTree {
 
     /// Purges files and links, and queues deleted directories to be visited first. This includes directories
     /// that were deleted too recently to be purged themselves.
-    async fn purge(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
-        let &Node { inode: directory, ref path, scope, .. } = node;
+    async fn purge(&self, node: &PurgeDirectory, deaths: Vec<Death>, entered: &mut Entered<PurgeDirectory>) -> Result {
+        let &PurgeDirectory { inode: directory, ref path, scope, .. } = node;
         let (below, others): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.owned && death.target.is_directory());
         for death in below {
@@ -490,7 +490,7 @@ impl PurgeTree {
             let path = path.join(&death.name);
             let inode = death.target;
             let death = Some(death).filter(|death| self.is_due(death));
-            entered.children.push(Node { death, ..Node::new(inode, path, scope.below(inode)) });
+            entered.children.push(PurgeDirectory { death, ..PurgeDirectory::new(inode, path, scope.below(inode)) });
         }
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
@@ -505,11 +505,11 @@ impl PurgeTree {
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
                 entered.broken |= self.run.is_refused(self.note(node, death, path, outcome).await)?;
                 if let Some(&anchor) = anchors.get(&death.target).filter(|_| is_gone) {
-                    entered.children.extend(self.after_link(Node::new(anchor, path(), scope)).await?);
+                    entered.children.extend(self.after_link(PurgeDirectory::new(anchor, path(), scope)).await?);
                 }
             }
-            if self.unasked.lock().len() >= UNASKED_MAX {
-                let files = std::mem::take(&mut *self.unasked.lock());
+            if self.unchecked.lock().len() >= UNCHECKED_FILES_MAX {
+                let files = std::mem::take(&mut *self.unchecked.lock());
                 let shared = Upkeep::new(self.run.client()).nameless(files).await.about(path)?;
                 self.shared.lock().extend(shared.into_iter().map(|(file, _)| file));
             }
@@ -550,7 +550,7 @@ impl PurgeTree {
     /// Handles the purge of one link of this anchor. Returns the anchor for visiting if that was its last
     /// link, because the shard leaves the versions to the collector if there are many or a reader keeps them
     /// alive.
-    async fn after_link(&self, anchor: Node) -> Result<Option<Node>> {
+    async fn after_link(&self, anchor: PurgeDirectory) -> Result<Option<PurgeDirectory>> {
         if self.dry_run {
             self.meet_link(anchor.inode, None);
             return Ok(None);
@@ -568,7 +568,7 @@ impl PurgeTree {
             (true, true) => purged.directories += 1,
         }
         if death.owned && death.target.is_file() && !self.dry_run {
-            self.unasked.lock().push(death.target);
+            self.unchecked.lock().push(death.target);
         }
         self.run.progress().files(1);
     }

@@ -22,7 +22,7 @@ use crate::local::read::{LocalFile, LocalPage, not_kept, read_some};
 use crate::local::{ShortPath, own_name, special_file};
 use crate::overlap::{CopyEnds, Direction};
 use crate::path::check_local;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::destination::named_file;
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
@@ -73,7 +73,7 @@ impl Trees {
         options: &'a CopyOptions,
     ) -> Operation<'a, Copied> {
         Box::pin(async move {
-            let transfer = Transfer::new(&Run::new(self));
+            let transfer = Transfer::new(&OperationRun::new(self));
             let uploader = Arc::new(Uploader::new(transfer, options.replace()));
             let result = put(&uploader, sources, destination, options.recursive).await;
             uploader.transfer.finish(result)
@@ -117,10 +117,10 @@ struct PutPlan<'a> {
     into: bool,
     recursive: bool,
     files: Vec<LocalFile>,
-    trees: Vec<Node>,
+    trees: Vec<PutDirectory>,
 }
 
-pub(crate) struct Node {
+pub(crate) struct PutDirectory {
     local: PathBuf,
     metadata: Metadata,
     xattrs: Xattrs,
@@ -162,7 +162,7 @@ impl PutPlan<'_> {
         // has no real path.
         let real = source.canonicalize().unwrap_or_else(|_| source.to_owned());
         let (xattrs, all) = xattrs::of_local(&real);
-        transfer.lacks(source.display(), not_kept(&metadata, all));
+        transfer.note_not_kept(source.display(), not_kept(&metadata, all));
         if !metadata.is_dir() {
             let name = own_name(source)?;
             transfer.progress.expect_bytes(metadata.len());
@@ -181,7 +181,7 @@ impl PutPlan<'_> {
         CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
         let uploader = Arc::new(self.uploader.inheriting_from(&directory).await.about(&path)?);
         let local = source.to_owned();
-        self.trees.push(Node {
+        self.trees.push(PutDirectory {
             local,
             metadata,
             xattrs,
@@ -272,9 +272,9 @@ fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
 }
 
 impl Visitor for Uploader {
-    type Node = Node;
+    type Node = PutDirectory;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut PutDirectory, entered: &mut Entered<PutDirectory>) -> Result {
         let (directory, uploader) = match node.path.name().filter(|_| !node.is_destination) {
             Some(name) => {
                 let put = node.uploader.put_directory(&node.directory, name, &node.metadata, &node.xattrs);
@@ -294,10 +294,10 @@ impl Visitor for Uploader {
                 entered.broken |= self.transfer.run.is_refused(Err(error))?;
             }
             for (path, lacks) in not_kept {
-                self.transfer.lacks(path, lacks);
+                self.transfer.note_not_kept(path, lacks);
             }
             let (below, files): (Vec<_>, Vec<_>) = found.into_iter().partition(|file| file.metadata.is_dir());
-            entered.children.extend(below.into_iter().map(|found| Node {
+            entered.children.extend(below.into_iter().map(|found| PutDirectory {
                 path: node.path.join(&found.name),
                 local: node.local.join(OsStr::from_bytes(&found.name)),
                 metadata: found.metadata,
@@ -316,7 +316,7 @@ impl Visitor for Uploader {
     }
 
     /// Sets the modification time last, because adding files changes it.
-    async fn leave(&self, node: &Node, _: bool) -> Result {
+    async fn leave(&self, node: &PutDirectory, _: bool) -> Result {
         let Some(made) = node.made.filter(|_| !node.is_destination) else { return Ok(()) };
         let Ok(modified) = node.metadata.modified() else { return Ok(()) };
         let changes = AttributeChanges { mtime: Some(file_time(modified)), ..AttributeChanges::default() };

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::error::{unless_missing, unless_refused};
 use crate::options::options;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees};
 
@@ -40,7 +40,7 @@ impl Trees {
     /// policies keep it.
     pub fn remove<'a>(&'a self, path: &'a ClusterPath, options: &'a RemoveOptions) -> Operation<'a, Removed> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let mut removed = Removed::default();
             let result = remove(&run, path, options, &mut removed).await;
             run.finish(result, removed)
@@ -48,7 +48,7 @@ impl Trees {
     }
 }
 
-async fn remove(run: &Run, path: &ClusterPath, options: &RemoveOptions, removed: &mut Removed) -> Result {
+async fn remove(run: &OperationRun, path: &ClusterPath, options: &RemoveOptions, removed: &mut Removed) -> Result {
     let client = run.client();
     if path.is_root() {
         return Err(Error::refused(path, "the root directory cannot be removed"));
@@ -76,7 +76,7 @@ async fn remove(run: &Run, path: &ClusterPath, options: &RemoveOptions, removed:
 
 /// Removes a directory in `parent` with everything in it.
 pub(crate) async fn remove_tree(
-    run: &Run,
+    run: &OperationRun,
     parent: Directory,
     path: TreePath,
     force: bool,
@@ -88,7 +88,7 @@ pub(crate) async fn remove_tree(
     };
     // This is only a hint for `undelete`, so a refusal, such as for a full disk, can be ignored.
     unless_refused(run.client().begin_removal(&found).await).about(&path)?;
-    let node = Node { inode: found.inode, parent, path, named: true, gone: false };
+    let node = RemovalDirectory { inode: found.inode, parent, path, named: true, gone: false };
     let visitor = Arc::new(RemoveTree { run: run.clone(), force, done: Mutex::new(*removed) });
     let result = walk::visit(visitor.clone(), vec![node], run).await;
     *removed = *visitor.done.lock();
@@ -96,12 +96,12 @@ pub(crate) async fn remove_tree(
 }
 
 struct RemoveTree {
-    run: Run,
+    run: OperationRun,
     force: bool,
     done: Mutex<Removed>,
 }
 
-struct Node {
+struct RemovalDirectory {
     inode: InodeId,
     parent: Directory,
     path: TreePath,
@@ -112,10 +112,10 @@ struct Node {
 }
 
 impl Visitor for RemoveTree {
-    type Node = Node;
+    type Node = RemovalDirectory;
 
     /// Removes the directory's files and queues its subdirectories.
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut RemovalDirectory, entered: &mut Entered<RemovalDirectory>) -> Result {
         let directory = unless_missing(node.parent.below(node.inode).await).about(&node.path)?;
         // Another program may have removed the directory already.
         let Some(directory) = directory else { return Ok(()) };
@@ -124,7 +124,7 @@ impl Visitor for RemoveTree {
         while let Some(page) = listing.next_page().await.about(&node.path)? {
             let (below, files): (Vec<_>, Vec<_>) =
                 page.into_iter().partition(|entry| entry.target.is_directory());
-            entered.children.extend(below.into_iter().map(|entry| Node {
+            entered.children.extend(below.into_iter().map(|entry| RemovalDirectory {
                 inode: entry.target,
                 parent: directory.clone(),
                 path: node.path.join(&entry.name),
@@ -150,7 +150,7 @@ impl Visitor for RemoveTree {
         Ok(())
     }
 
-    async fn leave(&self, node: &Node, broken: bool) -> Result {
+    async fn leave(&self, node: &RemovalDirectory, broken: bool) -> Result {
         let Some(name) = node.path.name().filter(|_| !broken && !node.gone) else { return Ok(()) };
         match node.parent.rmdir(name).await {
             Ok(_) => {
@@ -165,7 +165,7 @@ impl Visitor for RemoveTree {
 
 impl RemoveTree {
     /// Counts the files of a directory that were removed. Returns true if some were refused.
-    fn count(&self, node: &Node, names: &[Bytes], removed: Vec<eggs_client::Result<()>>) -> Result<bool> {
+    fn count(&self, node: &RemovalDirectory, names: &[Bytes], removed: Vec<eggs_client::Result<()>>) -> Result<bool> {
         let mut refused = false;
         for (name, removed) in names.iter().zip(removed) {
             // Another program may have removed the file already.

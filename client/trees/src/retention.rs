@@ -9,7 +9,7 @@ use eggs_client::internal::Internal;
 use eggs_client::upkeep::{Keepers, Upkeep};
 use eggs_client::{Client, ClientError, Death};
 use eggs_janitor_core::collect::Verdict;
-use eggs_janitor_core::needs::{DeadName, Destroyer, Reason};
+use eggs_janitor_core::needs::{DeadName, Destroyer, SpareReason};
 use eggs_janitor_core::places::{Rule, Said};
 use eggs_proto::limits::{GRACE, LEVEL_PAST};
 use eggs_proto::retention::{Lifetime, Word};
@@ -59,7 +59,7 @@ impl Trees {
     /// Returns the former policies, set on a directory or above it, that are still in effect there.
     pub fn former_policies<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<FormerPolicy>>> {
         Box::pin(async move {
-            let Some(retention) = Retention::read(&self.client).await.about(path)? else {
+            let Some(retention) = RetentionEvaluator::read(&self.client).await.about(path)? else {
                 return Ok(Vec::new());
             };
             let directory = self.client.directory(path).await.about(path)?.inode();
@@ -85,7 +85,7 @@ async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Opt
         }
     }
     let Some(death) = found else { return Ok(None) };
-    let Some(retention) = Retention::read(client).await? else { return Ok(None) };
+    let Some(retention) = RetentionEvaluator::read(client).await? else { return Ok(None) };
     Ok(Some(match retention.judge(&death, newer).await? {
         Verdict::Goes => KeptUntil::Expired,
         Verdict::Stays(Time::MAX) => KeptUntil::Forever,
@@ -96,7 +96,7 @@ async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Opt
 
 /// The inputs that decide which dead entries are removed at one instant: snapshots, policies, and the former
 /// locations of directories.
-struct Retention {
+struct RetentionEvaluator {
     client: Client,
     upkeep: Upkeep,
     keepers: Keepers,
@@ -104,10 +104,10 @@ struct Retention {
     grace_ns: u64,
 }
 
-impl Retention {
+impl RetentionEvaluator {
     /// Reads the inputs for the current instant. Returns `None` until all hosts are upgraded, because until
     /// then nothing is removed and there are no snapshots.
-    async fn read(client: &Client) -> Result<Option<Retention>, ClientError> {
+    async fn read(client: &Client) -> Result<Option<RetentionEvaluator>, ClientError> {
         let map = client.cluster_map().await?;
         if map.level < LEVEL_PAST {
             return Ok(None);
@@ -118,7 +118,7 @@ impl Retention {
             0 => u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX),
             grace => grace,
         };
-        Ok(Some(Retention { client: client.clone(), upkeep, now: keepers.read_at(), keepers, grace_ns }))
+        Ok(Some(RetentionEvaluator { client: client.clone(), upkeep, now: keepers.read_at(), keepers, grace_ns }))
     }
 
     /// Returns the retention rule for one directory.
@@ -150,14 +150,14 @@ impl Retention {
         entry.attributes = version.file.or(entry.attributes.take());
         Ok(match reason {
             None => Verdict::Goes,
-            Some(Reason::Snapshot(pin)) => Verdict::Pinned(pin),
-            Some(Reason::Retention(until) | Reason::OldName(_, until) | Reason::InUse(until)) => {
+            Some(SpareReason::Snapshot(pin)) => Verdict::Pinned(pin),
+            Some(SpareReason::Retention(until) | SpareReason::OldName(_, until) | SpareReason::InUse(until)) => {
                 Verdict::Stays(until)
             }
-            Some(Reason::ObjectLock(state)) if !state.has_legal_hold => {
+            Some(SpareReason::ObjectLock(state)) if !state.has_legal_hold => {
                 Verdict::Stays(Time(state.locked_until))
             }
-            Some(Reason::HardLink | Reason::ObjectLock(_)) => Verdict::Stays(Time::MAX),
+            Some(SpareReason::HardLink | SpareReason::ObjectLock(_)) => Verdict::Stays(Time::MAX),
         })
     }
 }

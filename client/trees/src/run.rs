@@ -19,10 +19,10 @@ const NOT_KEPT_PATHS_MAX: u64 = 10;
 
 /// A shared handle to one invocation of an operation.
 #[derive(Debug, Clone)]
-pub(crate) struct Run(Arc<Shared>);
+pub(crate) struct OperationRun(Arc<OperationRunState>);
 
 #[derive(Debug)]
-struct Shared {
+struct OperationRunState {
     trees: Trees,
     /// The first refusal, and the total number of refusals.
     refused: Mutex<Option<(Error, u64)>>,
@@ -31,9 +31,9 @@ struct Shared {
     deferred: Mutex<Option<Vec<Error>>>,
 }
 
-impl Run {
-    pub(crate) fn new(trees: &Trees) -> Run {
-        Run(Arc::new(Shared {
+impl OperationRun {
+    pub(crate) fn new(trees: &Trees) -> OperationRun {
+        OperationRun(Arc::new(OperationRunState {
             trees: trees.clone(),
             refused: Mutex::new(None),
             not_kept_paths: 0.into(),
@@ -52,11 +52,11 @@ impl Run {
     /// Sends an event to the observer. Fails if the observer has stopped.
     pub(crate) fn report(&self, event: Event<'_>) -> Result {
         self.0.trees.observer.event(event);
-        self.goes_on()
+        self.check_not_stopped()
     }
 
     /// Fails if the observer has stopped.
-    pub(crate) fn goes_on(&self) -> Result {
+    pub(crate) fn check_not_stopped(&self) -> Result {
         if self.0.trees.observer.has_stopped() { Err(Error::stopped()) } else { Ok(()) }
     }
 
@@ -104,7 +104,7 @@ impl Run {
         result.map_or_else(|error| self.tolerate(error).map(|()| true), |()| Ok(false))
     }
 
-    /// Returns the next page of a directory. Errors are handled by [`Run::listing_failed`].
+    /// Returns the next page of a directory. Errors are handled by [`OperationRun::listing_failed`].
     pub(crate) async fn next_page(
         &self,
         listing: &mut Listing,

@@ -135,7 +135,7 @@ impl Trees {
             let mut all = self.client.listed_snapshots().await.about("")?;
             if let Some(path) = path {
                 let found =
-                    Candidates::by(&self.client, all.iter().map(candidate).collect(), path, None).await?;
+                    SnapshotCandidates::by(&self.client, all.iter().map(candidate).collect(), path, None).await?;
                 let found = found
                     .snapshots
                     .iter()
@@ -178,10 +178,10 @@ impl Trees {
         let mut snapshots =
             self.client.listed_snapshots().await.about("")?.iter().map(candidate).collect::<Vec<_>>();
         let candidates = match of {
-            SnapshotOf::Path(path) => Candidates::by(&self.client, snapshots, path, Some(name)).await?,
+            SnapshotOf::Path(path) => SnapshotCandidates::by(&self.client, snapshots, path, Some(name)).await?,
             SnapshotOf::Inode(inode) => {
                 snapshots.retain(|(_, snapshot)| snapshot.directory == *inode && snapshot.name == name);
-                Candidates { there: None, snapshots }
+                SnapshotCandidates { there: None, snapshots }
             }
         };
         candidates.only_one(name).map_err(|reason| Error::refused(of, reason))
@@ -189,29 +189,29 @@ impl Trees {
 }
 
 /// A snapshot, paired with the directory at which it is listed.
-type Listed = (InodeId, Snapshot);
+type SnapshotCandidate = (InodeId, Snapshot);
 
-fn candidate(listed: &ListedSnapshot) -> Listed {
+fn candidate(listed: &ListedSnapshot) -> SnapshotCandidate {
     (listed.listed_at, listed.snapshot.clone())
 }
 
 /// The snapshots that a path may refer to.
-struct Candidates {
+struct SnapshotCandidates {
     /// The directory that has the path now.
     there: Option<InodeId>,
-    snapshots: Vec<Listed>,
+    snapshots: Vec<SnapshotCandidate>,
 }
 
-impl Candidates {
+impl SnapshotCandidates {
     /// Finds the snapshots of the directory that has the path now, and of directories that had it before.
     /// Those may have been moved or deleted since, but their snapshots still take space. If `name` is given,
     /// finds only the snapshots that can be removed by that name.
     async fn by(
         client: &Client,
-        mut all: Vec<Listed>,
+        mut all: Vec<SnapshotCandidate>,
         path: &ClusterPath,
         name: Option<&str>,
-    ) -> Result<Candidates> {
+    ) -> Result<SnapshotCandidates> {
         let directory = match client.directory(path.as_bytes()).await {
             // The lookup failed without a refusal, so it is unknown what is at the path.
             Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
@@ -234,7 +234,7 @@ impl Candidates {
                 Err(Error::refused(path, why))
             }
             Err(error) if snapshots.is_empty() => Err(Error::of(path, error)),
-            _ => Ok(Candidates { there, snapshots }),
+            _ => Ok(SnapshotCandidates { there, snapshots }),
         }
     }
 
@@ -250,7 +250,7 @@ impl Candidates {
             }
             _ => self.snapshots.sort_by_key(|(_, snapshot)| Reverse(snapshot.instant)),
         }
-        let words = |(_, snapshot): &Listed| {
+        let words = |(_, snapshot): &SnapshotCandidate| {
             let there = if self.there == Some(snapshot.directory) { "there now, " } else { "" };
             let at = times::local(snapshot.instant, &jiff::tz::TimeZone::system());
             format!("{} ({there}snapshot of {at})", snapshot.directory)
@@ -266,14 +266,14 @@ impl Candidates {
 
 /// Partitions the snapshots. The first group has the snapshots of the directory that is at the path now, and
 /// the snapshots that were created under the path. The second has all others.
-fn by_path(snapshots: Vec<Listed>, there: Option<InodeId>, path: &str) -> (Vec<Listed>, Vec<Listed>) {
+fn by_path(snapshots: Vec<SnapshotCandidate>, there: Option<InodeId>, path: &str) -> (Vec<SnapshotCandidate>, Vec<SnapshotCandidate>) {
     snapshots.into_iter().partition(|(listed_at, snapshot)| {
         there == Some(*listed_at) || there == Some(snapshot.directory) || snapshot.path == path
     })
 }
 
 /// Returns the snapshots whose directories were deleted under `path`.
-async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<Listed>) -> Result<Vec<Listed>> {
+async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<SnapshotCandidate>) -> Result<Vec<SnapshotCandidate>> {
     let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|(listed_at, _)| *listed_at).collect();
     // The ancestor directories may have been deleted too, but they existed at the snapshot's instant. All
     // snapshots together have at most `PINS_MAX` distinct instants.
@@ -308,7 +308,7 @@ async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<List
 mod tests {
     use super::*;
 
-    fn snapshot(name: &str, directory: u64, path: &str) -> Listed {
+    fn snapshot(name: &str, directory: u64, path: &str) -> SnapshotCandidate {
         let directory = InodeId(directory);
         (
             directory,
@@ -337,7 +337,7 @@ mod tests {
     /// Both snapshots are listed with the same path.
     #[test]
     fn of_several_directories_with_a_path_one_must_be_named() {
-        let found = |directories: &[u64]| Candidates {
+        let found = |directories: &[u64]| SnapshotCandidates {
             there: Some(InodeId(8)),
             snapshots: directories.iter().map(|&directory| snapshot("before", directory, "/d")).collect(),
         };

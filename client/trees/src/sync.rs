@@ -25,17 +25,17 @@ use parking_lot::Mutex;
 
 use self::ends::WriteEnd;
 use crate::local::write::is_root;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::Transfer;
-use crate::xattrs::Mirrored;
+use crate::xattrs::MirroredXattrs;
 use crate::{
     About as _, ClusterPath, Copied, Error, Hint, NotKept, Operation, Result, TreePath, Trees, walk,
 };
 use copier::Copier;
-use earlier::Earlier;
+use earlier::PreviousSync;
 use ends::{Location, ReadEnd};
 use options::SyncOptions;
-use visit::{Node, SyncTree};
+use visit::{SyncDirectory, SyncTree};
 
 /// Summary of what [`Trees::sync`] has done, or would do in a dry run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let mut summary = Synced::default();
             let result = sync(&run, source, destination, options, None, &mut summary).await;
             run.finish(result, summary)
@@ -90,7 +90,7 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         self.sync_remote(
-            Remote { client: source, mirrored: Mirrored::Objects, earlier: None },
+            Remote { client: source, mirrored: MirroredXattrs::Objects, earlier: None },
             from,
             to,
             options,
@@ -105,7 +105,7 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let mut summary = Synced::default();
             let source = Location::Cluster(from.clone());
             let destination = Location::Cluster(to.clone());
@@ -121,8 +121,8 @@ impl Trees {
 /// A source in another cluster.
 pub(crate) struct Remote<'a> {
     pub(crate) client: &'a Client,
-    pub(crate) mirrored: Mirrored,
-    pub(crate) earlier: Option<Earlier>,
+    pub(crate) mirrored: MirroredXattrs,
+    pub(crate) earlier: Option<PreviousSync>,
 }
 
 /// Fails if both clients have the same cluster id. If the user forgot the source's address, a directory would
@@ -137,7 +137,7 @@ pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Resu
 }
 
 async fn sync(
-    run: &Run,
+    run: &OperationRun,
     source: &Location,
     destination: &Location,
     options: &SyncOptions,
@@ -169,9 +169,9 @@ async fn sync(
     let is_rollback = remote.is_none() && rollback::is_rollback(source, &destination, options.at);
     let mirrored = match (&remote, source) {
         (Some(remote), _) => remote.mirrored,
-        (None, Location::Local(_)) => Mirrored::Acls,
-        (None, Location::Cluster(_)) if is_rollback => Mirrored::All,
-        (None, Location::Cluster(_)) => Mirrored::Objects,
+        (None, Location::Local(_)) => MirroredXattrs::Acls,
+        (None, Location::Cluster(_)) if is_rollback => MirroredXattrs::All,
+        (None, Location::Cluster(_)) => MirroredXattrs::Objects,
     };
     let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum, mirrored);
     let copier = if matches!(source, Location::Local(_)) { copier.uploading() } else { copier };
@@ -182,7 +182,7 @@ async fn sync(
     };
     let is_same = copier.has(&to, &state).await;
     let path = TreePath::from(&ClusterPath::root());
-    let root = Node { from, to, path, state, is_same, copy: None };
+    let root = SyncDirectory { from, to, path, state, is_same, copy: None };
     let syncer = Arc::new(SyncTree {
         options: options.clone(),
         copier,
@@ -194,7 +194,7 @@ async fn sync(
         removals: Mutex::default(),
         in_the_way: AtomicBool::new(false),
         has_removed: AtomicBool::new(false),
-        makes_room: AtomicBool::new(false),
+        is_planning_removals: AtomicBool::new(false),
     });
     let result = copy_and_remove(&syncer, root).await;
     let (counted, copied) = (*syncer.summary.lock(), *transfer.summary());
@@ -203,9 +203,9 @@ async fn sync(
     result
 }
 
-async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
+async fn copy_and_remove(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {
     let options = &syncer.options;
-    if let Err(error) = copy_or_find_room(syncer, &root).await {
+    if let Err(error) = copy_or_plan_removals(syncer, &root).await {
         syncer.summary.lock().has_skipped_removal = options.delete && !error.is_final();
         return Err(error);
     }
@@ -220,7 +220,7 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     }
     // A rollback may have moved a conflicting directory back to its old place.
     let has_made_way = syncer.is_rollback && syncer.in_the_way.load(Relaxed);
-    let lacks_room = syncer.makes_room.swap(false, Relaxed);
+    let lacks_room = syncer.is_planning_removals.swap(false, Relaxed);
     if removals.is_empty() && !has_made_way && !lacks_room {
         return Ok(());
     }
@@ -241,7 +241,7 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
 
 /// Copies the differences. A rollback or a follower must not fail if its final result fits the quota, so if
 /// the copies do not fit yet, this only determines what to remove.
-async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
+async fn copy_or_plan_removals(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
     let transfer = &syncer.copier.transfer;
     let mirrors = syncer.options.delete && (syncer.is_rollback || transfer.remote.is_some());
     if !mirrors {
@@ -255,13 +255,13 @@ async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
         // Copy again to report the files that do not fit.
         return copy(syncer, root).await;
     }
-    syncer.makes_room.store(true, Relaxed);
+    syncer.is_planning_removals.store(true, Relaxed);
     visit_again(syncer, root.clone()).await
 }
 
 /// Returns whether the whole source fits the quotas of a follower's copy. History has no totals, so this is
 /// always true for a rollback, which has to try.
-async fn may_fit(syncer: &SyncTree, root: &Node) -> eggs_client::Result<bool> {
+async fn may_fit(syncer: &SyncTree, root: &SyncDirectory) -> eggs_client::Result<bool> {
     let transfer = &syncer.copier.transfer;
     let (Some(source), ReadEnd::Cluster(top, _), WriteEnd::Cluster(copy, _)) =
         (&transfer.remote, &root.from, &root.to)
@@ -279,7 +279,7 @@ async fn may_fit(syncer: &SyncTree, root: &Node) -> eggs_client::Result<bool> {
 
 /// Returns whether a follower's source is empty because its files have expired, in which case it is not a
 /// sign of an accident.
-async fn has_expired(syncer: &SyncTree, root: &Node) -> Result<bool> {
+async fn has_expired(syncer: &SyncTree, root: &SyncDirectory) -> Result<bool> {
     let (Some(earlier), ReadEnd::Cluster(top, path)) = (&syncer.earlier, &root.from) else {
         return Ok(false);
     };
@@ -287,18 +287,18 @@ async fn has_expired(syncer: &SyncTree, root: &Node) -> Result<bool> {
 }
 
 /// Visits the tree, and repeats the visit while hard links are pending.
-async fn copy(syncer: &Arc<SyncTree>, root: &Node) -> Result {
+async fn copy(syncer: &Arc<SyncTree>, root: &SyncDirectory) -> Result {
     let transfer = &syncer.copier.transfer;
     walk::visit(syncer.clone(), vec![root.clone()], &transfer.run).await?;
     while syncer.earlier.as_ref().is_some_and(|earlier| earlier.next_pass(transfer)) {
         // Each visit collects all removals again.
         syncer.removals.lock().clear();
-        visit_again(syncer, Node { is_same: false, ..root.clone() }).await?;
+        visit_again(syncer, SyncDirectory { is_same: false, ..root.clone() }).await?;
     }
     Ok(())
 }
 
-async fn visit_again(syncer: &Arc<SyncTree>, root: Node) -> Result {
+async fn visit_again(syncer: &Arc<SyncTree>, root: SyncDirectory) -> Result {
     let transfer = &syncer.copier.transfer;
     let copied = transfer.summary().files;
     syncer.summary.lock().same_files = 0;

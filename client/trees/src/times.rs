@@ -41,12 +41,12 @@ const PRINTED: [&str; 5] = [
 #[derive(Debug, Clone, PartialEq)]
 pub struct Typed {
     text: String,
-    form: Form,
+    form: TypedTimeForm,
     zone: Zone,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Form {
+enum TypedTimeForm {
     Exact(Timestamp),
     Ago(Duration),
     /// A calendar date and time. This variant and the following ones depend on a time zone.
@@ -74,18 +74,18 @@ impl Typed {
     /// Returns the value if the text is a small number without a unit. Such a number means nanoseconds after
     /// 1970, which users rarely intend.
     pub fn short_number(&self) -> Option<i64> {
-        let is_short = matches!(self.form, Form::Exact(at) if at.as_second().abs() < 10);
+        let is_short = matches!(self.form, TypedTimeForm::Exact(at) if at.as_second().abs() < 10);
         self.text.parse().ok().filter(|&number| number != 0 && is_short)
     }
 
     /// Returns whether the text means the same instant regardless of when and where it is evaluated.
     pub fn is_exact(&self) -> bool {
-        matches!(self.form, Form::Exact(_))
+        matches!(self.form, TypedTimeForm::Exact(_))
     }
 
     /// Returns whether the text is only a time of day, as in `15:00`.
     pub(crate) fn is_clock(&self) -> bool {
-        matches!(self.form, Form::Clock(_))
+        matches!(self.form, TypedTimeForm::Clock(_))
     }
 
     /// Resolves the text to an instant that is not in the future, given the cluster's time `now`.
@@ -115,10 +115,10 @@ impl Typed {
         let now = client.now();
         let as_instant = read(self, now)?;
         // Commands print instants at full precision so that they can be typed back in.
-        let is_printed = matches!(self.form, Form::Exact(at) if at.subsec_nanosecond() != 0);
+        let is_printed = matches!(self.form, TypedTimeForm::Exact(at) if at.subsec_nanosecond() != 0);
         let is_dated = client.instant_at(client.date_of(as_instant)).since(as_instant) > CLOCK_OFFSET_MAX;
         if is_printed && (!is_dated || as_instant > client.date_of(now))
-            || self.form == Form::Ago(Duration::ZERO)
+            || self.form == TypedTimeForm::Ago(Duration::ZERO)
         {
             return Ok(as_instant);
         }
@@ -153,12 +153,12 @@ impl Typed {
         let today = self.zone.or(local).to_datetime(now).date();
         let last = |weekday| today.tomorrow().and_then(|date| date.nth_weekday(-1, weekday));
         let timestamp = match self.form {
-            Form::Exact(timestamp) => Ok(timestamp),
-            Form::Ago(duration) => now.checked_sub(duration).map_err(out_of_range),
-            Form::Date(date) => self.zone.timestamp(date, local),
-            Form::Today(time) | Form::Clock(time) => at(Ok(today), time),
-            Form::Yesterday(time) => at(today.yesterday(), time),
-            Form::Last(weekday, time) => match at(last(weekday), time) {
+            TypedTimeForm::Exact(timestamp) => Ok(timestamp),
+            TypedTimeForm::Ago(duration) => now.checked_sub(duration).map_err(out_of_range),
+            TypedTimeForm::Date(date) => self.zone.timestamp(date, local),
+            TypedTimeForm::Today(time) | TypedTimeForm::Clock(time) => at(Ok(today), time),
+            TypedTimeForm::Yesterday(time) => at(today.yesterday(), time),
+            TypedTimeForm::Last(weekday, time) => match at(last(weekday), time) {
                 // The time is still in the future today, so use the previous week.
                 Ok(timestamp) if timestamp > now => at(today.nth_weekday(-1, weekday), time),
                 timestamp => timestamp,
@@ -175,7 +175,7 @@ fn out_of_range(_: jiff::Error) -> String {
 /// Parses a bare number, which means nanoseconds since 1970, as in JSON. Numbers as long as the output of
 /// `date +%s` mean seconds. Other numbers of similar length are rejected, because they may be milliseconds or
 /// a date without dashes.
-fn number(text: &str) -> Result<Option<Form>, String> {
+fn number(text: &str) -> Result<Option<TypedTimeForm>, String> {
     let whole = text.split_once('.').map_or(text, |(whole, _)| whole);
     let timestamp = match whole.parse::<i128>() {
         // This range covers the years 2001 to 2033. Larger numbers look like dates such as 2026120118.
@@ -188,7 +188,7 @@ fn number(text: &str) -> Result<Option<Form>, String> {
         Ok(nanoseconds) if text == whole => Timestamp::from_nanosecond(nanoseconds).ok(),
         _ => None,
     };
-    Ok(timestamp.map(Form::Exact))
+    Ok(timestamp.map(TypedTimeForm::Exact))
 }
 
 /// Parses seconds since 1970, with an optional fraction. Floating point would be off by a few hundred
@@ -202,25 +202,25 @@ fn since_1970(seconds: &str) -> Option<Timestamp> {
 }
 
 /// Parses the forms that mean the same in every time zone.
-fn without_zone(text: &str) -> Option<Form> {
+fn without_zone(text: &str) -> Option<TypedTimeForm> {
     if text == "now" {
-        return Some(Form::Ago(Duration::ZERO));
+        return Some(TypedTimeForm::Ago(Duration::ZERO));
     }
     if let Some(seconds) = text.strip_prefix('@') {
-        return since_1970(seconds).map(Form::Exact);
+        return since_1970(seconds).map(TypedTimeForm::Exact);
     }
     let before = text.strip_suffix("ago").unwrap_or(text).trim();
-    parse_duration(before).map(Form::Ago).ok().or_else(|| text.parse().map(Form::Exact).ok())
+    parse_duration(before).map(TypedTimeForm::Ago).ok().or_else(|| text.parse().map(TypedTimeForm::Exact).ok())
 }
 
 /// Parses a day with an optional time of day, without a zone.
-fn of_calendar(text: &str) -> Option<Form> {
+fn of_calendar(text: &str) -> Option<TypedTimeForm> {
     // Reject text with a zone, which the parser would accept and ignore.
     let has_zone = |pieces: Pieces<'_>| pieces.offset().is_some() || pieces.time_zone_annotation().is_some();
     let iso = text.parse().ok().filter(|_| !Pieces::parse(text).is_ok_and(has_zone));
     let printed = || PRINTED.iter().find_map(|form| DateTime::strptime(form, text).ok());
-    let dated = iso.or_else(printed).map(Form::Date);
-    dated.or_else(|| clock(text).map(Form::Clock)).or_else(|| of_day(text))
+    let dated = iso.or_else(printed).map(TypedTimeForm::Date);
+    dated.or_else(|| clock(text).map(TypedTimeForm::Clock)).or_else(|| of_day(text))
 }
 
 /// Parses a time of day, with or without seconds.
@@ -229,20 +229,20 @@ fn clock(text: &str) -> Option<civil::Time> {
 }
 
 /// Parses a named day with an optional time, which defaults to the start of the day.
-fn of_day(text: &str) -> Option<Form> {
+fn of_day(text: &str) -> Option<TypedTimeForm> {
     const WEEKDAYS: [&str; 7] =
         ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
     let (day, time) = text.split_once(char::is_whitespace).unwrap_or((text, "0:00"));
     let time = clock(time)?;
     match day.to_ascii_lowercase().as_str() {
-        "today" => Some(Form::Today(time)),
-        "yesterday" => Some(Form::Yesterday(time)),
+        "today" => Some(TypedTimeForm::Today(time)),
+        "yesterday" => Some(TypedTimeForm::Yesterday(time)),
         day => {
             let is_it = |weekday: &&str| day.len() >= 3 && weekday.starts_with(day);
             let found = WEEKDAYS.iter().position(is_it).and_then(|n| i8::try_from(n).ok());
             match found.and_then(|n| Weekday::from_monday_zero_offset(n).ok()) {
-                Some(weekday) => Some(Form::Last(weekday, time)),
-                None => Date::strptime("%Y-%m-%d", day).ok().map(|date| Form::Date(date.to_datetime(time))),
+                Some(weekday) => Some(TypedTimeForm::Last(weekday, time)),
+                None => Date::strptime("%Y-%m-%d", day).ok().map(|date| TypedTimeForm::Date(date.to_datetime(time))),
             }
         }
     }

@@ -8,9 +8,9 @@ use eggs_client::{Census, Client, ClientError, Entry, Usage, View};
 use parking_lot::Mutex;
 
 use crate::options::options;
-use crate::pages::{self, Node, PageVisitor};
+use crate::pages::{self, PagedDirectory, PageVisitor};
 use crate::path::stat_behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
@@ -52,7 +52,7 @@ impl Trees {
         options: &'a TotalsOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let totals = Arc::<Mutex<Totals>>::default();
             let result = async {
                 let found = stat_behind_links(view, path).await?;
@@ -66,11 +66,11 @@ impl Trees {
                     let usage = census.visible_usage(found.inode).await.about(&path)?;
                     *totals.lock() = Totals::of(usage);
                     let visitor = ReadTree { run: run.clone(), census, options: options.clone() };
-                    let root = Node::root(found.inode, path, Totals::of(usage));
+                    let root = PagedDirectory::root(found.inode, path, Totals::of(usage));
                     return walk::visit(Arc::new(visitor), vec![root], &run).await;
                 }
                 let visitor = SumTree { run: run.clone(), report_depth: options.report_depth };
-                let root = Node::root(found.inode, path, Sums { own: totals.clone(), above: None });
+                let root = PagedDirectory::root(found.inode, path, HistoricalTotals { own: totals.clone(), above: None });
                 pages::visit(Arc::new(visitor), view, vec![root], &run).await
             };
             run.finish(result.await, *totals.lock())
@@ -79,13 +79,13 @@ impl Trees {
 }
 
 struct ReadTree {
-    run: Run,
+    run: OperationRun,
     census: Census,
     options: TotalsOptions,
 }
 
 impl Visitor for ReadTree {
-    type Node = Node<Totals>;
+    type Node = PagedDirectory<Totals>;
     const IN_ORDER: bool = true;
 
     async fn enter(&self, node: &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
@@ -97,7 +97,7 @@ impl Visitor for ReadTree {
         let children = self.census.visible_children(node.inode).await.about(&node.path)?;
         entered.children.extend(
             children.into_iter().filter(|child| !child.is_deleted || has_past(child.usage)).map(|child| {
-                Node {
+                PagedDirectory {
                     path: node.path.join(&child.name),
                     inode: child.inode,
                     depth: node.depth + 1,
@@ -114,25 +114,25 @@ impl Visitor for ReadTree {
 }
 
 struct SumTree {
-    run: Run,
+    run: OperationRun,
     report_depth: u32,
 }
 
 /// The running totals of a directory and of its parent.
-struct Sums {
+struct HistoricalTotals {
     own: Arc<Mutex<Totals>>,
     above: Option<Arc<Mutex<Totals>>>,
 }
 
 impl PageVisitor for SumTree {
-    type State = Sums;
+    type State = HistoricalTotals;
     const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    fn below(&self, node: &Node<Sums>, _: &Entry) -> Option<Sums> {
-        Some(Sums { own: Arc::default(), above: Some(node.state.own.clone()) })
+    fn below(&self, node: &PagedDirectory<HistoricalTotals>, _: &Entry) -> Option<HistoricalTotals> {
+        Some(HistoricalTotals { own: Arc::default(), above: Some(node.state.own.clone()) })
     }
 
-    async fn page(&self, node: &Node<Sums>, entries: Vec<Entry>) -> Result<bool> {
+    async fn page(&self, node: &PagedDirectory<HistoricalTotals>, entries: Vec<Entry>) -> Result<bool> {
         let files = entries.into_iter().filter(|entry| !entry.target.is_directory());
         for found in files.filter_map(|entry| entry.metadata) {
             node.state.own.lock().count(found.inode, Some(&found));
@@ -140,7 +140,7 @@ impl PageVisitor for SumTree {
         Ok(false)
     }
 
-    async fn leave(&self, node: &Node<Sums>) -> Result {
+    async fn leave(&self, node: &PagedDirectory<HistoricalTotals>) -> Result {
         let totals = *node.state.own.lock();
         if let Some(above) = &node.state.above {
             above.lock().add_directory(totals);

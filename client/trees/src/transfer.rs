@@ -13,7 +13,7 @@ use eggs_client::{Client, ClientError, Refusal};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{Copied, Error, Event, Failed, NotKept, Progress, Result};
 
 /// Minimum size of files whose copy resumes where an interrupted run stopped. Smaller files are quick to copy
@@ -30,9 +30,9 @@ const FILE_MIB_MIN: u32 = 4;
 /// State shared by the tasks of one copy.
 #[derive(Debug, Clone)]
 pub(crate) struct Transfer {
-    pub(crate) run: Run,
+    pub(crate) run: OperationRun,
     pub(crate) progress: Progress,
-    pub(crate) budget: Budget,
+    pub(crate) budget: TransferMemoryBudget,
     /// The client that reads the originals, if they are in another cluster.
     pub(crate) remote: Option<Client>,
     summary: Arc<Mutex<Copied>>,
@@ -40,11 +40,11 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    pub(crate) fn new(run: &Run) -> Transfer {
+    pub(crate) fn new(run: &OperationRun) -> Transfer {
         Transfer {
             run: run.clone(),
             progress: run.progress().clone(),
-            budget: Budget::new(),
+            budget: TransferMemoryBudget::new(),
             remote: None,
             summary: Arc::default(),
             hard_links: Arc::default(),
@@ -68,7 +68,7 @@ impl Transfer {
     }
 
     /// Counts and reports attributes that a copy does not have.
-    pub(crate) fn lacks(&self, path: impl Display, not_kept: NotKept) {
+    pub(crate) fn note_not_kept(&self, path: impl Display, not_kept: NotKept) {
         self.run.report_not_kept(path, not_kept);
         self.summary().not_kept += not_kept;
     }
@@ -90,16 +90,16 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 
 /// Limits the total size of the files in flight.
 #[derive(Debug, Clone)]
-pub(crate) struct Budget(Arc<Semaphore>);
+pub(crate) struct TransferMemoryBudget(Arc<Semaphore>);
 
-impl Budget {
-    pub(crate) fn new() -> Budget {
-        Budget(Arc::new(Semaphore::new(BUDGET_MIB as usize)))
+impl TransferMemoryBudget {
+    pub(crate) fn new() -> TransferMemoryBudget {
+        TransferMemoryBudget(Arc::new(Semaphore::new(BUDGET_MIB as usize)))
     }
 
     /// Reserves memory for a file of `bytes`, waiting in FIFO order. Never returns `None`, because the
     /// semaphore is never closed.
-    pub(crate) async fn room(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn reserve(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         self.0.clone().acquire_many_owned(weight(bytes)).await.ok()
     }
 }
@@ -125,8 +125,8 @@ pub(crate) fn can_continue(error: &ClientError) -> bool {
 }
 
 /// A guard for a large file that is being copied. Reports [`Event::Interrupted`] if it is dropped before
-/// [`Underway::end`].
-pub(crate) struct Underway<'a> {
+/// [`InterruptionReporter::end`].
+pub(crate) struct InterruptionReporter<'a> {
     transfer: &'a Transfer,
     path: String,
     in_cluster: bool,
@@ -134,9 +134,9 @@ pub(crate) struct Underway<'a> {
     pub(crate) is_resumable: bool,
 }
 
-impl Underway<'_> {
-    pub(crate) fn new(transfer: &Transfer, path: impl Display, in_cluster: bool) -> Underway<'_> {
-        Underway { transfer, path: path.to_string(), in_cluster, is_resumable: false }
+impl InterruptionReporter<'_> {
+    pub(crate) fn new(transfer: &Transfer, path: impl Display, in_cluster: bool) -> InterruptionReporter<'_> {
+        InterruptionReporter { transfer, path: path.to_string(), in_cluster, is_resumable: false }
     }
 
     /// Disarms the guard, because the file is complete or the partial copy has been removed.
@@ -145,7 +145,7 @@ impl Underway<'_> {
     }
 }
 
-impl Drop for Underway<'_> {
+impl Drop for InterruptionReporter<'_> {
     fn drop(&mut self) {
         if self.is_resumable {
             self.transfer.inform(Event::Interrupted { path: &self.path, in_cluster: self.in_cluster });

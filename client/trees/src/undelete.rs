@@ -12,11 +12,11 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use self::search::search;
-use self::tree::{ENTRIES_MAX, Node, UndeleteTree};
+use self::tree::{ENTRIES_MAX, UndeleteTarget, UndeleteTree};
 use crate::copy::CopyTree;
 use crate::error::unless_refused;
 use crate::options::options;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::{About, ClusterPath, Error, Hint, Operation, Result, Trees};
 
@@ -100,7 +100,7 @@ impl Trees {
         options: &'a UndeleteOptions,
     ) -> Operation<'a, Undeleted> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let mut undeleted = Undeleted::default();
             let result = undelete(&run, path, options, &mut undeleted).await;
             run.finish(result, undeleted)
@@ -112,7 +112,7 @@ impl Trees {
 type Top = (InodeId, Option<UndeletedContents>);
 
 async fn undelete(
-    run: &Run,
+    run: &OperationRun,
     path: &ClusterPath,
     options: &UndeleteOptions,
     undeleted: &mut Undeleted,
@@ -145,7 +145,7 @@ async fn undelete(
     tree.contents = contents.unwrap_or(tree.contents);
     let tree = Arc::new(tree);
     // The parent directory is not needed here, because it matters only for restoring the name itself.
-    let top = Node { directory: inode, inode, path: options.to.as_ref().unwrap_or(path).into() };
+    let top = UndeleteTarget { directory: inode, inode, path: options.to.as_ref().unwrap_or(path).into() };
     let result = if contents.is_some() { tree.all(top).await } else { Ok(()) };
     *undeleted = Undeleted { inode: Some(inode), contents, ..*tree.done.lock() };
     result
@@ -200,7 +200,7 @@ async fn undelete_inode(
     if death.owned {
         let above = path.parent();
         let directory = client.directory(&above).await.about(&above)?.inode();
-        tree.one(&death, &Node { directory, inode, path: path.into() }).await?;
+        tree.one(&death, &UndeleteTarget { directory, inode, path: path.into() }).await?;
     } else if !options.recursive || unless_refused(client.resolve(path).await).about(path)? != Some(inode) {
         return Err(Error::refused(&what, "is not deleted"));
     }
@@ -236,7 +236,7 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
         let above = to.parent();
         directory = client.directory(&above).await.about(&above)?.inode();
     }
-    let node = Node { directory, inode, path: to.into() };
+    let node = UndeleteTarget { directory, inode, path: to.into() };
     let Some(death) = death else {
         if inode.is_directory() && !options.recursive {
             return Err(Error::refused(path, "is a directory").with_hint(Hint::UndeleteRecursively));

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, Time};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 
-use crate::local::notes::{Begun, Note};
+use crate::local::notes::{ResumeState, Note};
 use crate::{About, ClusterPath, Error, Result, Trees};
 
 /// Maximum number of shards queried concurrently.
@@ -58,7 +58,7 @@ impl Trees {
             let name = path.name().unwrap_or_default();
             let directory = client.directory(&above).await.about(&above)?;
             let (note, file, cookie) = match Note::take_put(client.cluster_id(), directory.inode(), name) {
-                Some((note, Some(Begun::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),
+                Some((note, Some(ResumeState::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),
                 Some(_) => return Ok(false),
                 None => return Err(Error::refused(path, "a copy to it is in progress")),
             };

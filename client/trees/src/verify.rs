@@ -10,10 +10,10 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use crate::options::options;
-use crate::pages::{self, Node, PageVisitor};
+use crate::pages::{self, PagedDirectory, PageVisitor};
 use crate::path::stat_behind_links;
-use crate::run::Run;
-use crate::transfer::Budget;
+use crate::run::OperationRun;
+use crate::transfer::TransferMemoryBudget;
 use crate::{ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees};
 
 /// Maximum memory for one file, which covers one decoded round of a span's blocks.
@@ -78,12 +78,12 @@ impl Trees {
         options: &'a VerifyOptions,
     ) -> Operation<'a, Verification> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let options = options.clone();
             let verifier = Arc::new(VerifyTree {
                 run,
                 options,
-                budget: Budget::new(),
+                budget: TransferMemoryBudget::new(),
                 sum: Mutex::default(),
                 anchors: Mutex::default(),
             });
@@ -94,15 +94,15 @@ impl Trees {
 }
 
 struct VerifyTree {
-    run: Run,
+    run: OperationRun,
     options: VerifyOptions,
-    budget: Budget,
+    budget: TransferMemoryBudget,
     sum: Mutex<Verification>,
     /// The anchors of hard-linked files whose history the walk has already seen.
     anchors: Mutex<HashSet<InodeId>>,
 }
 
-struct File {
+struct FileToVerify {
     path: TreePath,
     inode: InodeId,
     size: u64,
@@ -122,9 +122,9 @@ impl VerifyTree {
                 found => found,
             };
             match found {
-                Ok(found) if found.is_directory() => trees.push(Node::root(found.inode, path.into(), ())),
+                Ok(found) if found.is_directory() => trees.push(PagedDirectory::root(found.inode, path.into(), ())),
                 Ok(Metadata { inode, size, .. }) => {
-                    files.push(File { path: path.into(), inode, size, died_at: None });
+                    files.push(FileToVerify { path: path.into(), inode, size, died_at: None });
                 }
                 Err(error) if self.options.history && error.refusal() == Some(Refusal::NotFound) => {}
                 Err(error) => {
@@ -150,13 +150,13 @@ impl VerifyTree {
     }
 
     /// Verifies the files. Returns true if one was refused.
-    async fn files(&self, files: Vec<File>) -> Result<bool> {
+    async fn files(&self, files: Vec<FileToVerify>) -> Result<bool> {
         self.run.progress().expect_bytes(files.iter().map(|file| file.size).sum());
         self.run.each(files, |file| self.file(file)).await
     }
 
-    async fn file(&self, File { path, inode, size, died_at }: File) -> Result {
-        let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await;
+    async fn file(&self, FileToVerify { path, inode, size, died_at }: FileToVerify) -> Result {
+        let _room = self.budget.reserve((2 * size).min(FILE_BYTES_MAX)).await;
         let mut counter = self.run.progress().counter(0, 1.0);
         let verified = match self.run.client().verify(inode, !self.options.no_repair, &mut counter).await {
             // The file was removed after it was listed.
@@ -182,12 +182,12 @@ impl PageVisitor for VerifyTree {
     type State = ();
     const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    fn below(&self, _: &Node, _: &Entry) -> Option<()> {
+    fn below(&self, _: &PagedDirectory, _: &Entry) -> Option<()> {
         Some(())
     }
 
-    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
-        let file = |entry: Entry| File {
+    async fn page(&self, node: &PagedDirectory, entries: Vec<Entry>) -> Result<bool> {
+        let file = |entry: Entry| FileToVerify {
             path: node.path.join(&entry.name),
             inode: entry.target,
             size: entry.metadata.map_or(0, |found| found.size),

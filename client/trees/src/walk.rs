@@ -13,7 +13,7 @@ use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{Error, Result};
 
 /// Maximum number of directories processed concurrently.
@@ -86,8 +86,8 @@ impl<N> Entered<N> {
 
 /// A type-erased directory with its visitor. [`visit_all`] uses only this trait, so it is compiled once and
 /// not for each [`Visitor`].
-trait Visit: Send {
-    fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>>;
+trait DirectoryVisit: Send {
+    fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn DirectoryVisit>>>>;
     fn leave(&self, broken: bool) -> BoxFuture<'_, Result>;
 }
 
@@ -96,12 +96,12 @@ struct VisitBy<V: Visitor> {
     node: V::Node,
 }
 
-fn boxed<V: Visitor>(visitor: &Arc<V>, nodes: Vec<V::Node>) -> Vec<Box<dyn Visit>> {
+fn boxed<V: Visitor>(visitor: &Arc<V>, nodes: Vec<V::Node>) -> Vec<Box<dyn DirectoryVisit>> {
     nodes.into_iter().map(|node| Box::new(VisitBy { visitor: visitor.clone(), node }) as _).collect()
 }
 
-impl<V: Visitor> Visit for VisitBy<V> {
-    fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>> {
+impl<V: Visitor> DirectoryVisit for VisitBy<V> {
+    fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn DirectoryVisit>>>> {
         Box::pin(async move {
             let mut entered = Entered::new();
             self.visitor.enter(&mut self.node, &mut entered).await?;
@@ -116,22 +116,22 @@ impl<V: Visitor> Visit for VisitBy<V> {
 }
 
 /// A directory that the walk has not left yet.
-struct Job {
-    visit: Box<dyn Visit>,
+struct WalkJob {
+    visit: Box<dyn DirectoryVisit>,
     /// The key under which the parent directory waits for this one.
     parent: Option<u64>,
     is_entered: bool,
     broken: bool,
 }
 
-impl Job {
+impl WalkJob {
     /// Creates jobs in reverse order, so that the first directory ends up on top of the stack.
-    fn stacked(visits: Vec<Box<dyn Visit>>, parent: Option<u64>) -> impl Iterator<Item = Job> {
-        visits.into_iter().rev().map(move |visit| Job { visit, parent, is_entered: false, broken: false })
+    fn stacked(visits: Vec<Box<dyn DirectoryVisit>>, parent: Option<u64>) -> impl Iterator<Item = WalkJob> {
+        visits.into_iter().rev().map(move |visit| WalkJob { visit, parent, is_entered: false, broken: false })
     }
 
     /// Enters the directory, or leaves it and returns `None`.
-    async fn step(mut self) -> (Job, Result<Option<Entered<Box<dyn Visit>>>>) {
+    async fn step(mut self) -> (WalkJob, Result<Option<Entered<Box<dyn DirectoryVisit>>>>) {
         let result = if self.is_entered {
             self.visit.leave(self.broken).await.map(|()| None)
         } else {
@@ -143,17 +143,17 @@ impl Job {
 
 /// Visits the trees below `roots`. Refusals are reported and the walk continues. The first final error ends
 /// the walk.
-pub(crate) async fn visit<V: Visitor>(visitor: Arc<V>, roots: Vec<V::Node>, run: &Run) -> Result {
+pub(crate) async fn visit<V: Visitor>(visitor: Arc<V>, roots: Vec<V::Node>, run: &OperationRun) -> Result {
     visit_all(boxed(&visitor, roots), V::IN_ORDER, &|error| run.tolerate(error)).await
 }
 
-/// An error handler that behaves like [`Run::tolerate`].
+/// An error handler that behaves like [`OperationRun::tolerate`].
 type Tolerate<'a> = &'a (dyn Fn(Error) -> Result + Sync);
 
-async fn visit_all(roots: Vec<Box<dyn Visit>>, in_order: bool, tolerate: Tolerate<'_>) -> Result {
-    let mut ready: Vec<Job> = Job::stacked(roots, None).collect();
+async fn visit_all(roots: Vec<Box<dyn DirectoryVisit>>, in_order: bool, tolerate: Tolerate<'_>) -> Result {
+    let mut ready: Vec<WalkJob> = WalkJob::stacked(roots, None).collect();
     // The directories that are waiting for their children, each with its number of unfinished children.
-    let (mut parents, mut last_key) = (HashMap::<u64, (Job, usize)>::new(), 0);
+    let (mut parents, mut last_key) = (HashMap::<u64, (WalkJob, usize)>::new(), 0);
     let mut running = JoinSet::new();
     let mut refused = false;
     loop {
@@ -178,7 +178,7 @@ async fn visit_all(roots: Vec<Box<dyn Visit>>, in_order: bool, tolerate: Tolerat
             } else {
                 last_key += 1;
                 parents.insert(last_key, (job, entered.children.len()));
-                ready.extend(Job::stacked(entered.children, Some(last_key)));
+                ready.extend(WalkJob::stacked(entered.children, Some(last_key)));
             }
         } else if let Some(key) = job.parent
             && let Some((parent, pending)) = parents.get_mut(&key)
@@ -205,13 +205,13 @@ mod tests {
 
     /// A visitor over a small binary tree whose nodes are named by their paths. It logs every call.
     #[derive(Default)]
-    struct Recorder {
+    struct RecordingVisitor {
         log: Mutex<Vec<String>>,
         refuse_enter: Option<&'static str>,
         finally_refuse: Option<&'static str>,
     }
 
-    impl Visitor for Recorder {
+    impl Visitor for RecordingVisitor {
         type Node = String;
 
         async fn enter(&self, node: &mut String, entered: &mut Entered<String>) -> Result {
@@ -240,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn directories_are_left_after_what_is_in_them() {
-        let recorder = Arc::new(Recorder::default());
+        let recorder = Arc::new(RecordingVisitor::default());
         visit(recorder.clone(), "r".into()).await.unwrap();
         let log = recorder.log.lock();
         assert_eq!(log.len(), 14);
@@ -256,7 +256,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_breaks_those_above_and_nobody_else() {
-        let recorder = Arc::new(Recorder { refuse_enter: Some("rab"), ..Recorder::default() });
+        let recorder = Arc::new(RecordingVisitor { refuse_enter: Some("rab"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;
         assert_eq!(outcome, Err(ErrorKind::Incomplete));
         let log = recorder.log.lock();
@@ -268,7 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_final_failure_ends_it() {
-        let recorder = Arc::new(Recorder { finally_refuse: Some("ra"), ..Recorder::default() });
+        let recorder = Arc::new(RecordingVisitor { finally_refuse: Some("ra"), ..RecordingVisitor::default() });
         let outcome = visit(recorder.clone(), "r".into()).await;
         assert_eq!(outcome, Err(ErrorKind::Stopped));
         assert!(!recorder.log.lock().iter().any(|line| line.starts_with("leave r ")));

@@ -16,12 +16,12 @@ use eggs_proto::Time;
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use futures_util::future::BoxFuture;
 
-use crate::lookout::{Lookout, present};
+use crate::lookout::{TreeChangePoller, present};
 use crate::options::options;
 use crate::path::find_behind_links;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{ClusterPath, Differences, Error, ErrorKind, Event, Hint, Result, Trees, times};
-use cursor::{Cursor, CursorFile};
+use cursor::{WatchCursor, CursorFile};
 
 options! {
     /// Options of [`Trees::watch`]. By default, the watch begins now and does not save its cursor.
@@ -56,9 +56,9 @@ pub struct Batch {
 pub struct Watch {
     trees: Trees,
     path: ClusterPath,
-    cursor: Cursor,
+    cursor: WatchCursor,
     file: Option<CursorFile>,
-    lookout: Lookout,
+    lookout: TreeChangePoller,
 }
 
 impl Trees {
@@ -98,7 +98,7 @@ impl Trees {
             };
             let now = present(&self.client).await?;
             let at = if options.from.is_unset() { now } else { options.from };
-            let cursor = saved.unwrap_or(Cursor { at, next: None });
+            let cursor = saved.unwrap_or(WatchCursor { at, next: None });
             let latest = cursor.next.unwrap_or(cursor.at);
             if latest > now.saturating_add(CLOCK_AHEAD_MAX) {
                 return Err(Error::refused(
@@ -106,7 +106,7 @@ impl Trees {
                     format!("the cursor is in the future: {}", times::rfc3339(latest)),
                 ));
             }
-            let lookout = Lookout::new(options.every.unwrap_or(WatchOptions::EVERY));
+            let lookout = TreeChangePoller::new(options.every.unwrap_or(WatchOptions::EVERY));
             let mut watch = Watch { trees: self.clone(), path: path.clone(), cursor, file, lookout };
             if saved.is_none() {
                 if !watch.exists([at, now]).await? {
@@ -135,12 +135,12 @@ impl Watch {
     /// Fails with [`Hint::WatchAfresh`] if some of the history since the cursor was purged or collected.
     pub fn next_batch(&mut self) -> BoxFuture<'_, Result<Batch>> {
         Box::pin(async move {
-            let run = Run::new(&self.trees);
+            let run = OperationRun::new(&self.trees);
             loop {
                 match self.compare(&run).await {
                     Ok(Some(batch)) => return Ok(batch),
                     Ok(None) => {}
-                    Err(error) if error.is_passing() => {
+                    Err(error) if error.is_transient() => {
                         self.lookout.note_failure(Duration::ZERO);
                         run.report(Event::Retrying(&error))?;
                     }
@@ -154,12 +154,12 @@ impl Watch {
     pub fn commit(&mut self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             let Some(at) = self.cursor.next else { return Ok(()) };
-            self.move_cursor(Cursor { at, next: None }).await
+            self.move_cursor(WatchCursor { at, next: None }).await
         })
     }
 
     /// Waits for the next poll and compares the tree. Returns `None` if nothing differs.
-    async fn compare(&mut self, run: &Run) -> Result<Option<Batch>> {
+    async fn compare(&mut self, run: &OperationRun) -> Result<Option<Batch>> {
         let from = self.cursor.at;
         match self.cursor.next {
             Some(_) => self.lookout.pause(run).await?,
@@ -177,10 +177,10 @@ impl Watch {
         if differences == Differences::default() {
             // Advance the cursor anyway, so that it does not fall out of the retention period while the tree
             // is idle.
-            self.move_cursor(Cursor { at: to, next: None }).await?;
+            self.move_cursor(WatchCursor { at: to, next: None }).await?;
             return Ok(None);
         }
-        self.move_cursor(Cursor { at: from, next: Some(to) }).await?;
+        self.move_cursor(WatchCursor { at: from, next: Some(to) }).await?;
         Ok(Some(Batch { from, to, differences }))
     }
 
@@ -194,7 +194,7 @@ impl Watch {
         Ok(false)
     }
 
-    async fn move_cursor(&mut self, cursor: Cursor) -> Result {
+    async fn move_cursor(&mut self, cursor: WatchCursor) -> Result {
         if let Some(file) = &self.file {
             file.save(cursor).await?;
         }

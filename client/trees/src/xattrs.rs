@@ -25,7 +25,7 @@ const NAMES_BYTES_MAX: usize = 64 << 10;
 /// The attributes that are removed from an existing copy if its original lacks them. The copy keeps all
 /// others, such as ratings that users added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Mirrored {
+pub(crate) enum MirroredXattrs {
     /// Only ACLs, because the original is on a disk that may not store the other attributes.
     #[default]
     Acls,
@@ -35,12 +35,12 @@ pub(crate) enum Mirrored {
     All,
 }
 
-impl Mirrored {
+impl MirroredXattrs {
     pub(crate) fn includes(self, name: &[u8]) -> bool {
         match self {
-            Mirrored::Acls => acl::is_acl(name),
-            Mirrored::Objects => acl::is_acl(name) || xattr_alias::alias_of(name).is_some(),
-            Mirrored::All => true,
+            MirroredXattrs::Acls => acl::is_acl(name),
+            MirroredXattrs::Objects => acl::is_acl(name) || xattr_alias::alias_of(name).is_some(),
+            MirroredXattrs::All => true,
         }
     }
 }
@@ -51,13 +51,13 @@ fn is_of_user(name: &[u8]) -> bool {
 
 /// Returns whether the attribute is never copied into or out of the cluster. This applies to the label that
 /// SELinux gives every file, and to the cluster's internal attributes.
-pub(crate) fn is_of_location(name: &[u8]) -> bool {
+pub(crate) fn is_location_specific(name: &[u8]) -> bool {
     matches!(Property::of_xattr(name), Property::Label | Property::Internal)
 }
 
 /// Returns whether this user may copy the attribute into the cluster.
 pub(crate) fn is_kept(name: &[u8]) -> bool {
-    !is_of_location(name) && (is_of_user(name) || acl::is_acl(name) || rustix::process::geteuid().is_root())
+    !is_location_specific(name) && (is_of_user(name) || acl::is_acl(name) || rustix::process::geteuid().is_root())
 }
 
 /// Returns the attributes that exact copies of a file in the cluster keep.
@@ -85,11 +85,11 @@ pub(crate) fn changes(
     found: &Metadata,
     attributes: NewAttributes,
     xattrs: &Xattrs,
-    mirrored: Mirrored,
+    mirrored: MirroredXattrs,
 ) -> Option<AttributeChanges> {
     let present = of(found);
     let mut staying = present.clone();
-    if mirrored == Mirrored::Objects {
+    if mirrored == MirroredXattrs::Objects {
         properties::drop_notes(&mut staying);
     }
     staying.retain(|(name, _)| !mirrored.includes(name));
@@ -122,7 +122,7 @@ fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Vec<Bytes> {
         // The file system has no extended attributes.
         Err(_) => &[],
     };
-    let names = names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && !is_of_location(name));
+    let names = names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && !is_location_specific(name));
     let mut names = names.map(Bytes::copy_from_slice).collect::<Vec<_>>();
     names.sort_unstable();
     names
@@ -160,20 +160,20 @@ pub(crate) fn more(xattrs: &Xattrs) -> MoreAttributes {
 }
 
 /// Sets the attributes on a local file or directory, and keeps or removes its other attributes according to
-/// [`Mirrored::Objects`]. Returns the attributes that could not be set. `mtime` is given only for a file.
+/// [`MirroredXattrs::Objects`]. Returns the attributes that could not be set. `mtime` is given only for a file.
 pub(crate) fn give(file: &File, xattrs: &Xattrs, mtime: Option<Time>) -> Xattrs {
     let mut refused = Xattrs::new();
     for shown in local_names(|names| flistxattr(file, names)) {
         let name = xattr_alias::stored_name(&shown);
         let is_surplus =
-            Mirrored::Objects.includes(&name) && xattrs.iter().all(|(wanted, _)| *wanted != name);
+            MirroredXattrs::Objects.includes(&name) && xattrs.iter().all(|(wanted, _)| *wanted != name);
         if is_surplus && fremovexattr(file, &shown[..]).is_err() {
             refused.push((name, Bytes::new()));
         }
     }
     // Set ACLs last, because they may revoke the permission needed to set the other attributes.
     let (acls, others): (Vec<_>, Vec<_>) = xattrs.iter().partition(|(name, _)| acl::is_acl(name));
-    for (name, value) in others.into_iter().chain(acls).filter(|(name, _)| !is_of_location(name)) {
+    for (name, value) in others.into_iter().chain(acls).filter(|(name, _)| !is_location_specific(name)) {
         let shown = xattr_alias::alias_of(name).unwrap_or(name);
         if fsetxattr(file, shown, &xattr_alias::shown_value(name, value, mtime), XattrFlags::empty()).is_err()
         {
@@ -188,7 +188,7 @@ pub(crate) fn give_to_special(path: &Path, mut xattrs: Xattrs) -> Xattrs {
     // Remove any inherited ACL. Usually there is none, so errors are ignored.
     let _ = removexattr(path, acl::ACCESS);
     xattrs.retain(|(name, value)| {
-        !is_of_location(name) && setxattr(path, &name[..], value, XattrFlags::empty()).is_err()
+        !is_location_specific(name) && setxattr(path, &name[..], value, XattrFlags::empty()).is_err()
     });
     xattrs
 }

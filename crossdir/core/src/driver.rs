@@ -19,11 +19,11 @@ use std::time::Duration;
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, ShardId, Time, TransactionId, pb};
 
-use self::ending::{Ended, Forgetting};
+use self::ending::{EndedTransaction, Forgetting};
 use crate::locks::Locks;
 use crate::machine::{self, Effect, Pending};
-use crate::moves::Moves;
-use crate::transaction::{Moved, Next, Outcome, Request, Steps, steps_of, waits};
+use crate::moves::MoveScheduler;
+use crate::transaction::{MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, steps_of, waits};
 
 /// Maximum number of transactions that may wait for one lock. Further ones are refused as busy, so that one
 /// stuck directory does not fill the coordinator.
@@ -156,29 +156,29 @@ pub struct Driver {
     /// The driver's number. Each driver that takes over gets a higher one (XD-8).
     id: u64,
     locks: Locks,
-    moves: Moves,
+    moves: MoveScheduler,
     /// Directory moves that may proceed, but whose clearance has not been proposed to the log yet.
     to_clear: Vec<TransactionId>,
     /// The unfinished transactions.
-    running: BTreeMap<TransactionId, Running>,
+    running: BTreeMap<TransactionId, RunningTransaction>,
     newest: TransactionId,
     /// The transaction or shard that each unanswered request belongs to, by tag.
-    tags: BTreeMap<u64, Asked>,
+    tags: BTreeMap<u64, RequestOwner>,
     next_tag: u64,
-    timers: BTreeSet<(Time, Timer)>,
+    timers: BTreeSet<(Time, DriverTimer)>,
     /// Transactions whose steps are done and whose end is still to be proposed.
     to_finish: VecDeque<TransactionId>,
     finish_at: Option<Time>,
     /// Transactions that are finished but not retired.
-    ended: BTreeMap<TransactionId, Ended>,
+    ended: BTreeMap<TransactionId, EndedTransaction>,
     forgetting: Forgetting,
     to_retire: VecDeque<TransactionId>,
     retire_at: Option<Time>,
 }
 
 #[derive(Debug)]
-struct Running {
-    steps: Box<dyn Steps + Send>,
+struct RunningTransaction {
+    steps: Box<dyn TransactionSteps + Send>,
     /// The login of the transaction's caller.
     by: String,
     /// The area list of the transaction's directories.
@@ -190,19 +190,19 @@ struct Running {
     recorded_answer: Option<pb::CrossdirReply>,
     /// Whether the log has cleared this move of a directory.
     cleared: bool,
-    phase: Phase,
+    phase: TransactionPhase,
     /// Whether an earlier driver began the transaction, and so may already have sent steps to the shards.
     recovered: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "there is one for each transaction that is under way")]
 #[derive(Debug)]
-enum Phase {
+enum TransactionPhase {
     /// Waiting for the transaction's locks.
     Queued,
     Asking(Asking),
     /// Waiting for conflicting directory moves.
-    InTheWay,
+    Blocked,
     /// Waits until the log has recorded that the move may continue. `proposed_at` is when that was proposed.
     Clearing {
         proposed_at: Option<Time>,
@@ -216,24 +216,24 @@ enum Phase {
 /// A request that was sent, or that waits to be sent again.
 #[derive(Debug)]
 struct Asking {
-    request: Request,
+    request: StepRequest,
     tag: u64,
     attempts: u32,
     /// Sent, and no failure reported since.
     sent: bool,
     timer: Time,
     /// Why the last attempt failed.
-    trouble: String,
+    last_error: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum RequestOwner {
     Transaction(TransactionId),
     Forgetting(ShardId),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
+enum DriverTimer {
     Step(TransactionId),
     ClearProposal(TransactionId),
     Finish,
@@ -289,7 +289,7 @@ impl Driver {
         let mut driver = Driver {
             id: meta.driver,
             locks: Locks::default(),
-            moves: Moves::default(),
+            moves: MoveScheduler::default(),
             to_clear: Vec::new(),
             running: BTreeMap::new(),
             newest: TransactionId(meta.next_transaction - 1),
@@ -314,7 +314,7 @@ impl Driver {
             let steps = steps_of(transaction, &pending.begin);
             let shards = steps.as_ref().map(|steps| steps.shards()).unwrap_or_default();
             let kind = steps.map_or("unknown", |steps| steps.kind());
-            driver.end(transaction, Ended::new(kind, pending.started_at, shards, reply), now);
+            driver.end(transaction, EndedTransaction::new(kind, pending.started_at, shards, reply), now);
         }
         driver.forget_what_is_safe(now, &mut out);
         Ok((driver, out))
@@ -376,7 +376,7 @@ impl Driver {
     pub fn reply(&self, transaction: TransactionId) -> Option<&pb::CrossdirReply> {
         match self.running.get(&transaction) {
             Some(running) => running.answer.as_ref(),
-            None => self.ended.get(&transaction).map(Ended::reply),
+            None => self.ended.get(&transaction).map(EndedTransaction::reply),
         }
     }
 
@@ -389,14 +389,14 @@ impl Driver {
     /// time at which the caller knows that no newer driver existed.
     pub fn resolve(&self, transaction: TransactionId) -> MoveState {
         let Some(running) = self.running.get(&transaction) else { return MoveState::Over };
-        let over = matches!(running.phase, Phase::Over { .. });
+        let over = matches!(running.phase, TransactionPhase::Over { .. });
         match running.steps.moved() {
-            Moved::At(at) => MoveState::Made(at),
-            Moved::Exchanged(at, target) => MoveState::Exchanged(at, target),
-            Moved::Perhaps => MoveState::Undecided,
-            Moved::NotYet | Moved::Never if over => MoveState::Over,
-            Moved::NotYet if running.recovered => MoveState::Undecided,
-            Moved::NotYet | Moved::Never => MoveState::NotMade,
+            MoveProgress::At(at) => MoveState::Made(at),
+            MoveProgress::Exchanged(at, target) => MoveState::Exchanged(at, target),
+            MoveProgress::Perhaps => MoveState::Undecided,
+            MoveProgress::NotYet | MoveProgress::Never if over => MoveState::Over,
+            MoveProgress::NotYet if running.recovered => MoveState::Undecided,
+            MoveProgress::NotYet | MoveProgress::Never => MoveState::NotMade,
         }
     }
 
@@ -432,7 +432,7 @@ impl Driver {
         let locks = steps.locks();
         let shards = steps.shards();
         let owned = steps.owned();
-        let running = Running {
+        let running = RunningTransaction {
             steps,
             by: begin.by,
             areas: begin.areas,
@@ -441,7 +441,7 @@ impl Driver {
             answer: None,
             recorded_answer: None,
             cleared,
-            phase: Phase::Queued,
+            phase: TransactionPhase::Queued,
             // A move of a directory sends no step to the shards before it is cleared.
             recovered: recovered && (owned.is_empty() || cleared),
         };
@@ -467,21 +467,21 @@ impl Driver {
         self.ask(transaction, request, now, out);
     }
 
-    fn ask(&mut self, transaction: TransactionId, mut request: Request, now: Time, out: &mut Vec<Output>) {
+    fn ask(&mut self, transaction: TransactionId, mut request: StepRequest, now: Time, out: &mut Vec<Output>) {
         if let Some(running) = self.running.get(&transaction) {
             request.sign(&running.by, &running.areas);
         }
-        let tag = self.tag(Asked::Transaction(transaction));
+        let tag = self.tag(RequestOwner::Transaction(transaction));
         let timer = now.saturating_add(STEP_TIMEOUT);
         out.push(send(&request, tag));
-        self.timers.insert((timer, Timer::Step(transaction)));
+        self.timers.insert((timer, DriverTimer::Step(transaction)));
         if let Some(running) = self.running.get_mut(&transaction) {
-            let trouble = String::new();
-            running.phase = Phase::Asking(Asking { request, tag, attempts: 1, sent: true, timer, trouble });
+            let last_error = String::new();
+            running.phase = TransactionPhase::Asking(Asking { request, tag, attempts: 1, sent: true, timer, last_error });
         }
     }
 
-    fn tag(&mut self, asked: Asked) -> u64 {
+    fn tag(&mut self, asked: RequestOwner) -> u64 {
         let tag = self.next_tag;
         self.next_tag += 1;
         self.tags.insert(tag, asked);
@@ -493,28 +493,28 @@ impl Driver {
         let outcome = match received {
             Received::Answer(result) => write_outcome(result),
             Received::Refused(error) => Err(error.message),
-            Received::Lost(trouble) => Err(trouble),
+            Received::Lost(last_error) => Err(last_error),
         };
         match asked {
-            Asked::Transaction(transaction) => self.on_outcome(transaction, tag, outcome, now, out),
-            Asked::Forgetting(shard) => self.on_forgotten(shard, tag, outcome, now, out),
+            RequestOwner::Transaction(transaction) => self.on_outcome(transaction, tag, outcome, now, out),
+            RequestOwner::Forgetting(shard) => self.on_forgotten(shard, tag, outcome, now, out),
         }
     }
 
     fn on_stat(&mut self, tag: u64, received: Received<pb::StatReply>, now: Time, out: &mut Vec<Output>) {
-        let Some(&Asked::Transaction(transaction)) = self.tags.get(&tag) else { return };
+        let Some(&RequestOwner::Transaction(transaction)) = self.tags.get(&tag) else { return };
         let outcome = match received {
             Received::Answer(pb::StatReply { attributes: Some(attributes) }) => {
-                Ok(Outcome::Attributes(Box::new(attributes)))
+                Ok(StepOutcome::Attributes(Box::new(attributes)))
             }
             Received::Answer(_) => Err("a reply without attributes".to_owned()),
             Received::Refused(error) => match ShardError::from_code(error.code) {
                 Some(code @ (ShardError::NotFound | ShardError::NotDirectory)) => {
-                    Ok(Outcome::Refused(code, error.message))
+                    Ok(StepOutcome::Refused(code, error.message))
                 }
                 _ => Err(error.message),
             },
-            Received::Lost(trouble) => Err(trouble),
+            Received::Lost(last_error) => Err(last_error),
         };
         self.on_outcome(transaction, tag, outcome, now, out);
     }
@@ -524,47 +524,47 @@ impl Driver {
         &mut self,
         transaction: TransactionId,
         tag: u64,
-        outcome: Result<Outcome, String>,
+        outcome: Result<StepOutcome, String>,
         now: Time,
         out: &mut Vec<Output>,
     ) {
         let Some(running) = self.running.get_mut(&transaction) else { return };
-        let Phase::Asking(asking) = &mut running.phase else { return };
+        let TransactionPhase::Asking(asking) = &mut running.phase else { return };
         // A late answer to an earlier step has another tag. All attempts of one step have the same tag.
         if asking.tag != tag {
             return;
         }
         match outcome {
             Ok(outcome) => {
-                self.timers.remove(&(asking.timer, Timer::Step(transaction)));
+                self.timers.remove(&(asking.timer, DriverTimer::Step(transaction)));
                 self.tags.remove(&tag);
                 let next = running.steps.next(outcome);
                 self.go_on(transaction, next, now, out);
             }
-            Err(trouble) if asking.sent => {
+            Err(last_error) if asking.sent => {
                 asking.sent = false;
-                asking.trouble = trouble;
-                self.timers.remove(&(asking.timer, Timer::Step(transaction)));
+                asking.last_error = last_error;
+                self.timers.remove(&(asking.timer, DriverTimer::Step(transaction)));
                 asking.timer = now.saturating_add(backoff(asking.attempts));
-                self.timers.insert((asking.timer, Timer::Step(transaction)));
+                self.timers.insert((asking.timer, DriverTimer::Step(transaction)));
             }
             // This is a late failure of an earlier attempt. The next attempt is already scheduled.
             Err(_) => {}
         }
     }
 
-    fn go_on(&mut self, transaction: TransactionId, next: Next, now: Time, out: &mut Vec<Output>) {
+    fn go_on(&mut self, transaction: TransactionId, next: NextAction, now: Time, out: &mut Vec<Output>) {
         match next {
-            Next::Step(request) => self.ask(transaction, request, now, out),
-            Next::AnswerThen(reply, request) => {
+            NextAction::Step(request) => self.ask(transaction, request, now, out),
+            NextAction::AnswerThen(reply, request) => {
                 self.answer(transaction, reply, out);
                 self.ask(transaction, request, now, out);
             }
-            Next::Finish(reply) => {
+            NextAction::Finish(reply) => {
                 self.answer(transaction, reply, out);
                 self.over(transaction, now, out);
             }
-            Next::Clear(claim, reply) => self.clear(transaction, claim, reply, now, out),
+            NextAction::Clear(claim, reply) => self.clear(transaction, claim, reply, now, out),
         }
     }
 
@@ -581,7 +581,7 @@ impl Driver {
     /// Ends a transaction whose steps are all done: queues its end for recording and releases its locks.
     fn over(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         let Some(running) = self.running.get_mut(&transaction) else { return };
-        running.phase = Phase::Over { proposed_at: None };
+        running.phase = TransactionPhase::Over { proposed_at: None };
         self.to_finish.push_back(transaction);
         self.collect_finish(now, out);
         self.release(transaction, now, out);
@@ -603,14 +603,14 @@ impl Driver {
             }
             self.timers.pop_first();
             match timer {
-                Timer::Step(transaction) => self.ask_again(transaction, now, out),
-                Timer::ClearProposal(transaction) => self.clear_again(transaction, at),
-                Timer::Finish => self.flush_finish(now, out),
-                Timer::FinishProposal(transaction) => self.finish_again(transaction, at, now, out),
-                Timer::Forgettable => self.forget_what_is_safe(now, out),
-                Timer::Forget(shard) => self.forget_timer(shard, now, out),
-                Timer::Retire => self.flush_retire(now, out),
-                Timer::RetireProposal(transaction) => self.retire_again(transaction, at, now, out),
+                DriverTimer::Step(transaction) => self.ask_again(transaction, now, out),
+                DriverTimer::ClearProposal(transaction) => self.clear_again(transaction, at),
+                DriverTimer::Finish => self.flush_finish(now, out),
+                DriverTimer::FinishProposal(transaction) => self.finish_again(transaction, at, now, out),
+                DriverTimer::Forgettable => self.forget_what_is_safe(now, out),
+                DriverTimer::Forget(shard) => self.forget_timer(shard, now, out),
+                DriverTimer::Retire => self.flush_retire(now, out),
+                DriverTimer::RetireProposal(transaction) => self.retire_again(transaction, at, now, out),
             }
         }
     }
@@ -618,61 +618,61 @@ impl Driver {
     /// Sends a step again, with the same tag: the shard gives the same answer to every attempt (XD-1).
     fn ask_again(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         let Some(running) = self.running.get_mut(&transaction) else { return };
-        let Phase::Asking(asking) = &mut running.phase else { return };
+        let TransactionPhase::Asking(asking) = &mut running.phase else { return };
         if asking.sent {
-            asking.trouble = "no answer".to_owned();
+            asking.last_error = "no answer".to_owned();
         }
         asking.sent = true;
         asking.attempts = asking.attempts.saturating_add(1);
         asking.timer = now.saturating_add(STEP_TIMEOUT);
-        self.timers.insert((asking.timer, Timer::Step(transaction)));
+        self.timers.insert((asking.timer, DriverTimer::Step(transaction)));
         out.push(send(&asking.request, asking.tag));
     }
 }
 
-impl Running {
+impl RunningTransaction {
     fn describe(&self) -> String {
         match &self.phase {
-            Phase::Queued => "waiting for another operation on the same directory".to_owned(),
-            Phase::InTheWay => "waiting for moves of directories above or below".to_owned(),
-            Phase::Clearing { .. } => "recording that it may go on".to_owned(),
-            Phase::Over { .. } => "recording the end".to_owned(),
-            Phase::Asking(asking) => {
+            TransactionPhase::Queued => "waiting for another operation on the same directory".to_owned(),
+            TransactionPhase::Blocked => "waiting for moves of directories above or below".to_owned(),
+            TransactionPhase::Clearing { .. } => "recording that it may go on".to_owned(),
+            TransactionPhase::Over { .. } => "recording the end".to_owned(),
+            TransactionPhase::Asking(asking) => {
                 let shard = match &asking.request {
-                    Request::Write(shard, _) => *shard,
-                    Request::Stat(inode) => inode.shard(),
+                    StepRequest::Write(shard, _) => *shard,
+                    StepRequest::Stat(inode) => inode.shard(),
                 };
                 let step = self.steps.step();
-                if asking.trouble.is_empty() {
+                if asking.last_error.is_empty() {
                     format!("{step} (shard {shard})")
                 } else {
-                    format!("{step} (shard {shard}, attempt {}: {})", asking.attempts, asking.trouble)
+                    format!("{step} (shard {shard}, attempt {}: {})", asking.attempts, asking.last_error)
                 }
             }
         }
     }
 }
 
-fn send(request: &Request, tag: u64) -> Output {
+fn send(request: &StepRequest, tag: u64) -> Output {
     match request {
-        Request::Write(shard, op) => {
+        StepRequest::Write(shard, op) => {
             Output::SendWrite { shard: *shard, op: pb::WriteOp { op: Some(op.clone()) }, tag }
         }
-        Request::Stat(inode) => Output::SendStat { inode: *inode, tag },
+        StepRequest::Stat(inode) => Output::SendStat { inode: *inode, tag },
     }
 }
 
 /// Returns the outcome of a step, or `Err` if the result contains none and the step must be sent again.
-fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
+fn write_outcome(result: pb::WriteResult) -> Result<StepOutcome, String> {
     use pb::write_result::Result as Wire;
     let time = Time(result.time);
     match result.result {
-        Some(Wire::Done(_)) => Ok(Outcome::Done { time }),
-        Some(Wire::Link(link)) => Ok(Outcome::Linked { link, time }),
+        Some(Wire::Done(_)) => Ok(StepOutcome::Done { time }),
+        Some(Wire::Link(link)) => Ok(StepOutcome::Linked { link, time }),
         Some(Wire::Error(error)) => match ShardError::from_code(error.code) {
             Some(code) if waits(code) => Err(error.message),
-            Some(code) => Ok(Outcome::Refused(code, error.message)),
-            None => Ok(Outcome::Refused(
+            Some(code) => Ok(StepOutcome::Refused(code, error.message)),
+            None => Ok(StepOutcome::Refused(
                 ShardError::Internal,
                 format!("error {} of the shard: {}", error.code, error.message),
             )),

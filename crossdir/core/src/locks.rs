@@ -61,13 +61,13 @@ impl LockSet {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct LockQueue {
     shared: usize,
     exclusive: bool,
     waiting: VecDeque<(TransactionId, Mode)>,
 }
 
-impl Queue {
+impl LockQueue {
     fn grants(&self, mode: Mode) -> bool {
         !self.exclusive && (mode == Mode::Shared || self.shared == 0)
     }
@@ -81,7 +81,7 @@ impl Queue {
 }
 
 #[derive(Debug)]
-struct Holder {
+struct TransactionLocks {
     locks: LockSet,
     /// How many of the locks are not granted yet.
     missing: usize,
@@ -90,8 +90,8 @@ struct Holder {
 /// A queue for every resource that a transaction holds or waits for.
 #[derive(Debug, Default)]
 pub struct Locks {
-    queues: BTreeMap<Resource, Queue>,
-    holders: BTreeMap<TransactionId, Holder>,
+    queues: BTreeMap<Resource, LockQueue>,
+    holders: BTreeMap<TransactionId, TransactionLocks>,
 }
 
 impl Locks {
@@ -111,7 +111,7 @@ impl Locks {
                 missing += 1;
             }
         }
-        self.holders.insert(transaction, Holder { locks, missing });
+        self.holders.insert(transaction, TransactionLocks { locks, missing });
         missing == 0
     }
 

@@ -32,7 +32,7 @@ use eggs_proto::{InodeId, TransactionId};
 
 /// The directories that a move changes, and the ancestors that it relies on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct MoveClaim {
     /// The directories that are moved: one, or two for an exchange.
     pub(crate) targets: Vec<InodeId>,
     /// The new parent, its owner, and so on, up to the root or to where the read ended. For an exchange, this
@@ -41,10 +41,10 @@ pub(crate) struct Claim {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leave {
+pub(crate) enum MoveDecision {
     /// The ancestors that the move has read are still current.
     Clear,
-    /// The move must wait. When another move ends, [`Moves::over`] returns this one if it should read its
+    /// The move must wait. When another move ends, [`MoveScheduler::over`] returns this one if it should read its
     /// ancestors again.
     Wait,
     /// The ancestors may have changed while they were read.
@@ -52,17 +52,17 @@ pub(crate) enum Leave {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Moves {
+pub(crate) struct MoveScheduler {
     /// The clear and unfinished moves, with their targets.
     clear: BTreeMap<TransactionId, Vec<InodeId>>,
     /// The waiting moves, with the ancestors that they last read.
-    waiting: BTreeMap<TransactionId, Claim>,
+    waiting: BTreeMap<TransactionId, MoveClaim>,
     /// The moves that are reading their ancestors, each with the directories whose owner has changed since
     /// the read began.
     reading: BTreeMap<TransactionId, BTreeSet<InodeId>>,
 }
 
-impl Moves {
+impl MoveScheduler {
     /// Notes that the move begins to read its ancestors.
     pub(crate) fn read(&mut self, transaction: TransactionId) {
         self.reading.insert(transaction, BTreeSet::new());
@@ -73,13 +73,13 @@ impl Moves {
         self.clear.insert(transaction, targets);
     }
 
-    /// Decides whether a move that has read its ancestors may continue. Once this returns [`Leave::Clear`],
+    /// Decides whether a move that has read its ancestors may continue. Once this returns [`MoveDecision::Clear`],
     /// conflicting moves wait for it.
-    pub(crate) fn go_on(&mut self, transaction: TransactionId, claim: Claim) -> Leave {
+    pub(crate) fn go_on(&mut self, transaction: TransactionId, claim: MoveClaim) -> MoveDecision {
         let behind = self.waits_behind(transaction, &claim.targets);
         let targets = claim.targets.clone();
         let leave = self.settle(transaction, claim, behind);
-        if leave == Leave::Clear {
+        if leave == MoveDecision::Clear {
             self.waiting.remove(&transaction);
             self.clear.insert(transaction, targets);
         }
@@ -87,32 +87,32 @@ impl Moves {
     }
 
     /// Decides whether a move that looks impossible, given the ancestors it has read, may be refused now.
-    pub(crate) fn refuse(&mut self, transaction: TransactionId, claim: Claim) -> Leave {
+    pub(crate) fn refuse(&mut self, transaction: TransactionId, claim: MoveClaim) -> MoveDecision {
         self.settle(transaction, claim, false)
     }
 
-    fn settle(&mut self, transaction: TransactionId, claim: Claim, behind: bool) -> Leave {
+    fn settle(&mut self, transaction: TransactionId, claim: MoveClaim, behind: bool) -> MoveDecision {
         let changed = self.reading.remove(&transaction).unwrap_or_default();
         if behind || self.is_blocked(&claim) {
             self.waiting.insert(transaction, claim);
-            return Leave::Wait;
+            return MoveDecision::Wait;
         }
         if claim.ancestors.iter().any(|ancestor| changed.contains(ancestor)) {
             // The move keeps its place, so that later moves cannot keep changing its ancestors.
             self.waiting.insert(transaction, claim);
             self.read(transaction);
-            return Leave::ReadAgain;
+            return MoveDecision::ReadAgain;
         }
-        Leave::Clear
+        MoveDecision::Clear
     }
 
-    fn is_blocked(&self, claim: &Claim) -> bool {
+    fn is_blocked(&self, claim: &MoveClaim) -> bool {
         let changes = |target| claim.ancestors.contains(target) || claim.targets.contains(target);
         self.clear.values().flatten().any(changes)
     }
 
     fn waits_behind(&self, transaction: TransactionId, targets: &[InodeId]) -> bool {
-        let relies = |earlier: &Claim| targets.iter().any(|target| earlier.ancestors.contains(target));
+        let relies = |earlier: &MoveClaim| targets.iter().any(|target| earlier.ancestors.contains(target));
         self.waiting.range(..transaction).any(|(_, earlier)| relies(earlier))
     }
 
@@ -128,7 +128,7 @@ impl Moves {
         if !waited && ran.is_none() {
             return Vec::new();
         }
-        let free = |(&id, waiting): (&TransactionId, &Claim)| {
+        let free = |(&id, waiting): (&TransactionId, &MoveClaim)| {
             let free = !self.reading.contains_key(&id)
                 && !self.is_blocked(waiting)
                 && !self.waits_behind(id, &waiting.targets);

@@ -16,7 +16,7 @@ pub enum Arrival {
 
 /// A name that a transaction adds to a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct IncomingEntry {
     pub directory: InodeId,
     pub name: Bytes,
     pub arrival: Arrival,
@@ -24,14 +24,14 @@ pub struct Entry {
     pub from: Option<InodeId>,
 }
 
-pub fn entries(op: &Op) -> Vec<Entry> {
-    let new = |directory, name: &Bytes, arrival| Entry {
+pub fn entries(op: &Op) -> Vec<IncomingEntry> {
+    let new = |directory, name: &Bytes, arrival| IncomingEntry {
         directory: InodeId(directory),
         name: name.clone(),
         arrival,
         from: None,
     };
-    let moved = |from, directory, name: &Bytes, inode| Entry {
+    let moved = |from, directory, name: &Bytes, inode| IncomingEntry {
         from: Some(InodeId(from)),
         ..new(directory, name, Arrival::Inode(InodeId(inode)))
     };
@@ -64,7 +64,7 @@ pub fn entries(op: &Op) -> Vec<Entry> {
     entries
 }
 
-impl Entry {
+impl IncomingEntry {
     /// Returns how much the directory grows if the arrival uses `amount` and the entry that it replaces used
     /// `replaced`.
     pub fn growth(&self, amount: Amount, replaced: Amount) -> Amount {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::grpc::Routes;
+use crate::grpc::GrpcRoutes;
 use crate::pb;
 use crate::pb::plugin_capability::{self, service, volume_expansion};
 
@@ -30,9 +30,9 @@ fn driver_name(text: &str) -> Result<String, String> {
 
 /// Returns the routes of the identity service. A probe always succeeds, because restarting the driver would
 /// not fix a cluster outage.
-pub fn routes(driver: &DriverArgs) -> Routes {
+pub fn routes(driver: &DriverArgs) -> GrpcRoutes {
     let name = Arc::new(driver.driver_name.clone());
-    Routes::default()
+    GrpcRoutes::default()
         .with("/csi.v1.Identity/GetPluginInfo", &name, |name, _: pb::GetPluginInfoRequest| async move {
             let vendor_version = eggs_daemon::VERSION.to_owned();
             Ok(pb::GetPluginInfoResponse { name: name.to_string(), vendor_version, ..Default::default() })

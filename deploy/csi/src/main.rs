@@ -24,11 +24,11 @@ struct CommandLine {
     log_format: Format,
 
     #[command(subcommand)]
-    command: Command,
+    command: CsiCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CsiCommand {
     /// Create, expand and delete volumes and snapshots for the Kubernetes sidecars
     Controller(controller::Args),
     /// Serve this machine's kubelet
@@ -36,7 +36,7 @@ enum Command {
     /// Run the mounts of this machine
     Mounter(mounter::Args),
     #[command(flatten)]
-    Operator(operator::Command),
+    Operator(operator::CsiOperatorCommand),
 }
 
 fn main() -> ExitCode {
@@ -55,14 +55,14 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> anyhow::Result<()> {
+fn run(command: CsiCommand) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match command {
-            Command::Controller(args) => Box::pin(controller::run(args, signal::shutdown()?)).await,
-            Command::Node(args) => Box::pin(node::run(args, signal::shutdown()?)).await,
-            Command::Mounter(args) => Box::pin(mounter::run(args, signal::shutdown()?)).await,
-            Command::Operator(command) => Box::pin(operator::run(command)).await,
+            CsiCommand::Controller(args) => Box::pin(controller::run(args, signal::shutdown()?)).await,
+            CsiCommand::Node(args) => Box::pin(node::run(args, signal::shutdown()?)).await,
+            CsiCommand::Mounter(args) => Box::pin(mounter::run(args, signal::shutdown()?)).await,
+            CsiCommand::Operator(command) => Box::pin(operator::run(command)).await,
         }
     });
     // A thread that waits for a hung mount must not keep the process alive.

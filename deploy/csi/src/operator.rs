@@ -11,7 +11,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use crate::controller::call;
-use crate::grpc::{Caller, Code};
+use crate::grpc::{UnixGrpcClient, Code};
 use crate::pb;
 use crate::pb::volume_capability::access_mode::Mode;
 use crate::pb::volume_content_source::{self, SnapshotSource, VolumeSource};
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const NO_QUOTA: &str = "1Ei";
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum Command {
+pub enum CsiOperatorCommand {
     /// Manage volumes through a controller, without the Kubernetes sidecars
     Volume {
         #[command(subcommand)]
@@ -130,11 +130,11 @@ fn pair(text: &str, between: char) -> Result<(String, String), String> {
 }
 
 /// Runs a command, and prints its result as JSON.
-pub async fn run(command: Command) -> anyhow::Result<()> {
+pub async fn run(command: CsiOperatorCommand) -> anyhow::Result<()> {
     let result = match command {
-        Command::Volume { command, socket } => Box::pin(command.run(&socket)).await?,
-        Command::Snapshot { command, socket } => Box::pin(command.run(&socket)).await?,
-        Command::Probe(socket) => {
+        CsiOperatorCommand::Volume { command, socket } => Box::pin(command.run(&socket)).await?,
+        CsiOperatorCommand::Snapshot { command, socket } => Box::pin(command.run(&socket)).await?,
+        CsiOperatorCommand::Probe(socket) => {
             let _: pb::ProbeResponse = socket.ask("/csi.v1.Identity/Probe", &pb::ProbeRequest {}).await?;
             json!({"ready": true})
         }
@@ -148,7 +148,7 @@ impl Socket {
         path: &'static str,
         request: &impl Message,
     ) -> anyhow::Result<A> {
-        let caller = Caller::new(&self.socket);
+        let caller = UnixGrpcClient::new(&self.socket);
         let mut said = String::new();
         loop {
             let status = match caller.call(path, request).await {

@@ -26,16 +26,16 @@ const FILE_SYSTEM: &str = "eggsfs";
 
 /// The directory, and optionally the point in time, that a node mounts for a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
+pub struct VolumeMountSource {
     /// The absolute path of the directory in the cluster.
     pub path: String,
     pub at: Option<String>,
 }
 
-impl Source {
+impl VolumeMountSource {
     /// Parses a volume's context. A hand-written volume may use its path as its ID instead. Unknown keys are
     /// ignored, because Kubernetes adds its own.
-    pub fn of(volume_id: &str, context: &HashMap<String, String>) -> Result<Source, Status> {
+    pub fn of(volume_id: &str, context: &HashMap<String, String>) -> Result<VolumeMountSource, Status> {
         let path = context.get(PATH).map_or(volume_id, String::as_str);
         if !is_plain_path(path) {
             return Err(Status::invalid_argument(format!(
@@ -43,7 +43,7 @@ impl Source {
             )));
         }
         let at = context.get(AT).filter(|at| !at.is_empty()).cloned();
-        Ok(Source { path: path.to_owned(), at })
+        Ok(VolumeMountSource { path: path.to_owned(), at })
     }
 }
 
@@ -55,14 +55,14 @@ pub fn is_plain_path(path: &str) -> bool {
 
 /// How a claim wants to use a volume.
 #[derive(Debug, Clone, Copy)]
-pub struct Usage<'a> {
+pub struct VolumeAccess<'a> {
     pub is_read_only: bool,
     pub mount: &'a pb::volume_capability::MountVolume,
 }
 
-impl Usage<'_> {
+impl VolumeAccess<'_> {
     /// Parses a volume capability. Every access mode is supported, but block devices are not.
-    pub fn of(capability: &pb::VolumeCapability) -> Result<Usage<'_>, Status> {
+    pub fn of(capability: &pb::VolumeCapability) -> Result<VolumeAccess<'_>, Status> {
         let mount = match &capability.access_type {
             Some(AccessType::Mount(mount)) => mount,
             Some(AccessType::Block(_)) => {
@@ -80,7 +80,7 @@ impl Usage<'_> {
             }
             Some(mode) => matches!(mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly),
         };
-        Ok(Usage { is_read_only, mount })
+        Ok(VolumeAccess { is_read_only, mount })
     }
 }
 
@@ -100,23 +100,23 @@ mod tests {
     fn a_path_is_in_the_context_or_is_the_id() {
         let context =
             HashMap::from([(PATH.to_owned(), "/a".to_owned()), ("other".to_owned(), String::new())]);
-        assert_eq!(Source::of("/b", &context).unwrap(), Source { path: "/a".to_owned(), at: None });
-        assert_eq!(Source::of("/b", &HashMap::new()).unwrap().path, "/b");
+        assert_eq!(VolumeMountSource::of("/b", &context).unwrap(), VolumeMountSource { path: "/a".to_owned(), at: None });
+        assert_eq!(VolumeMountSource::of("/b", &HashMap::new()).unwrap().path, "/b");
         for id in ["", "b", "--all", "/a/../b", "/a/.", "/a\n"] {
-            assert!(Source::of(id, &HashMap::new()).is_err(), "{id:?}");
+            assert!(VolumeMountSource::of(id, &HashMap::new()).is_err(), "{id:?}");
         }
     }
 
     #[test]
     fn a_volume_is_mounted_in_any_mode_and_never_formatted() {
-        assert!(!Usage::of(&capability(Mode::MultiNodeMultiWriter)).unwrap().is_read_only);
-        assert!(Usage::of(&capability(Mode::MultiNodeReaderOnly)).unwrap().is_read_only);
-        assert!(Usage::of(&capability(Mode::Unknown)).is_err());
+        assert!(!VolumeAccess::of(&capability(Mode::MultiNodeMultiWriter)).unwrap().is_read_only);
+        assert!(VolumeAccess::of(&capability(Mode::MultiNodeReaderOnly)).unwrap().is_read_only);
+        assert!(VolumeAccess::of(&capability(Mode::Unknown)).is_err());
         let ext4 = pb::volume_capability::MountVolume { fs_type: "ext4".to_owned(), ..Default::default() };
         let block = pb::volume_capability::BlockVolume {};
         for access_type in [None, Some(AccessType::Mount(ext4)), Some(AccessType::Block(block))] {
             let wrong = pb::VolumeCapability { access_type, ..capability(Mode::SingleNodeWriter) };
-            assert!(Usage::of(&wrong).is_err(), "{wrong:?}");
+            assert!(VolumeAccess::of(&wrong).is_err(), "{wrong:?}");
         }
     }
 }

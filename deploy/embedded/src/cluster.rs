@@ -20,15 +20,15 @@ use crate::error::{StartError, refused};
 use crate::grown::{Grown, is_grown};
 use crate::host::RunningHost;
 use crate::hosts::Hosts;
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::manifest::DISKS_MAX;
-use crate::named::{DiskPath, Named, State};
+use crate::named::{DiskPath, NamedDisk, NamedDiskState};
 use crate::{copies, loss, mend, mishaps, plan};
 
 /// A start fails if it makes no progress for this long after the shards are checked.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two checks for readiness. A whole start takes about a tenth of a second.
-const LOOK_INTERVAL: Duration = Duration::from_millis(3);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(3);
 /// Timeout for optional registry requests, so that they cannot delay a start or a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);
 /// Number of attempts to find one consecutive free port for each host.
@@ -129,11 +129,11 @@ impl Cluster {
             // Run the steps that can fail without leaving anything on disk first.
             let (directory, listeners, layout) = if data.join("FORMAT").exists() {
                 let directory = DataDirectory::open(&data, "embedded")?;
-                let layout = Layout::plan(&data, directory.cluster(), &config, &more)?;
+                let layout = ClusterLayout::plan(&data, directory.cluster(), &config, &more)?;
                 (directory, bind(config.listen, layout.hosts).await?, layout)
             } else {
                 DataDirectory::peek(&data, "embedded")?;
-                let layout = Layout::plan(&data, None, &config, &more)?;
+                let layout = ClusterLayout::plan(&data, None, &config, &more)?;
                 let listeners = bind(config.listen, layout.hosts).await?;
                 (DataDirectory::open(&data, "embedded")?, listeners, layout)
             };
@@ -260,7 +260,7 @@ impl Cluster {
                 match registry.map(false).await {
                     Ok(map) => return Some(map),
                     Err(error) if error.is_fatal() => return None,
-                    Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+                    Err(_) => tokio::time::sleep(POLL_INTERVAL_MIN).await,
                 }
             }
         };
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     /// Saves the state that the next start needs.
-    async fn take_notes(&self) {
+    async fn save_for_next_start(&self) {
         // A cluster that never became ready may not have a manifest yet, and its registry may not know all
         // disks.
         if self.is_ready {
@@ -316,7 +316,7 @@ impl Cluster {
 
     /// The name and address of each host.
     pub fn hosts(&self) -> impl Iterator<Item = (String, SocketAddr)> {
-        (0..).map(Layout::name).zip(self.common.addresses.iter().copied())
+        (0..).map(ClusterLayout::name).zip(self.common.addresses.iter().copied())
     }
 
     /// Returns whether the cluster serves everyone who can reach it.
@@ -374,8 +374,8 @@ impl Cluster {
 
     /// Returns a human-readable line for each named disk that was missing at the start.
     pub fn missing_disks(&self) -> Vec<String> {
-        let line = |named: &Named| match &named.state {
-            State::Missing(why) => {
+        let line = |named: &NamedDisk| match &named.state {
+            NamedDiskState::Missing(why) => {
                 Some(format!("disk {} is missing at {}: {why}", named.id, named.path.display()))
             }
             _ => None,
@@ -451,7 +451,7 @@ impl Cluster {
     /// Stops accepting requests, finishes those in flight, and makes everything durable.
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.take_notes().await;
+            self.save_for_next_start().await;
             // Report first, because the registry may lose its majority as soon as the first host stops.
             join_all(self.hosts.iter().flatten().map(RunningHost::report_last_changes)).await;
             self.stop.cancel();

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::manifest::{self, Manifest};
 
 /// The subfolder of a host's folder that holds the copies. Placing them directly in the host's folder would
@@ -19,25 +19,25 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A file that has copies.
 #[derive(Clone, Copy)]
-pub(crate) struct Kept {
+pub(crate) struct BackedUpFile {
     pub name: &'static str,
     is_whole: fn(&[u8]) -> bool,
 }
 
-const FORMAT: Kept =
-    Kept { name: "FORMAT", is_whole: |bytes| !eggs_daemon::directory::is_damaged_format(bytes) };
-const MANIFEST: Kept = Kept { name: manifest::FILE, is_whole: |bytes| !Manifest::is_damaged(bytes) };
+const FORMAT: BackedUpFile =
+    BackedUpFile { name: "FORMAT", is_whole: |bytes| !eggs_daemon::directory::is_damaged_format(bytes) };
+const MANIFEST: BackedUpFile = BackedUpFile { name: manifest::FILE, is_whole: |bytes| !Manifest::is_damaged(bytes) };
 /// All files that have copies. `FORMAT` is written last, because it identifies the cluster that the others
 /// belong to.
-const ALL: [Kept; 5] = [
-    Kept { name: "secret.closed", is_whole: |_| true },
-    Kept { name: "secret.upgraded", is_whole: |_| true },
-    Kept { name: "secret", is_whole: eggs_daemon::secret::is_secret },
+const ALL: [BackedUpFile; 5] = [
+    BackedUpFile { name: "secret.closed", is_whole: |_| true },
+    BackedUpFile { name: "secret.upgraded", is_whole: |_| true },
+    BackedUpFile { name: "secret", is_whole: eggs_daemon::secret::is_secret },
     MANIFEST,
     FORMAT,
 ];
 
-impl Kept {
+impl BackedUpFile {
     /// Reads the file from this folder. Returns `None` if it is missing or damaged.
     fn read(self, folder: &Path) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
@@ -70,7 +70,7 @@ impl Kept {
 }
 
 /// The files at the top that are missing or damaged, with the contents of their copies.
-pub(crate) fn lost(data: &Path) -> Vec<(Kept, Vec<u8>)> {
+pub(crate) fn lost(data: &Path) -> Vec<(BackedUpFile, Vec<u8>)> {
     let folders = folders(data);
     let lost = ALL.into_iter().filter(|file| file.is_lost(data));
     lost.filter_map(|file| Some((file, file.most_common(&folders)?))).collect()
@@ -86,7 +86,7 @@ pub(crate) fn manifest(data: &Path) -> Option<Manifest> {
 }
 
 /// Updates the copies on all hosts. A host that is out of space does not prevent the cluster from running.
-pub(crate) fn refresh(layout: &Layout) {
+pub(crate) fn refresh(layout: &ClusterLayout) {
     if layout.hosts == 1 {
         return;
     }
@@ -98,7 +98,7 @@ pub(crate) fn refresh(layout: &Layout) {
     }
 }
 
-fn refresh_host(host: &Path, files: &[(Kept, Vec<u8>)]) -> io::Result<()> {
+fn refresh_host(host: &Path, files: &[(BackedUpFile, Vec<u8>)]) -> io::Result<()> {
     let folder = host.join(FOLDER);
     if !folder.is_dir() {
         fs::create_dir(&folder)?;
@@ -110,13 +110,13 @@ fn refresh_host(host: &Path, files: &[(Kept, Vec<u8>)]) -> io::Result<()> {
 
 /// Removes the copies of a cluster that was in this directory before.
 pub(crate) fn remove(data: &Path) -> io::Result<()> {
-    let folders = Layout::host_folders(data).map(|host| host.join(FOLDER));
+    let folders = ClusterLayout::host_folders(data).map(|host| host.join(FOLDER));
     folders.filter(|folder| folder.exists()).try_for_each(fs::remove_dir_all)
 }
 
 /// Returns the folders whose copies belong to this directory's cluster.
 fn folders(data: &Path) -> Vec<PathBuf> {
-    let all = Layout::host_folders(data).map(|host| host.join(FOLDER)).collect::<Vec<_>>();
+    let all = ClusterLayout::host_folders(data).map(|host| host.join(FOLDER)).collect::<Vec<_>>();
     let Some(format) = FORMAT.read(data).or_else(|| FORMAT.most_common(&all)) else { return Vec::new() };
     all.into_iter().filter(|folder| FORMAT.read(folder).as_ref() == Some(&format)).collect()
 }

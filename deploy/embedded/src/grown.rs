@@ -15,12 +15,12 @@ use eggs_proto::pb;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 
 const FILE: &str = "grown.toml";
 const TEXT: &str = "# Other hosts have joined this cluster. `eggsctl up` keeps this file current.\n";
 /// Interval for polling the list of hosts, which is kept in memory.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of other registries to record. Any one that replies can name the leader.
 const OTHERS_MAX: usize = 8;
 
@@ -87,7 +87,7 @@ impl Grown {
                     failed => tracing::debug!(?failed, "the other hosts are not recorded yet"),
                 }
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -118,7 +118,7 @@ pub(crate) fn remove(data: &Path) -> io::Result<()> {
 
 /// Returns the addresses of the other hosts' registries. Hosts that are being drained come last.
 fn others(stores: &[pb::StoreInfo]) -> Vec<String> {
-    let own = Layout::name(0);
+    let own = ClusterLayout::name(0);
     let mut others = stores
         .iter()
         .filter(|store| {

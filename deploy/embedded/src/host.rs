@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::error::StartError;
 use crate::grown::Grown;
-use crate::readyz::Judge;
+use crate::readyz::ReadinessChecker;
 
 /// How long in-flight requests get to finish once all hosts are told to stop. After that, no hosts are left
 /// to commit a write.
@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_millis(300);
 
 /// The configuration of one host's services.
 #[derive(Debug, Clone)]
-pub(crate) struct Parts {
+pub(crate) struct HostServicesConfig {
     pub name: String,
     /// The folder that contains the `shuckle`, `shard` and `crossdir` folders.
     pub folder: PathBuf,
@@ -55,7 +55,7 @@ pub(crate) struct RunningHost {
     blockd: eggs_blockd::Service,
 }
 
-impl Parts {
+impl HostServicesConfig {
     /// The settings of a registry that joins the others.
     pub fn shuckle(&self) -> eggs_shuckle::Config {
         eggs_shuckle::Config {
@@ -77,14 +77,14 @@ impl Parts {
 impl RunningHost {
     /// Opens the host's remaining services and starts serving.
     pub async fn start(
-        parts: &Parts,
+        parts: &HostServicesConfig,
         cluster: ClusterId,
         shuckle: eggs_shuckle::Service,
         listener: TcpListener,
     ) -> Result<RunningHost, StartError> {
         let (shard, crossdir, blockd) = open_services(parts, cluster).await?;
         let shuckle = Arc::new(shuckle);
-        let judge = Judge::new();
+        let judge = ReadinessChecker::new();
         let probe = judge.probe();
         let is_well = health(&shuckle, &shard, &crossdir, &blockd);
         let router = shuckle
@@ -93,7 +93,7 @@ impl RunningHost {
             .merge(crossdir.router())
             .merge(blockd.router_with(&parts.secret))
             .merge(metrics::router(health(&shuckle, &shard, &crossdir, &blockd)))
-            // Always run the probe, because the first probe starts the readiness checker (`Judge`).
+            // Always run the probe, because the first probe starts the readiness checker (`ReadinessChecker`).
             .merge(metrics::ready_router(move || is_well().and(probe())));
         let close = CancellationToken::new();
         let routes = Routes::from(router).with(peer_streams(vec![
@@ -129,7 +129,7 @@ impl RunningHost {
         });
     }
 
-    fn judge_readiness(&mut self, judge: Judge, parts: Parts, cluster: ClusterId) {
+    fn judge_readiness(&mut self, judge: ReadinessChecker, parts: HostServicesConfig, cluster: ClusterId) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
             let judging = judge.run(&parts.name, &parts.shuckles, parts.secret.clone(), cluster);
@@ -137,7 +137,7 @@ impl RunningHost {
         });
     }
 
-    fn run(&mut self, parts: &Parts, cluster: ClusterId) {
+    fn run(&mut self, parts: &HostServicesConfig, cluster: ClusterId) {
         let advertised = parts.advertised.clone();
         let service = Arc::clone(&self.shuckle);
         let stop = self.stop.clone();
@@ -296,7 +296,7 @@ fn health(
 }
 
 async fn open_services(
-    parts: &Parts,
+    parts: &HostServicesConfig,
     cluster: ClusterId,
 ) -> Result<(Arc<eggs_shard::Service>, Arc<eggs_crossdir::Service>, eggs_blockd::Service), StartError> {
     let [shard, crossdir] = ["shard", "crossdir"].map(|part| eggs_shard::Config {

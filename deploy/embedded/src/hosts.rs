@@ -11,15 +11,15 @@ use tokio::net::TcpListener;
 use crate::cluster::More;
 use crate::error::StartError;
 use crate::grown::Grown;
-use crate::host::{Parts, RunningHost};
-use crate::layout::Layout;
+use crate::host::{HostServicesConfig, RunningHost};
+use crate::layout::ClusterLayout;
 
 /// The rate at which snapshots are sent to replicas that are new or far behind.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Hosts {
-    pub layout: Layout,
+    pub layout: ClusterLayout,
     pub secret: Secret,
     /// Where each host listens.
     pub addresses: Vec<SocketAddr>,
@@ -42,9 +42,9 @@ impl Hosts {
         (0..).zip(&self.addresses).map(advertised).chain(self.others.iter().cloned()).collect()
     }
 
-    pub fn parts(&self, host: u32) -> Parts {
-        Parts {
-            name: Layout::name(host),
+    pub fn parts(&self, host: u32) -> HostServicesConfig {
+        HostServicesConfig {
+            name: ClusterLayout::name(host),
             folder: self.layout.folder(host),
             advertised: self.shuckles().swap_remove(host as usize),
             shuckles: self.shuckles(),

@@ -46,19 +46,19 @@ pub enum LastHostError {
 /// The stores of a host, locked.
 #[derive(Debug)]
 pub struct LastHost {
-    stores: Vec<Store>,
+    stores: Vec<SurvivingStore>,
     /// The registry's last known information about each store.
     known: BTreeMap<StoreId, pb::StoreInfo>,
 }
 
 #[derive(Debug)]
-struct Store {
+struct SurvivingStore {
     directory: DataDirectory,
     name: &'static str,
     survivors: Vec<Survivor>,
 }
 
-impl Store {
+impl SurvivingStore {
     fn options(&self) -> Options {
         let directory = self.directory.path().to_owned();
         let store = self.directory.store();
@@ -104,7 +104,7 @@ impl LastHost {
                 continue;
             }
             let mut store =
-                Store { directory: DataDirectory::open(&path, name)?, name, survivors: Vec::new() };
+                SurvivingStore { directory: DataDirectory::open(&path, name)?, name, survivors: Vec::new() };
             store.survivors = eggs_consensus::survivors(&store.options(), None)
                 .map_err(|error| LastHostError::Consensus { path, error })?;
             stores.push(store);

@@ -14,7 +14,7 @@ use eggs_shuckle_core::repairs::{Emptying, emptying};
 
 use crate::error::{StartError, refused};
 use crate::manifest::{Manifest, NamedRow};
-use crate::named::{Named, State};
+use crate::named::{NamedDisk, NamedDiskState};
 use crate::survey::survey;
 
 /// The parts of a host that hold replicas.
@@ -22,14 +22,14 @@ pub(crate) const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
 
 /// The hosts and disks that make up a cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Layout {
+pub(crate) struct ClusterLayout {
     pub data: PathBuf,
     pub hosts: u32,
     pub disks: usize,
     /// The named disks, by number. All other disks are in the default folders.
-    pub named: BTreeMap<usize, Named>,
+    pub named: BTreeMap<usize, NamedDisk>,
     /// The number of disks that the cluster had before this start.
-    held: usize,
+    previous_disks: usize,
     /// The numbers of the existing disk slots whose disk is permanently gone.
     free: BTreeSet<usize>,
     /// Whether the cluster's creation was ever completed.
@@ -40,15 +40,15 @@ pub(crate) struct Layout {
     pub is_read_only: bool,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// Creates the layout of a directory whose cluster was never completed. The layout has no disks yet.
-    pub fn new(data: &Path, hosts: u32) -> Layout {
-        Layout {
+    pub fn new(data: &Path, hosts: u32) -> ClusterLayout {
+        ClusterLayout {
             data: data.to_owned(),
             hosts,
             disks: 0,
             named: BTreeMap::new(),
-            held: 0,
+            previous_disks: 0,
             free: BTreeSet::new(),
             complete: false,
             is_restored: false,
@@ -57,29 +57,29 @@ impl Layout {
     }
 
     /// Creates the layout recorded in the directory's manifest.
-    pub fn remembered(data: &Path, manifest: &Manifest) -> Layout {
-        let named = |row: &NamedRow| Named {
+    pub fn remembered(data: &Path, manifest: &Manifest) -> ClusterLayout {
+        let named = |row: &NamedRow| NamedDisk {
             path: data.join(&row.path),
             id: row.id.parse().unwrap_or(BlockServiceId(0)),
             class: row.class,
             mount: row.mount.clone(),
-            state: State::Present,
+            state: NamedDiskState::Present,
         };
-        Layout {
+        ClusterLayout {
             disks: manifest.disks,
             named: manifest.rows.iter().map(|row| (row.number, named(row))).collect(),
-            held: manifest.disks,
+            previous_disks: manifest.disks,
             free: manifest.free.clone(),
             complete: true,
             is_restored: manifest.restored,
             is_read_only: manifest.read_only,
-            ..Layout::new(data, manifest.hosts)
+            ..ClusterLayout::new(data, manifest.hosts)
         }
     }
 
-    /// Builds the manifest for the next start. `free` is the result of [`Layout::free`].
+    /// Builds the manifest for the next start. `free` is the result of [`ClusterLayout::free`].
     pub fn manifest(&self, mut free: BTreeSet<usize>) -> Manifest {
-        let row = |(&number, named): (&usize, &Named)| NamedRow {
+        let row = |(&number, named): (&usize, &NamedDisk)| NamedRow {
             number,
             class: named.class,
             id: named.id.to_string(),
@@ -98,7 +98,7 @@ impl Layout {
     /// Returns every possible host folder of a multi-host cluster.
     pub fn host_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
         let most = REPLICAS.iter().copied().max().unwrap_or(1);
-        (0..most).map(move |host| data.join(Layout::name(host)))
+        (0..most).map(move |host| data.join(ClusterLayout::name(host)))
     }
 
     /// Returns the name of a host.
@@ -108,7 +108,7 @@ impl Layout {
 
     /// A host's folder; hosts are numbered from 0.
     pub fn folder(&self, host: u32) -> PathBuf {
-        if self.hosts == 1 { self.data.clone() } else { self.data.join(Layout::name(host)) }
+        if self.hosts == 1 { self.data.clone() } else { self.data.join(ClusterLayout::name(host)) }
     }
 
     /// A host's disks.
@@ -138,7 +138,7 @@ impl Layout {
     /// Returns the failure domain of a disk. With one host, only disks can fail independently. With several
     /// hosts, whole hosts can be stopped.
     pub fn domain(&self, n: usize) -> String {
-        if self.hosts == 1 { format!("disk-{n:02}") } else { Layout::name(self.host_of(n)) }
+        if self.hosts == 1 { format!("disk-{n:02}") } else { ClusterLayout::name(self.host_of(n)) }
     }
 
     fn host_of(&self, n: usize) -> u32 {
@@ -148,8 +148,8 @@ impl Layout {
     /// Returns whether a new disk may be created in this slot.
     fn is_new(&self, n: usize) -> bool {
         match self.named.get(&n) {
-            Some(named) => named.state == State::New,
-            None => n >= self.held || (self.is_free(n) && is_vacant(&self.place(n))),
+            Some(named) => named.state == NamedDiskState::New,
+            None => n >= self.previous_disks || (self.is_free(n) && is_vacant(&self.place(n))),
         }
     }
 
@@ -159,7 +159,7 @@ impl Layout {
     }
 
     pub fn is_retired(&self, n: usize) -> bool {
-        self.named.get(&n).is_some_and(|named| named.state == State::Retired)
+        self.named.get(&n).is_some_and(|named| named.state == NamedDiskState::Retired)
     }
 
     /// Drops the default disk folders that a restore without disks has planned, unless one of them was
@@ -168,7 +168,7 @@ impl Layout {
         let is_unmade = |n| self.is_free(n) && is_vacant(&self.place(n));
         if self.is_restored && self.named.is_empty() && (0..self.disks).all(is_unmade) {
             self.disks = 0;
-            self.held = 0;
+            self.previous_disks = 0;
             self.free.clear();
         }
     }
@@ -272,14 +272,14 @@ mod tests {
     use eggs_proto::flags::{DECOMMISSIONED, NO_READ};
     use eggs_proto::limits::NOTHING_AT_RISK;
 
-    fn layout(hosts: u32, disks: usize) -> Layout {
-        Layout { disks, ..Layout::new(Path::new("/d"), hosts) }
+    fn layout(hosts: u32, disks: usize) -> ClusterLayout {
+        ClusterLayout { disks, ..ClusterLayout::new(Path::new("/d"), hosts) }
     }
 
     #[test]
     fn a_place_is_free_when_its_disk_is_not_missed() {
         let data = tempfile::tempdir().unwrap();
-        let layout = Layout { data: data.path().to_owned(), held: 3, ..layout(1, 3) };
+        let layout = ClusterLayout { data: data.path().to_owned(), previous_disks: 3, ..layout(1, 3) };
         std::fs::create_dir_all(layout.place(0)).unwrap();
         std::fs::write(layout.place(0).join("identity"), "a disk").unwrap();
         std::fs::create_dir_all(layout.place(1)).unwrap();
@@ -315,17 +315,17 @@ mod tests {
         let listening = pb::ClusterMapReply { listening: true, ..map(vec![], &[]) };
         assert!(layout.free(&listening).is_empty());
 
-        let expected = |layout: &Layout| -> Vec<bool> {
+        let expected = |layout: &ClusterLayout| -> Vec<bool> {
             layout.disks_of(0).iter().map(|disk| disk.vacant == Vacant::Lost).collect()
         };
         assert_eq!(expected(&layout), [true; 3]);
-        let layout = Layout { free: BTreeSet::from([0, 1]), ..layout };
+        let layout = ClusterLayout { free: BTreeSet::from([0, 1]), ..layout };
         assert_eq!(expected(&layout), [true, false, true], "0 has something in it");
     }
 
     #[test]
     fn disks_are_dealt_evenly_and_keep_their_host() {
-        let paths = |layout: Layout, host| -> Vec<String> {
+        let paths = |layout: ClusterLayout, host| -> Vec<String> {
             layout.disks_of(host).iter().map(|disk| disk.path.display().to_string()).collect()
         };
         assert_eq!(paths(layout(1, 2), 0), ["/d/disks/00", "/d/disks/01"]);

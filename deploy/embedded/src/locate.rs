@@ -9,7 +9,7 @@ use eggs_daemon::secret::SecretError;
 use eggs_daemon::{DataDirectory, Secret};
 use eggs_proto::{ClusterId, pb};
 
-use crate::survey::at_once;
+use crate::survey::for_each_path_concurrently;
 
 /// Maximum number of levels from a disk's folder up to the data directory, allowing for a host folder in
 /// between.
@@ -41,7 +41,7 @@ pub(crate) fn data_of_disk(disk: &Path, cluster: ClusterId) -> Option<PathBuf> {
 /// that commands need `--data` or `--secret-file`.
 pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
     let text = data.as_os_str().as_encoded_bytes().to_vec();
-    at_once(disks, move |disk| {
+    for_each_path_concurrently(disks, move |disk| {
         let note = disk.join(NOTE);
         if std::fs::read(&note).ok().as_ref() != Some(&text)
             && let Err(error) = std::fs::write(&note, &text)

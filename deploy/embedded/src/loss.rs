@@ -10,9 +10,9 @@ use eggs_proto::limits::REPLICAS;
 use eggs_trees::path::quoted;
 
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::stores::Lost;
-use crate::survey::{Disk, Site, resolve, survey};
+use crate::survey::{SurveyedDisk, Site, resolve, survey};
 use crate::{copies, grown, locate, stores};
 
 /// The folder in which `eggsctl restore` works until it has finished.
@@ -27,15 +27,15 @@ pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     }
     let manifest = copies::manifest(data);
     let lost = match &manifest {
-        Some(manifest) => stores::lost(&Layout::remembered(data, manifest)),
-        None if REPLICAS.iter().any(|&hosts| stores::lost(&Layout::new(data, hosts)).is_none()) => None,
-        None => stores::lost(&Layout::new(data, 1)),
+        Some(manifest) => stores::lost(&ClusterLayout::remembered(data, manifest)),
+        None if REPLICAS.iter().any(|&hosts| stores::lost(&ClusterLayout::new(data, hosts)).is_none()) => None,
+        None => stores::lost(&ClusterLayout::new(data, 1)),
     };
     let Some(mut lost) = lost else { return Ok(()) };
     let sites = disks(data, given);
     let cluster = DataDirectory::peek(data, "embedded").ok().flatten();
     let is_unused =
-        |disk: &Disk| Some(disk.owner.cluster) == cluster && !disk.has_backup && !disk.has_segments;
+        |disk: &SurveyedDisk| Some(disk.owner.cluster) == cluster && !disk.has_backup && !disk.has_segments;
     // An interrupted first start may have created some disks but not all stores.
     let is_new = manifest.is_none() && sites.iter().filter_map(Site::disk).all(is_unused);
     if sites.is_empty() || is_new {
@@ -62,7 +62,7 @@ pub(crate) fn check_founding(data: &Path, disks: &[PathBuf]) -> Result<(), Start
 }
 
 /// Adds recovery instructions to an error which reports that the only replica of some metadata is damaged.
-pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
+pub(crate) fn explain(layout: &ClusterLayout, error: StartError) -> StartError {
     use eggs_shard::StartError::Damaged;
     use eggs_shuckle::OpenError;
     let (what, store) = match &error {
@@ -92,13 +92,13 @@ pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
 /// Refuses a cluster whose disks were taken over by a later, restored cluster. `sites` describes what is in
 /// each disk slot of `layout`.
 pub(crate) fn refuse_taken_over(
-    layout: &Layout,
+    layout: &ClusterLayout,
     cluster: ClusterId,
     sites: &[Site],
 ) -> Result<(), StartError> {
     let own = sites.iter().filter_map(Site::disk).filter(|disk| disk.owner.cluster == cluster);
     let restores = own.map(|disk| disk.owner.restores).max().unwrap_or(0);
-    let is_taken = |disk: &Disk| {
+    let is_taken = |disk: &SurveyedDisk| {
         // The disks of a restored cluster were formatted by an earlier one.
         let was_ours = disk.formatted_by == cluster || layout.is_restored;
         was_ours && disk.owner.cluster != cluster && disk.owner.restores > restores
@@ -122,9 +122,9 @@ pub(crate) fn refuse_taken_over(
 fn disks(data: &Path, given: &[PathBuf]) -> Vec<Site> {
     let mut paths = given.to_vec();
     if let Some(manifest) = copies::manifest(data) {
-        paths.extend(Layout::remembered(data, &manifest).named.into_values().map(|named| named.path));
+        paths.extend(ClusterLayout::remembered(data, &manifest).named.into_values().map(|named| named.path));
     }
-    for host in std::iter::once(data.to_owned()).chain(Layout::host_folders(data)) {
+    for host in std::iter::once(data.to_owned()).chain(ClusterLayout::host_folders(data)) {
         let folders = host.join("disks").read_dir().into_iter().flatten().flatten();
         paths.extend(folders.map(|folder| folder.path()).collect::<BTreeSet<_>>());
     }

@@ -75,7 +75,7 @@ pub(crate) struct NamedRow {
 
 /// The part of the file that every version has.
 #[derive(Deserialize)]
-struct Version {
+struct ManifestVersion {
     format: u32,
 }
 
@@ -175,7 +175,7 @@ impl Manifest {
 }
 
 fn newer_format(bytes: &[u8]) -> Option<u32> {
-    let version: Version = toml::from_str(std::str::from_utf8(bytes).ok()?).ok()?;
+    let version: ManifestVersion = toml::from_str(std::str::from_utf8(bytes).ok()?).ok()?;
     (version.format > FORMAT_NAMED).then_some(version.format)
 }
 

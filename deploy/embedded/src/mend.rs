@@ -9,7 +9,7 @@ use eggs_daemon::directory::{self, Lock, Problem};
 use eggs_proto::ClusterId;
 
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::{copies, stores};
 
 /// Maximum number of bytes read from the secret file. This is enough to show that a longer file is not the
@@ -19,7 +19,7 @@ const SECRET_BYTES_MAX: u64 = 4096;
 /// Repairs the data directory. Changes nothing unless it contains a cluster with a majority of its stores.
 pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
     let Some(manifest) = copies::manifest(data) else { return Ok(()) };
-    let layout = Layout::remembered(data, &manifest);
+    let layout = ClusterLayout::remembered(data, &manifest);
     if stores::lost(&layout).is_some() {
         return Ok(());
     }
@@ -63,7 +63,7 @@ fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
 
 /// Returns the stores' cluster ID if the top-level `FORMAT` file is missing. The ID is all that is needed to
 /// recreate that file.
-fn missing_label(layout: &Layout) -> Result<Option<ClusterId>, StartError> {
+fn missing_label(layout: &ClusterLayout) -> Result<Option<ClusterId>, StartError> {
     let of_host = |host| DataDirectory::peek(&layout.folder(host).join("shuckle"), "shuckle").ok().flatten();
     match DataDirectory::peek(&layout.data, "embedded").map_err(|error| error.problem) {
         Err(Problem::Foreign { .. }) => Ok((0..layout.hosts).find_map(of_host)),

@@ -11,7 +11,7 @@ use eggs_client::{Client, ClientBuilder, ClusterSecret};
 use eggs_daemon::{BoxFuture, Secret, server};
 
 use crate::error::StartError;
-use crate::host::{Parts, RunningHost};
+use crate::host::{HostServicesConfig, RunningHost};
 
 /// A running metadata-only host. Stop it with [`MetadataOnly::stop`].
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl MetadataOnly {
             let secret = Secret::random().map_err(io_error)?;
             let listener = server::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?;
             let address = listener.local_addr().map_err(io_error)?.to_string();
-            let parts = Parts {
+            let parts = HostServicesConfig {
                 name,
                 folder,
                 advertised: address.clone(),

@@ -14,10 +14,10 @@ use eggs_rules::clock::STEP_MAX;
 use futures_util::FutureExt as _;
 
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::loss::word;
 use crate::named::Given;
-use crate::survey::{Found, Site, at_once, resolve};
+use crate::survey::{SiteContents, Site, for_each_path_concurrently, resolve};
 use crate::{copies, grown, locate};
 
 /// A log longer than this gets the extra read only if its store clearly stopped before the backup. The
@@ -42,7 +42,7 @@ pub(crate) fn leave_original(
         if !given.iter().any(|copy| copy.site.id() == site.id()) {
             return Err(shares_disk(data, &site.path, &original));
         }
-        site.found = Found::Vacant;
+        site.found = SiteContents::Vacant;
     }
     Ok(())
 }
@@ -51,7 +51,7 @@ pub(crate) fn leave_original(
 fn original_of(site: &Site, data: &Path, cluster: ClusterId) -> Option<PathBuf> {
     site.disk()?;
     let other = locate::data_of_disk(&site.real, cluster)?;
-    let layout = Layout::remembered(&other, &copies::manifest(&other)?);
+    let layout = ClusterLayout::remembered(&other, &copies::manifest(&other)?);
     let uses_it = (0..layout.disks).any(|n| resolve(&layout.place(n)).1 == site.real);
     (uses_it && !is_same_directory(&other, data)).then_some(other)
 }
@@ -74,11 +74,11 @@ fn shares_disk(data: &Path, disk: &Path, original: &Path) -> StartError {
 
 /// Refuses metadata that is missing changes contained in the backup on its disks. New blocks would reuse the
 /// IDs of that backup's blocks (BK-8).
-pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), StartError> {
+pub(crate) fn refuse_older(layout: &ClusterLayout, cluster: ClusterId) -> Result<(), StartError> {
     let disks =
         (0..layout.disks).filter(|&n| !layout.is_retired(n)).map(|n| layout.place(n)).collect::<Vec<_>>();
     let read = |disk: &Path| place::newest(&OfflineDisk::borrow(disk).ok()?).now_or_never()?.ok()?;
-    let manifests = at_once(&disks, read).into_iter().flatten().flatten();
+    let manifests = for_each_path_concurrently(&disks, read).into_iter().flatten().flatten();
     let newest = manifests
         .filter(|manifest| manifest.cluster_id[..] == cluster.0[..])
         .max_by_key(|manifest| manifest.cut);

@@ -15,10 +15,10 @@ use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, ClusterId};
 
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::loss::word;
 use crate::manifest::DISKS_MAX;
-use crate::survey::{Disk, Found, Site};
+use crate::survey::{SurveyedDisk, SiteContents, Site};
 
 /// The folder of a disk, as in `/mnt/a` or `/mnt/a:HDD`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,18 +64,18 @@ impl fmt::Display for DiskPath {
 
 /// The slot of a named disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct NamedDisk {
     pub path: PathBuf,
     /// The disk's ID, or 0 until a new disk is created.
     pub id: BlockServiceId,
     pub class: u8,
     /// The mount point, as in [`Site`], from when the disk was last present.
     pub mount: String,
-    pub state: State,
+    pub state: NamedDiskState,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum NamedDiskState {
     Present,
     /// The disk is created by this start.
     New,
@@ -88,16 +88,16 @@ pub(crate) enum State {
     Retired,
 }
 
-impl Named {
+impl NamedDisk {
     /// Describes the disk found at `site`.
-    pub fn found(site: &Site, disk: &Disk, state: State) -> Named {
-        Named { path: site.path.clone(), id: disk.id, class: disk.class, mount: site.mount.clone(), state }
+    pub fn found(site: &Site, disk: &SurveyedDisk, state: NamedDiskState) -> NamedDisk {
+        NamedDisk { path: site.path.clone(), id: disk.id, class: disk.class, mount: site.mount.clone(), state }
     }
 
-    fn new(site: &Site, class: u8) -> Named {
+    fn new(site: &Site, class: u8) -> NamedDisk {
         let path = site.path.clone();
         let mount = site.mount.clone();
-        Named { path, id: BlockServiceId(0), class, mount, state: State::New }
+        NamedDisk { path, id: BlockServiceId(0), class, mount, state: NamedDiskState::New }
     }
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct Given {
 
 /// Fits the disks that were given into a layout. It reads and changes no files.
 pub(crate) struct Naming<'a> {
-    pub layout: &'a mut Layout,
+    pub layout: &'a mut ClusterLayout,
     /// The contents of each disk slot of the layout.
     pub sites: Vec<Site>,
     /// The data directory, without symlinks.
@@ -122,7 +122,7 @@ pub(crate) struct Naming<'a> {
 
 impl Naming<'_> {
     pub fn apply(mut self, given: &[Given]) -> Result<(), StartError> {
-        let mount_of = |(&n, named): (&usize, &Named)| (self.sites[n].real.clone(), named.mount.clone());
+        let mount_of = |(&n, named): (&usize, &NamedDisk)| (self.sites[n].real.clone(), named.mount.clone());
         let mounts: BTreeMap<PathBuf, String> = self.layout.named.iter().map(mount_of).collect();
         for (index, disk) in given.iter().enumerate() {
             check_given(disk, &given[..index])?;
@@ -148,7 +148,7 @@ impl Naming<'_> {
         self.sites.iter().position(|place| place.real == site.real)
     }
 
-    fn is_ours(&self, disk: &Disk) -> bool {
+    fn is_ours(&self, disk: &SurveyedDisk) -> bool {
         Some(disk.owner.cluster) == self.cluster
     }
 
@@ -165,8 +165,8 @@ impl Naming<'_> {
             let two = self.layout.named[&other].clone();
             self.layout
                 .named
-                .insert(n, Named { path: two.path.clone(), mount: two.mount.clone(), ..one.clone() });
-            self.layout.named.insert(other, Named { path: one.path, mount: one.mount, ..two });
+                .insert(n, NamedDisk { path: two.path.clone(), mount: two.mount.clone(), ..one.clone() });
+            self.layout.named.insert(other, NamedDisk { path: one.path, mount: one.mount, ..two });
         }
     }
 
@@ -179,41 +179,41 @@ impl Naming<'_> {
         let by_id = self.layout.named.iter().find(|(_, named)| named.id == disk.id).map(|(&n, _)| n);
         // The ids of the default folders are not recorded.
         let was_here = |n: &usize| {
-            let is_left = !self.layout.named.contains_key(n) && matches!(self.sites[*n].found, Found::Vacant);
+            let is_left = !self.layout.named.contains_key(n) && matches!(self.sites[*n].found, SiteContents::Vacant);
             is_left && self.is_ours(disk) && self.layout.domain(*n) == disk.domain
         };
         if let Some(n) = by_id.or_else(|| (0..self.sites.len()).find(was_here)) {
-            self.layout.named.insert(n, Named::found(site, disk, State::Present));
+            self.layout.named.insert(n, NamedDisk::found(site, disk, NamedDiskState::Present));
             self.sites[n] = site.clone();
         }
         Ok(())
     }
 
     /// Determines the new state of a named slot. `again` is set if its path was also given for this start.
-    fn judge(&self, n: usize, again: Option<&Given>) -> Named {
+    fn judge(&self, n: usize, again: Option<&Given>) -> NamedDisk {
         let named = &self.layout.named[&n];
         let site = &self.sites[n];
         let is_free = self.layout.is_free(n);
         let is_replaced = self.replaced.contains(&named.id) || (is_free && again.is_some());
         let why = match &site.found {
-            Found::Disk(disk) if self.is_ours(disk) || disk.id == named.id => {
-                return Named::found(site, disk, State::Present);
+            SiteContents::Disk(disk) if self.is_ours(disk) || disk.id == named.id => {
+                return NamedDisk::found(site, disk, NamedDiskState::Present);
             }
-            _ if is_free && !is_replaced => return Named { state: State::Retired, ..named.clone() },
-            Found::Disk(disk) => {
+            _ if is_free && !is_replaced => return NamedDisk { state: NamedDiskState::Retired, ..named.clone() },
+            SiteContents::Disk(disk) => {
                 format!("the disk there belongs to another cluster ({})", disk.owner.cluster)
             }
-            Found::Unusable(why) => why.clone(),
-            Found::Vacant if site.mount != named.mount => not_mounted(&named.mount),
-            Found::Vacant if !is_replaced => {
+            SiteContents::Unusable(why) => why.clone(),
+            SiteContents::Vacant if site.mount != named.mount => not_mounted(&named.mount),
+            SiteContents::Vacant if !is_replaced => {
                 format!("if it is dead, and a new one is in its place, start with --replaced {}", named.id)
             }
-            Found::Vacant if !site.is_writable => NOT_WRITABLE.to_owned(),
-            Found::Vacant => {
-                return Named::new(site, again.and_then(|disk| disk.class).unwrap_or(named.class));
+            SiteContents::Vacant if !site.is_writable => NOT_WRITABLE.to_owned(),
+            SiteContents::Vacant => {
+                return NamedDisk::new(site, again.and_then(|disk| disk.class).unwrap_or(named.class));
             }
         };
-        Named { state: State::Missing(why), ..named.clone() }
+        NamedDisk { state: NamedDiskState::Missing(why), ..named.clone() }
     }
 
     /// Assigns the next disk number to a path. `mount` is the mount point recorded for a disk that used to be
@@ -222,20 +222,20 @@ impl Naming<'_> {
         let site = &given.site;
         let refuse = |why: &str| Err(refused(&site.path, why));
         let named = match &site.found {
-            Found::Disk(disk) if self.is_ours(disk) => Named::found(site, disk, State::Present),
-            Found::Disk(disk) if self.layout.is_restored => Named::found(site, disk, State::Foreign),
-            Found::Disk(disk) => {
+            SiteContents::Disk(disk) if self.is_ours(disk) => NamedDisk::found(site, disk, NamedDiskState::Present),
+            SiteContents::Disk(disk) if self.layout.is_restored => NamedDisk::found(site, disk, NamedDiskState::Foreign),
+            SiteContents::Disk(disk) => {
                 return Err(is_foreign(&site.path, disk.owner.cluster, all.iter().map(|given| &given.site)));
             }
-            Found::Unusable(why) => return refuse(why),
-            Found::Vacant if site.real.starts_with(&self.data) => {
+            SiteContents::Unusable(why) => return refuse(why),
+            SiteContents::Vacant if site.real.starts_with(&self.data) => {
                 return refuse("it is in the data directory: choose a place outside, or use --disks N");
             }
-            Found::Vacant if let Some(mount) = mount.filter(|mount| **mount != site.mount) => {
+            SiteContents::Vacant if let Some(mount) = mount.filter(|mount| **mount != site.mount) => {
                 return refuse(&not_mounted(mount));
             }
-            Found::Vacant if !site.is_writable => return refuse(NOT_WRITABLE),
-            Found::Vacant => Named::new(site, given.class.unwrap_or(CLASS_FLASH)),
+            SiteContents::Vacant if !site.is_writable => return refuse(NOT_WRITABLE),
+            SiteContents::Vacant => NamedDisk::new(site, given.class.unwrap_or(CLASS_FLASH)),
         };
         if self.layout.disks == DISKS_MAX {
             return refuse(&format!("a cluster in one process has at most {DISKS_MAX} disks"));

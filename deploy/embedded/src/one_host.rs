@@ -20,7 +20,7 @@ use eggs_shuckle::args::FoundingArgs;
 use tokio::net::TcpListener;
 
 use crate::error::StartError;
-use crate::host::{Parts, RunningHost};
+use crate::host::{HostServicesConfig, RunningHost};
 use crate::loss;
 
 /// Interval for polling for the secret that the first host creates.
@@ -122,7 +122,7 @@ impl HostSettings {
         failed.map_or(Ok(()), |why| Err(why.into()))
     }
 
-    async fn parts(&self, listener: &TcpListener) -> anyhow::Result<Parts> {
+    async fn parts(&self, listener: &TcpListener) -> anyhow::Result<HostServicesConfig> {
         let folder = self.data.data.clone();
         let peers = &self.founding.peers;
         let io_error = |error| StartError::Io { path: folder.clone(), error };
@@ -154,7 +154,7 @@ impl HostSettings {
             }
         }
         let others = peers.iter().filter(|peer| **peer != advertised);
-        Ok(Parts {
+        Ok(HostServicesConfig {
             name,
             shuckles: std::iter::once(&advertised).chain(others).cloned().collect(),
             advertised,
@@ -173,7 +173,7 @@ impl HostSettings {
 /// `None` if stopped before that.
 async fn find_cluster(
     shuckle: eggs_shuckle::Service,
-    parts: &Parts,
+    parts: &HostServicesConfig,
     listener: TcpListener,
     stop: &CancellationToken,
 ) -> Result<Option<ClusterId>, StartError> {

@@ -8,13 +8,13 @@ use eggs_proto::{ClusterId, pb};
 
 use crate::cluster::{Config, More};
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::manifest::{Manifest, disks_default};
-use crate::named::{Given, Named, Naming, State, is_foreign};
+use crate::named::{Given, NamedDisk, Naming, NamedDiskState, is_foreign};
 use crate::survey::{resolve, survey};
 use crate::{locate, loss, mishaps};
 
-impl Layout {
+impl ClusterLayout {
     /// Plans the layout without changing anything on disk. `cluster` is the directory's cluster, if it has
     /// one.
     pub fn plan(
@@ -22,12 +22,12 @@ impl Layout {
         cluster: Option<ClusterId>,
         config: &Config,
         more: &More,
-    ) -> Result<Layout, StartError> {
+    ) -> Result<ClusterLayout, StartError> {
         let manifest =
             Manifest::read(data).map_err(|error| StartError::Io { path: data.to_owned(), error })?;
         let mut layout = match &manifest {
-            Some(manifest) => Layout::remembered(data, manifest),
-            None => Layout::new(data, config.replicas.unwrap_or(1)),
+            Some(manifest) => ClusterLayout::remembered(data, manifest),
+            None => ClusterLayout::new(data, config.replicas.unwrap_or(1)),
         };
         if let Some(asked) = config.replicas.filter(|&asked| asked != layout.hosts) {
             return Err(StartError::OtherReplicas { path: data.to_owned(), held: layout.hosts, asked });
@@ -84,23 +84,23 @@ impl Layout {
 
     /// Reads the IDs of the disks that this start has created.
     pub fn learn_new_disks(&mut self) -> Result<(), StartError> {
-        let new = self.named.values_mut().filter(|named| named.state == State::New).collect::<Vec<_>>();
+        let new = self.named.values_mut().filter(|named| named.state == NamedDiskState::New).collect::<Vec<_>>();
         let sites = survey(&new.iter().map(|named| named.path.clone()).collect::<Vec<_>>());
         for (named, site) in new.into_iter().zip(sites) {
             let disk = site.disk().ok_or_else(|| refused(&site.path, "it could not be formatted"))?;
-            *named = Named::found(&site, disk, State::Present);
+            *named = NamedDisk::found(&site, disk, NamedDiskState::Present);
         }
         Ok(())
     }
 
     pub fn has_foreign_disks(&self) -> bool {
-        self.named.values().any(|named| named.state == State::Foreign)
+        self.named.values().any(|named| named.state == NamedDiskState::Foreign)
     }
 
     /// Refuses a disk of another cluster that the backup of this one did not list.
     pub fn refuse_unlisted(&self, map: &pb::ClusterMapReply) -> Result<(), StartError> {
-        let is_listed = |named: &Named| map.block_services.iter().any(|disk| disk.id == named.id.0);
-        let unlisted = self.named.values().filter(|named| named.state == State::Foreign && !is_listed(named));
+        let is_listed = |named: &NamedDisk| map.block_services.iter().any(|disk| disk.id == named.id.0);
+        let unlisted = self.named.values().filter(|named| named.state == NamedDiskState::Foreign && !is_listed(named));
         let sites = survey(&unlisted.map(|named| named.path.clone()).collect::<Vec<_>>());
         let refusal = sites
             .iter()
@@ -114,7 +114,7 @@ impl Layout {
             return;
         }
         let there =
-            self.named.values().filter(|named| matches!(named.state, State::Present | State::Foreign));
+            self.named.values().filter(|named| matches!(named.state, NamedDiskState::Present | NamedDiskState::Foreign));
         locate::leave_notes(&there.map(|named| named.path.clone()).collect::<Vec<_>>(), &self.data);
     }
 }
@@ -154,7 +154,7 @@ mod tests {
             read_lease: false,
             janitor: None,
         };
-        let count = |more: &More| Layout::plan(&data, Some(cluster), &config, more).unwrap().disks;
+        let count = |more: &More| ClusterLayout::plan(&data, Some(cluster), &config, more).unwrap().disks;
         let named = More { disks: vec![disk.into()], ..More::default() };
         assert_eq!(count(&More::default()), 8);
         assert_eq!(count(&named), 1);

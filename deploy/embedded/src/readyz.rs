@@ -20,14 +20,14 @@ const WHILE_UNREADY: Duration = Duration::from_secs(1);
 const WHILE_READY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub(crate) struct Judge {
+pub(crate) struct ReadinessChecker {
     obstacle: watch::Sender<Option<Obstacle>>,
     probed: CancellationToken,
 }
 
-impl Judge {
-    pub fn new() -> Judge {
-        Judge { obstacle: watch::Sender::new(Some(Obstacle::OutOfTouch)), probed: CancellationToken::new() }
+impl ReadinessChecker {
+    pub fn new() -> ReadinessChecker {
+        ReadinessChecker { obstacle: watch::Sender::new(Some(Obstacle::OutOfTouch)), probed: CancellationToken::new() }
     }
 
     /// Returns the function that answers probes. That function fails once the checker has stopped.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use eggs_proto::{BlockServiceId, ClusterId};
 
 use crate::error::{StartError, refused};
-use crate::layout::Layout;
+use crate::layout::ClusterLayout;
 use crate::manifest::{DISKS_MAX, disks_default};
-use crate::named::{Named, State};
+use crate::named::{NamedDisk, NamedDiskState};
 use crate::plan::absolute;
 use crate::survey::{resolve, survey};
 use crate::{copies, grown};
@@ -20,7 +20,7 @@ use crate::{copies, grown};
 /// # Errors
 /// Fails if one of `disks` is not a disk, if there are too many, or if `data` cannot be written.
 pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
-    write(Layout::new(&absolute(data), 1), cluster, disks)
+    write(ClusterLayout::new(&absolute(data), 1), cluster, disks)
 }
 
 /// Like `write_restored`, but for a cluster that only reads `disks`.
@@ -28,12 +28,12 @@ pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Res
 /// # Errors
 /// See [`write_restored`].
 pub fn write_read_only(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
-    let mut layout = Layout::new(&absolute(data), 1);
+    let mut layout = ClusterLayout::new(&absolute(data), 1);
     layout.is_read_only = true;
     write(layout, cluster, disks)
 }
 
-fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
+fn write(mut layout: ClusterLayout, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
     let data = layout.data.clone();
     layout.is_restored = true;
     let folders = (0..DISKS_MAX).map(|n| resolve(&layout.place(n)).1).collect::<Vec<_>>();
@@ -45,7 +45,7 @@ fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<()
             Some(n) => layout.disks = layout.disks.max(n + 1),
             None => {
                 let number = (0..DISKS_MAX).find(|&n| layout.domain(n) == disk.domain);
-                others.push((number, Named::found(&site, disk, State::Present)));
+                others.push((number, NamedDisk::found(&site, disk, NamedDiskState::Present)));
             }
         }
     }
@@ -68,7 +68,7 @@ fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<()
 
 /// Gives each disk the number with which it was formatted, if it has one and that is unused. Otherwise a
 /// survivor would get the name of a dead disk, which the cluster still lists.
-fn add_named(layout: &mut Layout, mut disks: Vec<(Option<usize>, Named)>) {
+fn add_named(layout: &mut ClusterLayout, mut disks: Vec<(Option<usize>, NamedDisk)>) {
     disks.sort_by_key(|(number, _)| *number);
     let mut unnumbered = Vec::new();
     for (number, named) in disks {
@@ -78,10 +78,10 @@ fn add_named(layout: &mut Layout, mut disks: Vec<(Option<usize>, Named)>) {
         };
         // Fill gaps with retired entries, because a number without a row would mean a default folder.
         for gap in layout.disks..number {
-            let retired = Named {
+            let retired = NamedDisk {
                 path: layout.place(gap),
                 id: BlockServiceId(0),
-                state: State::Retired,
+                state: NamedDiskState::Retired,
                 ..named.clone()
             };
             layout.named.insert(gap, retired);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::Problem;
 
-use crate::layout::{Layout, PARTS};
+use crate::layout::{ClusterLayout, PARTS};
 
 /// A part of the metadata that has no majority of its stores.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Lost {
     pub left: Vec<PathBuf>,
 }
 
-pub(crate) fn lost(layout: &Layout) -> Option<Lost> {
+pub(crate) fn lost(layout: &ClusterLayout) -> Option<Lost> {
     PARTS.into_iter().find_map(|part| {
         let mut losses = Vec::new();
         let mut left = Vec::new();
@@ -33,7 +33,7 @@ pub(crate) fn lost(layout: &Layout) -> Option<Lost> {
 }
 
 /// Returns the stores that have a log but no `FORMAT` file identifying its owner.
-pub(crate) fn unlabelled(layout: &Layout) -> Vec<PathBuf> {
+pub(crate) fn unlabelled(layout: &ClusterLayout) -> Vec<PathBuf> {
     let all = (0..layout.hosts).flat_map(|host| PARTS.map(|part| (layout.folder(host).join(part), part)));
     all.filter(|(path, part)| {
         has_contents(path)

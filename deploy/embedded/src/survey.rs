@@ -21,20 +21,20 @@ pub(crate) struct Site {
     /// The mount point of the file system that contains the path, or would contain it.
     pub mount: String,
     pub is_writable: bool,
-    pub found: Found,
+    pub found: SiteContents,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Found {
+pub(crate) enum SiteContents {
     /// The folder is empty or missing.
     Vacant,
-    Disk(Disk),
+    Disk(SurveyedDisk),
     /// The path is not a disk and cannot become one. The string is the human-readable reason.
     Unusable(String),
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Disk {
+pub(crate) struct SurveyedDisk {
     pub id: BlockServiceId,
     pub class: u8,
     /// The failure domain that it was formatted in.
@@ -47,10 +47,10 @@ pub(crate) struct Disk {
 }
 
 impl Site {
-    pub fn disk(&self) -> Option<&Disk> {
+    pub fn disk(&self) -> Option<&SurveyedDisk> {
         match &self.found {
-            Found::Disk(disk) => Some(disk),
-            Found::Vacant | Found::Unusable(_) => None,
+            SiteContents::Disk(disk) => Some(disk),
+            SiteContents::Vacant | SiteContents::Unusable(_) => None,
         }
     }
 
@@ -72,14 +72,14 @@ impl Site {
     }
 
     fn silent(path: &Path) -> Site {
-        let found = Found::Unusable("it does not answer".to_owned());
+        let found = SiteContents::Unusable("it does not answer".to_owned());
         Site { path: path.to_owned(), real: path.to_owned(), mount: String::new(), is_writable: false, found }
     }
 }
 
 /// Inspects each of these absolute paths, without changing anything.
 pub(crate) fn survey(paths: &[PathBuf]) -> Vec<Site> {
-    let sites = at_once(paths, Site::at).into_iter().zip(paths);
+    let sites = for_each_path_concurrently(paths, Site::at).into_iter().zip(paths);
     sites.map(|(site, path)| site.unwrap_or_else(|| Site::silent(path))).collect()
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn resolve(path: &Path) -> (PathBuf, PathBuf) {
 
 /// Runs `work` concurrently for all paths, each on its own thread. The result is `None` where it takes longer
 /// than [`CHECK_MAX`].
-pub(crate) fn at_once<T: Send + 'static>(
+pub(crate) fn for_each_path_concurrently<T: Send + 'static>(
     paths: &[PathBuf],
     work: impl Fn(&Path) -> T + Clone + Send + 'static,
 ) -> Vec<Option<T>> {
@@ -116,14 +116,14 @@ pub(crate) fn at_once<T: Send + 'static>(
     results.into_iter().map(|result| result.recv_timeout(left()).ok()).collect()
 }
 
-fn find(path: &Path) -> Found {
+fn find(path: &Path) -> SiteContents {
     let identity = match inspect(path) {
         Ok(Contents::Disk(identity)) => identity,
-        Ok(Contents::Absent | Contents::Empty) => return Found::Vacant,
-        Err(error) => return Found::Unusable(error.problem.to_string()),
+        Ok(Contents::Absent | Contents::Empty) => return SiteContents::Vacant,
+        Err(error) => return SiteContents::Unusable(error.problem.to_string()),
     };
-    let Some(peeked) = peek(path) else { return Found::Unusable("its owner cannot be read".to_owned()) };
-    Found::Disk(Disk {
+    let Some(peeked) = peek(path) else { return SiteContents::Unusable("its owner cannot be read".to_owned()) };
+    SiteContents::Disk(SurveyedDisk {
         id: identity.service,
         class: identity.storage_class,
         domain: identity.failure_domain,

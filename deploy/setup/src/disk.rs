@@ -13,8 +13,8 @@ use eggs_proto::{BlockServiceId, flags, pb};
 use eggs_report::{Wait, heard_map};
 
 use crate::plan::check_visible;
-use crate::service::Service;
-use crate::settings::Settings;
+use crate::service::HostService;
+use crate::settings::ServiceSettingsFile;
 use crate::{Error, Plan, Result, Setup, about, foreign, machine, secret};
 
 /// A folder or a bucket, with its storage class. The text form is `PATH:CLASS`, and a folder without a class
@@ -56,7 +56,7 @@ impl fmt::Display for Disk {
 }
 
 impl Disk {
-    pub(crate) fn all(settings: &Settings) -> Result<Vec<Disk>> {
+    pub(crate) fn all(settings: &ServiceSettingsFile) -> Result<Vec<Disk>> {
         let wrong = |why| Error::Refused(format!("{}: disk: {why}", settings.path().display()));
         settings.texts("disk").iter().map(|text| text.parse().map_err(wrong)).collect()
     }
@@ -144,7 +144,7 @@ pub(crate) fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
 pub struct DiskChange {
     client: Client,
     host: String,
-    settings: Settings,
+    settings: ServiceSettingsFile,
     new: Vec<Disk>,
     /// The disk that is being replaced.
     old: Option<pb::BlockServiceInfo>,
@@ -191,14 +191,14 @@ impl DiskChange {
 /// # Disks
 impl Setup<'_> {
     async fn disks_as_they_are(&self) -> Result<DiskChange> {
-        let all = [Settings::read(Service::Host)?, Settings::read(Service::Blockd)?];
+        let all = [ServiceSettingsFile::read(HostService::Host)?, ServiceSettingsFile::read(HostService::Blockd)?];
         let why = "this machine has no disks in /etc/eggsfs: run this on a host. If `eggsctl up` runs here, stop it, and name the new \
                    disk at its start: `eggsctl up --disk PATH`";
         let none = || Error::Refused(why.to_owned());
         let settings =
             all.into_iter().find(|settings| !settings.texts("disk").is_empty()).ok_or_else(none)?;
         let keys: &[&str] =
-            if settings.service == Service::Host { &["advertise", "peers"] } else { &["shuckle"] };
+            if settings.service == HostService::Host { &["advertise", "peers"] } else { &["shuckle"] };
         let mut addresses = keys.iter().flat_map(|key| settings.texts(key)).collect::<Vec<_>>();
         addresses.extend(addresses.is_empty().then(|| eggs_client::DEFAULT_SHUCKLE.to_owned()));
         let host = HostArgs { host: settings.texts("host").pop() }.name().map_err(Error::Refused)?;

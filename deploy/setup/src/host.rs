@@ -11,8 +11,8 @@ use eggs_report::{Wait, heard_map};
 use eggs_trees::path::quoted;
 
 use crate::disk::is_on;
-use crate::service::Service;
-use crate::settings::Settings;
+use crate::service::HostService;
+use crate::settings::ServiceSettingsFile;
 use crate::{Disk, Error, Plan, Result, Setup, foreign, machine, secret};
 
 /// The number of metadata stores on a host: the registry, the shards and the coordinator.
@@ -58,7 +58,7 @@ struct Services {
     address: String,
     /// The address that the registry had before, if it changes.
     old_address: Option<String>,
-    all: Vec<Settings>,
+    all: Vec<ServiceSettingsFile>,
 }
 
 impl Host {
@@ -68,22 +68,22 @@ impl Host {
         let name = HostArgs { host: self.name.clone() }.name().map_err(Error::Refused)?;
         let host = self.advertise.clone().map_or_else(|| machine::address(&name, others), Ok)?;
         let wrong = |_| Error::Refused(format!("{host}: a name or an address without a port is expected"));
-        let address = advertised_address(&format!("{host}:{}", Service::Shuckle.port())).map_err(wrong)?;
+        let address = advertised_address(&format!("{host}:{}", HostService::Shuckle.port())).map_err(wrong)?;
         // A host that is not the first of its list never founds a cluster.
         let peers =
             others.iter().filter(|other| **other != address).chain([&address]).cloned().collect::<Vec<_>>();
-        let services: &[Service] = if self.one_process { &[Service::Host] } else { &Service::SEPARATE };
-        let unused = if self.one_process { Service::Shuckle } else { Service::Host };
-        if Settings::read(unused)?.has("advertise")
-            || self.one_process && Settings::read(Service::Blockd)?.has("disk")
+        let services: &[HostService] = if self.one_process { &[HostService::Host] } else { &HostService::SEPARATE };
+        let unused = if self.one_process { HostService::Shuckle } else { HostService::Host };
+        if ServiceSettingsFile::read(unused)?.has("advertise")
+            || self.one_process && ServiceSettingsFile::read(HostService::Blockd)?.has("disk")
         {
             return Err(Error::Refused(format!("this host is set up already, with {}", unused.program())));
         }
-        let old_address = Settings::read(services[0])?.texts("advertise").pop().filter(|old| *old != address);
+        let old_address = ServiceSettingsFile::read(services[0])?.texts("advertise").pop().filter(|old| *old != address);
         let mut all = Vec::new();
         for &service in services {
             let port = service.port();
-            let mut settings = Settings::read(service)?;
+            let mut settings = ServiceSettingsFile::read(service)?;
             let mut before = settings.clone();
             if !before.has("host") {
                 before.set("host", HostArgs { host: None }.name().unwrap_or_default());
@@ -96,12 +96,12 @@ impl Host {
                 settings.replace("shuckle", old, &address);
             }
             match service {
-                Service::Shuckle | Service::Host if others.is_empty() => {}
-                Service::Shuckle | Service::Host => settings.set("peers", peers.clone()),
+                HostService::Shuckle | HostService::Host if others.is_empty() => {}
+                HostService::Shuckle | HostService::Host => settings.set("peers", peers.clone()),
                 _ if others.is_empty() => settings.add("shuckle", [address.clone()]),
                 _ => settings.set("shuckle", peers.clone()),
             }
-            if matches!(service, Service::Blockd | Service::Host) {
+            if matches!(service, HostService::Blockd | HostService::Host) {
                 settings.set("disk", self.disks.iter().map(Disk::to_string).collect::<Vec<_>>());
             }
             if machine::has_data() {
@@ -114,7 +114,7 @@ impl Host {
 
     /// Rejects settings that would give a running host another name or other disks, or an address that the
     /// admin has not asked for.
-    fn check_unchanged(&self, before: &Settings, after: &Settings) -> Result {
+    fn check_unchanged(&self, before: &ServiceSettingsFile, after: &ServiceSettingsFile) -> Result {
         let differs = |key: &&str| !before.texts(key).is_empty() && before.texts(key) != after.texts(key);
         let address = self.advertise.is_none().then_some("advertise");
         let Some(key) = ["host", "disk"].into_iter().chain(address).find(differs) else { return Ok(()) };
@@ -200,7 +200,7 @@ impl Setup<'_> {
     /// # Errors
     /// Fails like [`Setup::init`], and also if the cluster already has a host with this name.
     pub async fn join(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
-        let (services, client, map) = self.be_let_in(host, invitation).await?;
+        let (services, client, map) = self.redeem_invitation(host, invitation).await?;
         if !machine::has_data() && is_known(&map, &services.name) && !is_awaited(&map, &services.name) {
             let name = &services.name;
             return Err(Error::Refused(format!(
@@ -217,7 +217,7 @@ impl Setup<'_> {
     /// # Errors
     /// Fails like [`Setup::init`], and also if the cluster has no such host, or that host is still running.
     pub async fn replace(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
-        let (mut services, client, map) = self.be_let_in(host, invitation).await?;
+        let (mut services, client, map) = self.redeem_invitation(host, invitation).await?;
         let name = services.name.clone();
         if !is_known(&map, &name) {
             return Err(Error::Refused(format!(
@@ -262,7 +262,7 @@ impl Setup<'_> {
     }
 
     /// Redeems an invitation. An invitation works only once, so all local checks run first.
-    async fn be_let_in(
+    async fn redeem_invitation(
         &self,
         host: &Host,
         invitation: &Invitation,
@@ -342,13 +342,13 @@ pub fn readdress_command(unreachable: &[String]) -> Option<String> {
     let is_stale =
         |address: &String| unreachable.contains(address) && eggs_daemon::is_foreign_address(address);
     let mut registries =
-        [Service::Host, Service::Shuckle].into_iter().filter_map(|service| Settings::read(service).ok());
+        [HostService::Host, HostService::Shuckle].into_iter().filter_map(|service| ServiceSettingsFile::read(service).ok());
     let registry = registries.find(|settings| settings.texts("advertise").iter().any(is_stale))?;
     let name = HostArgs { host: registry.texts("host").pop() }.name().ok()?;
     let address = machine::address(&name, &[]).unwrap_or_else(|_| "ADDRESS".to_owned());
     let (layout, disks) = match registry.service {
-        Service::Host => (" --one-process", registry.texts("disk")),
-        _ => ("", Settings::read(Service::Blockd).ok()?.texts("disk")),
+        HostService::Host => (" --one-process", registry.texts("disk")),
+        _ => ("", ServiceSettingsFile::read(HostService::Blockd).ok()?.texts("disk")),
     };
     let disks = disks.iter().map(quoted).collect::<Vec<_>>().join(" ");
     Some(format!(

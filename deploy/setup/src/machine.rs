@@ -48,7 +48,7 @@ pub(crate) fn make_user() -> Result {
 }
 
 /// Creates a folder if it is missing, and recursively changes its owner to the services' user.
-pub(crate) fn give(folder: &Path) -> Result {
+pub(crate) fn chown_to_service_user(folder: &Path) -> Result {
     // `install` creates the parent folders with mode 755, regardless of the umask.
     run("install", [OsStr::new("-d"), OsStr::new("-m750"), folder.as_os_str()])?;
 
@@ -91,7 +91,7 @@ pub(crate) fn is_restored() -> bool {
 pub(crate) fn give_restored_state() -> Result {
     if is_restored() && Path::new(SECRET).metadata().is_ok_and(|secret| secret.uid() == 0) {
         make_user()?;
-        give(Path::new(STATE))?;
+        chown_to_service_user(Path::new(STATE))?;
     }
     Ok(())
 }

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::service::Service;
-use crate::settings::Settings;
+use crate::service::HostService;
+use crate::settings::ServiceSettingsFile;
 use crate::{Disk, Error, Result, about, machine};
 
 const RESTART_MARK: &str = "/run/eggsfs.restart";
@@ -43,7 +43,7 @@ fn word(path: &str) -> String {
 
 impl Plan {
     /// Plans starting services with these settings. `new` are the disks that they did not have before.
-    pub(crate) fn of(services: &[Settings], new: &[Disk]) -> Result<Plan> {
+    pub(crate) fn of(services: &[ServiceSettingsFile], new: &[Disk]) -> Result<Plan> {
         let mut plan = Plan::default();
         for disk in new {
             plan.folders.extend(disk.checked_folder()?);
@@ -80,7 +80,7 @@ impl Plan {
     /// or `restart` is set.
     pub(crate) fn apply(&self, restart: bool) -> Result {
         machine::make_user()?;
-        self.folders.iter().try_for_each(|folder| machine::give(folder))?;
+        self.folders.iter().try_for_each(|folder| machine::chown_to_service_user(folder))?;
         // The marker file makes sure that the restart still happens if the command is interrupted between the
         // write and the restart.
         if self.changes().next().is_some() {
@@ -118,7 +118,7 @@ fn is_installed(unit: &str) -> bool {
 }
 
 /// Returns a service's unit file, adjusted to run the program that is next to this executable.
-fn unit_text(service: Service) -> Result<String> {
+fn unit_text(service: HostService) -> Result<String> {
     let name = service.program();
     let program = std::env::current_exe().map_err(about(&name))?.with_file_name(&name);
     check_visible(&program)?;

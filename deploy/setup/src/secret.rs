@@ -50,7 +50,7 @@ pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result
         accept(invitation, path, timeout).await?;
     }
     machine::make_user()?;
-    machine::give(state)
+    machine::chown_to_service_user(state)
 }
 
 /// Undoes [`obtain`].

@@ -1,7 +1,7 @@
 //! The services that a host can run: their names, ports and units.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Service {
+pub(crate) enum HostService {
     Shuckle,
     Shard,
     Crossdir,
@@ -11,20 +11,20 @@ pub(crate) enum Service {
     Host,
 }
 
-impl Service {
+impl HostService {
     /// The services of a host with one process for each, in the order in which they start.
-    pub const SEPARATE: [Service; 5] =
-        [Service::Shuckle, Service::Shard, Service::Crossdir, Service::Blockd, Service::Janitor];
+    pub const SEPARATE: [HostService; 5] =
+        [HostService::Shuckle, HostService::Shard, HostService::Crossdir, HostService::Blockd, HostService::Janitor];
 
     /// Returns the name of the service's settings file, without the extension.
     pub fn name(self) -> &'static str {
         match self {
-            Service::Shuckle => "shuckle",
-            Service::Shard => "shard",
-            Service::Crossdir => "crossdir",
-            Service::Blockd => "blockd",
-            Service::Janitor => "janitor",
-            Service::Host => "host",
+            HostService::Shuckle => "shuckle",
+            HostService::Shard => "shard",
+            HostService::Crossdir => "crossdir",
+            HostService::Blockd => "blockd",
+            HostService::Janitor => "janitor",
+            HostService::Host => "host",
         }
     }
 
@@ -39,23 +39,23 @@ impl Service {
     /// Returns the port at which other hosts reach the service.
     pub fn port(self) -> u16 {
         match self {
-            Service::Shuckle | Service::Host => 5000,
-            Service::Shard => 5001,
-            Service::Crossdir => 5002,
-            Service::Blockd => 5003,
-            Service::Janitor => 5005,
+            HostService::Shuckle | HostService::Host => 5000,
+            HostService::Shard => 5001,
+            HostService::Crossdir => 5002,
+            HostService::Blockd => 5003,
+            HostService::Janitor => 5005,
         }
     }
 
     /// Returns the service's unit file as shipped in the package.
     pub fn packaged_unit(self) -> &'static str {
         match self {
-            Service::Shuckle => include_str!("../../systemd/eggs-shuckle.service"),
-            Service::Shard => include_str!("../../systemd/eggs-shard.service"),
-            Service::Crossdir => include_str!("../../systemd/eggs-crossdir.service"),
-            Service::Blockd => include_str!("../../systemd/eggs-blockd.service"),
-            Service::Janitor => include_str!("../../systemd/eggs-janitor.service"),
-            Service::Host => include_str!("../../systemd/eggs-host.service"),
+            HostService::Shuckle => include_str!("../../systemd/eggs-shuckle.service"),
+            HostService::Shard => include_str!("../../systemd/eggs-shard.service"),
+            HostService::Crossdir => include_str!("../../systemd/eggs-crossdir.service"),
+            HostService::Blockd => include_str!("../../systemd/eggs-blockd.service"),
+            HostService::Janitor => include_str!("../../systemd/eggs-janitor.service"),
+            HostService::Host => include_str!("../../systemd/eggs-host.service"),
         }
     }
 }
@@ -69,7 +69,7 @@ mod tests {
         let unit = include_str!("../../systemd/eggs-mount@.service");
         let lists = unit.lines().filter_map(|line| line.strip_prefix("After="));
         let after: Vec<&str> = lists.flat_map(str::split_whitespace).collect();
-        for service in Service::SEPARATE.into_iter().chain([Service::Host]) {
+        for service in HostService::SEPARATE.into_iter().chain([HostService::Host]) {
             assert!(after.contains(&service.unit().as_str()), "{}", service.unit());
         }
     }

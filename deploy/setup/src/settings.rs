@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 
 use toml::{Spanned, Value};
 
-use crate::service::Service;
+use crate::service::HostService;
 use crate::{Error, Result, about};
 
 const FOLDER: &str = "/etc/eggsfs";
 
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub service: Service,
+pub(crate) struct ServiceSettingsFile {
+    pub service: HostService,
     pub text: String,
 }
 
-impl Settings {
-    pub fn read(service: Service) -> Result<Settings> {
-        let mut settings = Settings { service, text: String::new() };
+impl ServiceSettingsFile {
+    pub fn read(service: HostService) -> Result<ServiceSettingsFile> {
+        let mut settings = ServiceSettingsFile { service, text: String::new() };
         match std::fs::read_to_string(settings.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             read => settings.text = read.map_err(about(settings.path()))?,
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn a_change_keeps_comments_and_other_keys() {
         let text = "# disk = [\"/no\"]\ndisk = [\n  \"/a:HDD\",\n] # ours\nlog = \"debug\"".to_owned();
-        let mut settings = Settings { service: Service::Blockd, text };
+        let mut settings = ServiceSettingsFile { service: HostService::Blockd, text };
         settings.add("disk", ["/a:HDD".to_owned(), "/\"b\":HDD".to_owned()]);
         settings.set("host", "h");
         assert_eq!(settings.texts("disk"), ["/a:HDD", "/\"b\":HDD"]);

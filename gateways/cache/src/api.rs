@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::files;
-use crate::server::Shared;
+use crate::server::CacheServerState;
 
 /// Maximum number of files in one `/api/cache` response.
 const PAGE: u32 = 256;
@@ -32,18 +32,18 @@ const HEADERS: [(&str, &str); 4] = [
 
 /// An error response: a status, and the message for `{"error": …}`.
 #[derive(Debug)]
-pub(crate) struct Failure(pub StatusCode, pub String);
+pub(crate) struct CacheApiError(pub StatusCode, pub String);
 
-pub(crate) type Answer = Result<Response, Failure>;
+pub(crate) type Answer = Result<Response, CacheApiError>;
 
-impl IntoResponse for Failure {
+impl IntoResponse for CacheApiError {
     fn into_response(self) -> Response {
         (self.0, Json(json!({ "error": self.1 }))).into_response()
     }
 }
 
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Failure {
+impl From<ClientError> for CacheApiError {
+    fn from(error: ClientError) -> CacheApiError {
         let status = match (&error, error.refusal()) {
             (_, Some(Refusal::NotFound | Refusal::NotDirectory)) => StatusCode::NOT_FOUND,
             (_, Some(Refusal::PermissionDenied)) => StatusCode::FORBIDDEN,
@@ -57,21 +57,21 @@ impl From<ClientError> for Failure {
             (ClientError::Invalid(_), _) | (_, Some(_)) => StatusCode::BAD_REQUEST,
             _ => StatusCode::BAD_GATEWAY,
         };
-        Failure(status, error.to_string())
+        CacheApiError(status, error.to_string())
     }
 }
 
-impl From<TransferError> for Failure {
-    fn from(error: TransferError) -> Failure {
+impl From<TransferError> for CacheApiError {
+    fn from(error: TransferError) -> CacheApiError {
         match error {
-            TransferError::Busy => Failure(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-            TransferError::Cut | TransferError::Silent => Failure(StatusCode::BAD_REQUEST, error.to_string()),
+            TransferError::Busy => CacheApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+            TransferError::Cut | TransferError::Silent => CacheApiError(StatusCode::BAD_REQUEST, error.to_string()),
             TransferError::Cluster(error) => error.into(),
         }
     }
 }
 
-pub(crate) fn router(state: &Arc<Shared>) -> Router {
+pub(crate) fn router(state: &Arc<CacheServerState>) -> Router {
     let api = Router::new()
         .route(bulk::READ_PIECE, post(read_piece))
         .route("/api/files/{*path}", any(files::answer))
@@ -95,10 +95,10 @@ async fn guard(request: Request, next: Next) -> Response {
         || request.headers().contains_key(header::REFERER)
         || request.headers().get("sec-fetch-site").is_some_and(|site| site != "none");
     let mut response = if is_of_page {
-        Failure(StatusCode::FORBIDDEN, "web pages cannot use this API".to_owned()).into_response()
+        CacheApiError(StatusCode::FORBIDDEN, "web pages cannot use this API".to_owned()).into_response()
     } else if request.uri().path() != "/healthz" && !caller_of(request.extensions()).may(Needs::ADMIN, false)
     {
-        Failure(StatusCode::UNAUTHORIZED, "a token is needed: `eggsctl cache token`".to_owned())
+        CacheApiError(StatusCode::UNAUTHORIZED, "a token is needed: `eggsctl cache token`".to_owned())
             .into_response()
     } else {
         next.run(request).await
@@ -109,7 +109,7 @@ async fn guard(request: Request, next: Next) -> Response {
     response
 }
 
-async fn read_piece(State(state): State<Arc<Shared>>, request: Request) -> Response {
+async fn read_piece(State(state): State<Arc<CacheServerState>>, request: Request) -> Response {
     metrics::counter!("eggs_cache_peer_requests_total").increment(1);
     match bulk::only(bulk::parts(tonic::body::Body::new(request.into_body()))).await {
         Ok(request) => bulk::respond(ReceiverStream::new(state.home.answer(request))).into_response(),
@@ -127,13 +127,13 @@ pub(crate) fn json_peer(peer: &Peer) -> Value {
     json!({ "id": peer.address, "host": peer.host, "capacity_bytes": peer.capacity_bytes, "used_bytes": peer.used_bytes })
 }
 
-async fn peers(State(state): State<Arc<Shared>>) -> Answer {
+async fn peers(State(state): State<Arc<CacheServerState>>) -> Answer {
     let peers = state.config.client.peers().await?.iter().map(json_peer).collect::<Value>();
     Ok(Json(json!({ "peers": peers })).into_response())
 }
 
 /// Sends this cache's heartbeat now, and returns the given peer if it has reported to the registry recently.
-async fn heartbeat(State(state): State<Arc<Shared>>, Path(id): Path<String>) -> Answer {
+async fn heartbeat(State(state): State<Arc<CacheServerState>>, Path(id): Path<String>) -> Answer {
     state.heartbeat().await?;
     let peer = state
         .config
@@ -143,13 +143,13 @@ async fn heartbeat(State(state): State<Arc<Shared>>, Path(id): Path<String>) -> 
         .iter()
         .find(|peer| peer.address == id || peer.host == id)
         .map(json_peer);
-    Ok(Json(peer.ok_or_else(|| Failure(StatusCode::NOT_FOUND, "there is no such peer".to_owned()))?)
+    Ok(Json(peer.ok_or_else(|| CacheApiError(StatusCode::NOT_FOUND, "there is no such peer".to_owned()))?)
         .into_response())
 }
 
 /// Lists the cached files of one directory. The cache does not store names, so this lists the directory and
 /// looks up each file.
-async fn cached_files(State(state): State<Arc<Shared>>, uri: Uri) -> Answer {
+async fn cached_files(State(state): State<Arc<CacheServerState>>, uri: Uri) -> Answer {
     let client = &state.config.client;
     let after = parameter(&uri, "after").unwrap_or_default().into();
     let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
@@ -170,7 +170,7 @@ async fn cached_files(State(state): State<Arc<Shared>>, uri: Uri) -> Answer {
     Ok(Json(json!({ "files": files, "after": after })).into_response())
 }
 
-async fn stats(State(state): State<Arc<Shared>>) -> Answer {
+async fn stats(State(state): State<Arc<CacheServerState>>) -> Answer {
     let usage = |cache: &Cache| {
         let cache = cache.clone();
         async {
@@ -208,7 +208,7 @@ async fn stats(State(state): State<Arc<Shared>>) -> Answer {
     .into_response())
 }
 
-async fn health(State(state): State<Arc<Shared>>) -> Response {
+async fn health(State(state): State<Arc<CacheServerState>>) -> Response {
     let is_registered = *state.is_registered.lock();
     let status = if is_registered { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(json!({ "state": if is_registered { "healthy" } else { "unavailable" }, "registry": is_registered }))).into_response()

@@ -9,23 +9,23 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::IntoResponse;
 use eggs_client::{AtPeer, FileReader, Refusal, Replace};
-use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable, attachment_type, download, upload};
+use eggs_transfer::{HttpTransferBudget, RequestBody, Selection, Unsatisfiable, attachment_type, download, upload};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Failure, json_peer, parameter};
-use crate::server::Shared;
+use crate::api::{Answer, CacheApiError, json_peer, parameter};
+use crate::server::CacheServerState;
 
 /// Total memory that all transfers may hold. Further transfers wait.
 const MEMORY_MIB: usize = 1024;
 /// How long a transfer waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub(crate) fn budget() -> Budget {
-    Budget::new(eggs_daemon::memory::scaled(MEMORY_MIB) as u32, WAIT_MAX)
+pub(crate) fn budget() -> HttpTransferBudget {
+    HttpTransferBudget::new(eggs_daemon::memory::scaled(MEMORY_MIB) as u32, WAIT_MAX)
 }
 
-pub(crate) async fn answer(State(state): State<Arc<Shared>>, request: Request) -> Answer {
+pub(crate) async fn answer(State(state): State<Arc<CacheServerState>>, request: Request) -> Answer {
     let typed = request.uri().path().strip_prefix("/api/files").unwrap_or_default();
     let path: Vec<u8> = percent_decode_str(typed).collect();
     let method = request.method().clone();
@@ -46,14 +46,14 @@ pub(crate) async fn answer(State(state): State<Arc<Shared>>, request: Request) -
                 (file, _) => send(&state, &path, file?, request.into_parts().0.headers, method).await,
             }
         }
-        _ => Err(Failure(
+        _ => Err(CacheApiError(
             StatusCode::METHOD_NOT_ALLOWED,
             "the methods are GET, HEAD, PUT and DELETE".to_owned(),
         )),
     }
 }
 
-async fn send(state: &Shared, path: &[u8], file: FileReader, request: HeaderMap, method: Method) -> Answer {
+async fn send(state: &CacheServerState, path: &[u8], file: FileReader, request: HeaderMap, method: Method) -> Answer {
     let Selection { range, status, headers } = match Selection::of(&file, &request) {
         Ok(selection) => selection,
         Err(Unsatisfiable { headers }) => {
@@ -75,10 +75,10 @@ async fn send(state: &Shared, path: &[u8], file: FileReader, request: HeaderMap,
 }
 
 /// Stores a file. It is published only after the whole body has arrived. Missing directories are created.
-async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
+async fn store(state: &CacheServerState, path: &[u8], request: Request) -> Answer {
     let client = &state.config.client;
     if request.headers().contains_key(header::CONTENT_RANGE) || path.ends_with(b"/") {
-        return Err(Failure(StatusCode::BAD_REQUEST, "PUT stores one whole file".to_owned()));
+        return Err(CacheApiError(StatusCode::BAD_REQUEST, "PUT stores one whole file".to_owned()));
     }
     let own = client.own_attributes(0);
     let above = &path[..path.iter().rposition(|&byte| byte == b'/').unwrap_or(0).max(1)];
@@ -95,7 +95,7 @@ async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
 
 /// Reports how much of a file each cache tier holds. If `warm` is set, the peers first fetch what they are
 /// missing.
-async fn locate(state: &Shared, path: &[u8], warm: bool) -> Answer {
+async fn locate(state: &CacheServerState, path: &[u8], warm: bool) -> Answer {
     let file = state.config.client.open(path).await?;
     let at_peer = |found: &AtPeer| json!({ "peer": json_peer(&found.peer), "home_bytes": found.bytes, "cached_bytes": found.cached });
     let peers = file.at_peers(warm).await?.iter().map(at_peer).collect::<Value>();

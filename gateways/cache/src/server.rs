@@ -9,7 +9,7 @@ use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::limits::HEARTBEAT_INTERVAL;
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb;
-use eggs_transfer::Budget;
+use eggs_transfer::HttpTransferBudget;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -33,10 +33,10 @@ pub struct Config {
 }
 
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct CacheServerState {
     pub config: Config,
     pub home: Home,
-    pub budget: Budget,
+    pub budget: HttpTransferBudget,
     pub own_entry: Mutex<pb::PeerCache>,
     /// Whether the registry has answered the last heartbeat.
     pub is_registered: Mutex<bool>,
@@ -94,7 +94,7 @@ pub fn serve<'a>(
             ..Default::default()
         };
         let home = Home::new(&config.client, &config.for_peers);
-        let state = Arc::new(Shared {
+        let state = Arc::new(CacheServerState {
             config,
             home,
             budget: files::budget(),
@@ -112,7 +112,7 @@ pub fn serve<'a>(
             let until = stop.child_token();
             let port = listener.try_clone().and_then(TcpListener::from_std).map_err(local)?;
             let serving = tokio::spawn(server::serve(port, routes, until.clone()));
-            let changed = stop.run_until_cancelled(state.until_another(&secret)).await;
+            let changed = stop.run_until_cancelled(state.until_secret_changes(&secret)).await;
             if changed.is_none() {
                 let entry = state.own_entry.lock().clone();
                 let _ = Home::register(&state.config.client, Some(entry), true).await;
@@ -125,7 +125,7 @@ pub fn serve<'a>(
     })
 }
 
-impl Shared {
+impl CacheServerState {
     /// Sends a heartbeat to the registry, and returns the peers' secret.
     pub async fn heartbeat(&self) -> Result<Secret, ClientError> {
         if let Ok(Some(usage)) = timeout(USAGE_MAX, self.home.usage()).await {
@@ -150,7 +150,7 @@ impl Shared {
 
     /// Sends heartbeats until the peers' secret changes, which happens when the cluster is closed. Returns
     /// the new secret.
-    async fn until_another(&self, secret: &Secret) -> Result<Secret, ClientError> {
+    async fn until_secret_changes(&self, secret: &Secret) -> Result<Secret, ClientError> {
         loop {
             sleep(HEARTBEAT_INTERVAL).await;
             match self.heartbeat().await {

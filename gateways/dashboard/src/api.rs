@@ -31,15 +31,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::content::send_file;
-use crate::Shared;
-use crate::caller::{Who, guard};
-use crate::error::{Code, Error, Result};
+use crate::DashboardState;
+use crate::caller::{RequestSender, guard};
+use crate::error::{ApiErrorCode, Error, Result};
 
 const DESCRIPTION: &str = include_str!("../openapi.yaml");
 /// Maximum size of a JSON request body. It is large enough for many moves.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-type Routes = Router<Arc<Shared>>;
+type Routes = Router<Arc<DashboardState>>;
 
 /// Resources shared by the requests of all callers.
 #[derive(Debug, Default)]
@@ -47,19 +47,19 @@ pub(crate) struct Resources {
     answer: answer::Recent,
     archives: zip::Archives,
     surveys: surveys::Surveys,
-    transfers: content::Transfers,
-    trees: changes::Running,
+    transfers: content::TransferBudgets,
+    trees: changes::TreeOperationLimiter,
 }
 
 impl Resources {
     /// Returns the budget that limits how much all downloads read from the cluster at a time.
-    pub fn downloads(&self) -> eggs_transfer::Budget {
+    pub fn downloads(&self) -> eggs_transfer::HttpTransferBudget {
         self.transfers.downloads.clone()
     }
 }
 
-pub(crate) fn router(state: &Arc<Shared>) -> Router {
-    let description = async |_: Who| ([(header::CONTENT_TYPE, "application/yaml")], DESCRIPTION);
+pub(crate) fn router(state: &Arc<DashboardState>) -> Router {
+    let description = async |_: RequestSender| ([(header::CONTENT_TYPE, "application/yaml")], DESCRIPTION);
     Router::new()
         .route("/openapi.yaml", get(description))
         .merge(session::routes())
@@ -87,35 +87,35 @@ pub(crate) fn router(state: &Arc<Shared>) -> Router {
 struct Params<T>(T);
 
 /// Extractor for a request's JSON body. Unlike axum's, it reports errors as JSON.
-struct Input<T>(T);
+struct JsonBody<T>(T);
 
 impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Params<T>> {
         let Query(params) =
-            Query::try_from_uri(&parts.uri).map_err(|why| Code::Invalid.with(why.body_text()))?;
+            Query::try_from_uri(&parts.uri).map_err(|why| ApiErrorCode::Invalid.with(why.body_text()))?;
         Ok(Params(params))
     }
 }
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = Error;
 
-    async fn from_request(request: Request, state: &S) -> Result<Input<T>> {
+    async fn from_request(request: Request, state: &S) -> Result<JsonBody<T>> {
         let Json(input) =
-            Json::from_request(request, state).await.map_err(|why| Code::Invalid.with(why.body_text()))?;
-        Ok(Input(input))
+            Json::from_request(request, state).await.map_err(|why| ApiErrorCode::Invalid.with(why.body_text()))?;
+        Ok(JsonBody(input))
     }
 }
 
 /// The response to a change that has nothing to report.
 #[derive(Serialize)]
-struct Done {
+struct DoneResponse {
     done: bool,
 }
 
-const DONE: Json<Done> = Json(Done { done: true });
+const DONE: Json<DoneResponse> = Json(DoneResponse { done: true });
 
 fn kind_of(inode: InodeId) -> &'static str {
     match inode {

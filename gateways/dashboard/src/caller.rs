@@ -16,9 +16,9 @@ use eggs_proto::access::{self, Role};
 use eggs_proto::pass::Pass;
 use serde::Serialize;
 
-use crate::Shared;
-use crate::clients::Connection;
-use crate::error::{Code, Error, Result};
+use crate::DashboardState;
+use crate::clients::UserConnection;
+use crate::error::{ApiErrorCode, Error, Result};
 use crate::sessions::PASS_AGE_MAX;
 
 /// Header required on requests that change something. A browser sends it cross-site only if the server allows
@@ -39,7 +39,7 @@ const HEADERS: [(&str, &str); 5] = [
 /// How a caller was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Login {
+pub(crate) enum AuthMethod {
     /// A session, started with either a link or a pasted login.
     Link,
     /// The user who runs this daemon, on its host.
@@ -49,10 +49,10 @@ pub(crate) enum Login {
     None,
 }
 
-/// The sender of a request. Unlike a [`Caller`], it can be determined without contacting the cluster.
+/// The sender of a request. Unlike a [`DashboardCaller`], it can be determined without contacting the cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Who {
-    pub login: Login,
+pub(crate) struct RequestSender {
+    pub login: AuthMethod,
     /// The sender's pass. `None` means an anonymous user of an open cluster.
     pub pass: Option<Pass>,
     /// If set, the reason why this sender gets no client and no link: it has no login, and addressed this
@@ -62,24 +62,24 @@ pub(crate) struct Who {
 
 /// The sender of a request, with a client that acts as that user.
 #[derive(Debug)]
-pub(crate) struct Caller {
-    pub who: Who,
+pub(crate) struct DashboardCaller {
+    pub who: RequestSender,
     pub client: Client,
-    _connection: Arc<Connection>,
+    _connection: Arc<UserConnection>,
 }
 
 /// Refuses cross-site requests, and records the sender of all others.
-pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn guard(State(state): State<Arc<DashboardState>>, mut request: Request, next: Next) -> Response {
     let mut response = match check_site(&request) {
         Ok(()) => {
             // An unauthenticated sender is refused by the routes that extract the sender. The login and
             // logout routes do not.
             let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
-            let mut who = refreshed.and_then(|()| Who::of(&state, &request));
+            let mut who = refreshed.and_then(|()| RequestSender::of(&state, &request));
             // Retry once, because a revocation may have invalidated the pass that was just fetched.
-            if who.as_ref().is_err_and(|error| error.code == Code::Login) {
+            if who.as_ref().is_err_and(|error| error.code == ApiErrorCode::Login) {
                 let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
-                who = refreshed.and_then(|()| Who::of(&state, &request));
+                who = refreshed.and_then(|()| RequestSender::of(&state, &request));
             }
             request.extensions_mut().insert(who.clone());
             let answer = next.run(request);
@@ -98,13 +98,13 @@ pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request
 
 /// Middleware that refreshes a session for routes that use the port's caller. The port gives no rights to a
 /// session whose pass was invalidated by a revocation.
-pub(crate) async fn renew(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn renew(State(state): State<Arc<DashboardState>>, mut request: Request, next: Next) -> Response {
     let at_port = caller_of(request.extensions());
     let has_no_role = matches!(at_port, access::Caller::Known { role: Role::Stranger, .. });
     // If the request has no pass, the sender can only have been identified by a cookie.
     if has_no_role && !at_port.is_stranger() && shown_pass(request.headers()).is_none() {
         let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
-        match refreshed.and_then(|()| Who::of(&state, &request)) {
+        match refreshed.and_then(|()| RequestSender::of(&state, &request)) {
             Ok(who) => drop(request.extensions_mut().insert(who.caller())),
             Err(error) => return error.into_response(),
         }
@@ -112,7 +112,7 @@ pub(crate) async fn renew(State(state): State<Arc<Shared>>, mut request: Request
     next.run(request).await
 }
 
-async fn refresh(state: &Shared, headers: &HeaderMap, route: &str) -> Result<()> {
+async fn refresh(state: &DashboardState, headers: &HeaderMap, route: &str) -> Result<()> {
     let Some(token) = state.sessions.cookie_in(headers) else { return Ok(()) };
     // Always refresh for `/session`. The page requests it on load, and users reload the page after receiving
     // a grant.
@@ -124,22 +124,22 @@ fn check_site(request: &Request) -> Result<()> {
     // Another port of this host counts as `same-site`. `none` means that the user typed the address.
     let site = request.headers().get("sec-fetch-site");
     if is_of_other_site(request) || site.is_some_and(|site| site != "same-origin" && site != "none") {
-        return Err(Code::Forbidden.with("pages of other sites cannot use this API"));
+        return Err(ApiErrorCode::Forbidden.with("pages of other sites cannot use this API"));
     }
     if ![Method::GET, Method::HEAD].contains(request.method())
         && !request.headers().contains_key(REQUEST_HEADER)
     {
         return Err(
-            Code::Forbidden.with("a request that changes something needs the header X-Eggs-Request: 1")
+            ApiErrorCode::Forbidden.with("a request that changes something needs the header X-Eggs-Request: 1")
         );
     }
     Ok(())
 }
 
-impl Who {
+impl RequestSender {
     /// Identifies the sender. As at the port, a pass takes precedence, then a cookie, then the local user,
     /// and an invalid credential ends the search (WI-13).
-    fn of(state: &Shared, request: &Request) -> Result<Who> {
+    fn of(state: &DashboardState, request: &Request) -> Result<RequestSender> {
         let gate = state.secret.gate();
         let headers = request.headers();
         let is_private = is_private(request.extensions());
@@ -154,19 +154,19 @@ impl Who {
         let cookie = state.sessions.cookie_in(headers).filter(|_| is_private);
         let (login, pass) = match (shown, cookie, caller_of(request.extensions())) {
             (Some(text), ..) => match std::str::from_utf8(text).ok().and_then(|text| gate.open(text)) {
-                Some(pass) if pass.role == Role::Daemon => (Login::Pass, Some(admin(&pass.name))),
+                Some(pass) if pass.role == Role::Daemon => (AuthMethod::Pass, Some(admin(&pass.name))),
                 // An admin's login gives no extra rights in an open cluster.
-                pass => (Login::Pass, pass.filter(|_| gate.is_closed())),
+                pass => (AuthMethod::Pass, pass.filter(|_| gate.is_closed())),
             },
-            (None, Some(token), _) => (Login::Link, state.sessions.find(token, gate, Instant::now())),
+            (None, Some(token), _) => (AuthMethod::Link, state.sessions.find(token, gate, Instant::now())),
             (None, None, access::Caller::Known { name, role: Role::Admin, .. }) => {
-                (Login::Local, Some(admin(&name)))
+                (AuthMethod::Local, Some(admin(&name)))
             }
-            (None, None, _) => (Login::None, None),
+            (None, None, _) => (AuthMethod::None, None),
         };
         match pass {
-            Some(pass) => Ok(Who { login, pass: Some(pass), misnamed: None }),
-            None if gate.is_closed() => Err(Code::Login.with(NO_LOGIN)),
+            Some(pass) => Ok(RequestSender { login, pass: Some(pass), misnamed: None }),
+            None if gate.is_closed() => Err(ApiErrorCode::Login.with(NO_LOGIN)),
             None => {
                 // Another site can point one of its own names at this host's address (DNS rebinding).
                 let misnamed = (!is_asked_here(request, &state.advertised)).then(|| {
@@ -176,14 +176,14 @@ impl Who {
                         state.advertised
                     )
                 });
-                Ok(Who { login: Login::None, pass: None, misnamed })
+                Ok(RequestSender { login: AuthMethod::None, pass: None, misnamed })
             }
         }
     }
 
     /// Refuses a sender that may be a page of another site.
     pub fn check_name(&self) -> Result<()> {
-        self.misnamed.as_ref().map_or(Ok(()), |why| Err(Code::Forbidden.with(why)))
+        self.misnamed.as_ref().map_or(Ok(()), |why| Err(ApiErrorCode::Forbidden.with(why)))
     }
 
     /// Runs `work`, but cancels it if the cluster is closed and the sender has no login. The sender's client
@@ -191,7 +191,7 @@ impl Who {
     pub async fn while_let_in<T>(&self, secret: &Secret, work: impl Future<Output = T>) -> Result<T> {
         tokio::select! {
             biased;
-            () = secret.trust().closed(), if self.pass.is_none() => Err(Code::Login.with(NO_LOGIN)),
+            () = secret.trust().closed(), if self.pass.is_none() => Err(ApiErrorCode::Login.with(NO_LOGIN)),
             done = work => Ok(done),
         }
     }
@@ -219,7 +219,7 @@ impl Who {
         self.pass.as_ref().map_or(access::Caller::Anybody, Pass::caller)
     }
 
-    /// Like [`Who::need`], but a grant of the role on any directory is enough. The cluster checks later that
+    /// Like [`RequestSender::need`], but a grant of the role on any directory is enough. The cluster checks later that
     /// the grant covers the path.
     pub fn need_anywhere(&self, role: Role, purpose: &str) -> Result<()> {
         if self.highest_role() >= role { Ok(()) } else { self.need(role, purpose) }
@@ -236,31 +236,31 @@ impl Who {
             Some(_) => format!("the role {}", role.name()),
             None => "a link from `eggsctl dashboard --secret-file FILE`".to_owned(),
         };
-        Err(Code::Forbidden.with(format!("permission denied: {purpose} needs {needed}")))
+        Err(ApiErrorCode::Forbidden.with(format!("permission denied: {purpose} needs {needed}")))
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Who {
+impl<S: Sync> FromRequestParts<S> for RequestSender {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Who> {
-        parts.extensions.get().cloned().unwrap_or_else(|| Err(Code::Login.with(NO_LOGIN)))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<RequestSender> {
+        parts.extensions.get().cloned().unwrap_or_else(|| Err(ApiErrorCode::Login.with(NO_LOGIN)))
     }
 }
 
-impl Caller {
-    pub async fn connect(state: &Shared, who: Who) -> Result<Caller> {
+impl DashboardCaller {
+    pub async fn connect(state: &DashboardState, who: RequestSender) -> Result<DashboardCaller> {
         let (client, connection) = state.clients.of(who.pass.as_ref()).await?;
-        Ok(Caller { who, client, _connection: connection })
+        Ok(DashboardCaller { who, client, _connection: connection })
     }
 }
 
-impl FromRequestParts<Arc<Shared>> for Caller {
+impl FromRequestParts<Arc<DashboardState>> for DashboardCaller {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, state: &Arc<Shared>) -> Result<Caller> {
-        let who = Who::from_request_parts(parts, state).await?;
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<DashboardState>) -> Result<DashboardCaller> {
+        let who = RequestSender::from_request_parts(parts, state).await?;
         who.check_name()?;
-        Caller::connect(state, who).await
+        DashboardCaller::connect(state, who).await
     }
 }

@@ -15,8 +15,8 @@ use eggs_wire::Trust;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::error::{Code, Result};
-use crate::passes::{Passes, TIMEOUT, ceiling};
+use crate::error::{ApiErrorCode, Result};
+use crate::passes::{UserPasses, TIMEOUT, ceiling};
 
 /// Maximum number of clients, each of which has connections to many hosts. At the limit, the client that has
 /// been idle longest is evicted.
@@ -27,14 +27,14 @@ const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 pub(crate) struct Clients {
     secret: Secret,
     advertised: String,
-    passes: Passes,
+    passes: UserPasses,
     /// The connection of each user, with the time of its last use.
-    all: Mutex<BTreeMap<User, (Arc<Connection>, Instant)>>,
+    all: Mutex<BTreeMap<ClientIdentity, (Arc<UserConnection>, Instant)>>,
 }
 
 /// The callers that share a client.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum User {
+enum ClientIdentity {
     /// Anonymous callers of an open cluster.
     Anybody,
     /// A registered user. The client requests new passes from the registry, so it survives a change of the
@@ -45,28 +45,28 @@ enum User {
     Fixed { name: String, role: Role, number: u64, grants: Vec<(u64, i32)> },
 }
 
-impl User {
-    fn of(pass: Option<&Pass>) -> User {
-        let Some(pass) = pass else { return User::Anybody };
+impl ClientIdentity {
+    fn of(pass: Option<&Pass>) -> ClientIdentity {
+        let Some(pass) = pass else { return ClientIdentity::Anybody };
         let name = pass.name.clone();
         if pass.id != 0 {
-            return User::Registered { name, id: pass.id, ceiling: ceiling(pass) };
+            return ClientIdentity::Registered { name, id: pass.id, ceiling: ceiling(pass) };
         }
         let grants = pass.grants.iter().map(|grant| (grant.area, grant.role)).collect();
-        User::Fixed { name, role: pass.role, number: pass.number, grants }
+        ClientIdentity::Fixed { name, role: pass.role, number: pass.number, grants }
     }
 }
 
 /// The client of one caller. Its pass is renewed while a request holds this.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct UserConnection {
     client: OnceCell<Client>,
-    /// The trust and current pass, present only for a [`User::Fixed`].
+    /// The trust and current pass, present only for a [`ClientIdentity::Fixed`].
     shown: Option<(Trust, Mutex<Pass>)>,
 }
 
 impl Clients {
-    pub fn new(secret: &Secret, advertised: &str, passes: &Passes) -> Clients {
+    pub fn new(secret: &Secret, advertised: &str, passes: &UserPasses) -> Clients {
         Clients {
             secret: secret.clone(),
             advertised: advertised.to_owned(),
@@ -77,7 +77,7 @@ impl Clients {
 
     /// Returns the caller's client, connecting if there is none yet. A client without a pass presents no
     /// credentials, so its work must end when the cluster is closed (`Who::while_let_in`).
-    pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<Connection>)> {
+    pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<UserConnection>)> {
         let connection = self.connection(pass)?;
         if let Some(pass) = pass.filter(|pass| pass.id != 0) {
             let client = connection.client.get_or_try_init(|| self.passes.connect(pass)).await?.clone();
@@ -99,18 +99,18 @@ impl Clients {
         Ok((client, connection))
     }
 
-    fn connection(&self, pass: Option<&Pass>) -> Result<Arc<Connection>> {
-        let user = User::of(pass);
+    fn connection(&self, pass: Option<&Pass>) -> Result<Arc<UserConnection>> {
+        let user = ClientIdentity::of(pass);
         let mut all = self.all.lock();
         if all.len() >= CLIENTS_MAX && !all.contains_key(&user) {
             let idle = all.iter().filter(|(_, (connection, _))| Arc::strong_count(connection) == 1);
             let oldest = idle.min_by_key(|(_, (_, used))| *used).map(|(user, _)| user.clone());
-            all.remove(&oldest.ok_or_else(|| Code::Busy.with("too many users at a time"))?);
+            all.remove(&oldest.ok_or_else(|| ApiErrorCode::Busy.with("too many users at a time"))?);
         }
         let (connection, used) = all.entry(user).or_insert_with(|| {
             let trust = || Trust::of_login(self.secret.trust().authority());
             let shown = pass.filter(|pass| pass.id == 0).map(|pass| (trust(), Mutex::new(pass.clone())));
-            (Arc::new(Connection { client: OnceCell::new(), shown }), Instant::now())
+            (Arc::new(UserConnection { client: OnceCell::new(), shown }), Instant::now())
         });
         *used = Instant::now();
         Ok(Arc::clone(connection))

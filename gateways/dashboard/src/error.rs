@@ -14,7 +14,7 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Code {
+pub(crate) enum ApiErrorCode {
     Invalid,
     LengthRequired,
     Login,
@@ -34,41 +34,41 @@ pub(crate) enum Code {
 pub(crate) struct Error {
     #[serde(rename = "error")]
     pub message: String,
-    pub code: Code,
+    pub code: ApiErrorCode,
 }
 
-impl Code {
+impl ApiErrorCode {
     pub fn with(self, message: impl fmt::Display) -> Error {
         Error { message: message.to_string(), code: self }
     }
 
-    fn of(error: &ClientError) -> Code {
+    fn of(error: &ClientError) -> ApiErrorCode {
         match (error, error.refusal()) {
-            _ if error.is_not_kept() => Code::NotKept,
-            (ClientError::Invalid(_), _) => Code::Invalid,
-            (_, Some(Refusal::Invalid | Refusal::InvalidName | Refusal::NameTooLong)) => Code::Invalid,
-            (_, Some(Refusal::NotFound | Refusal::NotDirectory)) => Code::NotFound,
-            (_, Some(Refusal::PermissionDenied)) => Code::Forbidden,
-            (_, Some(Refusal::Exists)) => Code::Exists,
-            (_, Some(Refusal::NoSpace)) => Code::Quota,
-            (_, Some(Refusal::Busy)) => Code::Busy,
-            (_, Some(_)) => Code::Refused,
-            (_, None) => Code::Unavailable,
+            _ if error.is_not_kept() => ApiErrorCode::NotKept,
+            (ClientError::Invalid(_), _) => ApiErrorCode::Invalid,
+            (_, Some(Refusal::Invalid | Refusal::InvalidName | Refusal::NameTooLong)) => ApiErrorCode::Invalid,
+            (_, Some(Refusal::NotFound | Refusal::NotDirectory)) => ApiErrorCode::NotFound,
+            (_, Some(Refusal::PermissionDenied)) => ApiErrorCode::Forbidden,
+            (_, Some(Refusal::Exists)) => ApiErrorCode::Exists,
+            (_, Some(Refusal::NoSpace)) => ApiErrorCode::Quota,
+            (_, Some(Refusal::Busy)) => ApiErrorCode::Busy,
+            (_, Some(_)) => ApiErrorCode::Refused,
+            (_, None) => ApiErrorCode::Unavailable,
         }
     }
 
     fn status(self) -> StatusCode {
         match self {
-            Code::Invalid => StatusCode::BAD_REQUEST,
-            Code::LengthRequired => StatusCode::LENGTH_REQUIRED,
-            Code::Login => StatusCode::UNAUTHORIZED,
-            Code::Forbidden => StatusCode::FORBIDDEN,
-            Code::NotFound => StatusCode::NOT_FOUND,
-            Code::NotKept => StatusCode::GONE,
-            Code::Exists | Code::Refused => StatusCode::CONFLICT,
-            Code::Quota => StatusCode::INSUFFICIENT_STORAGE,
-            Code::Busy => StatusCode::TOO_MANY_REQUESTS,
-            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            ApiErrorCode::Invalid => StatusCode::BAD_REQUEST,
+            ApiErrorCode::LengthRequired => StatusCode::LENGTH_REQUIRED,
+            ApiErrorCode::Login => StatusCode::UNAUTHORIZED,
+            ApiErrorCode::Forbidden => StatusCode::FORBIDDEN,
+            ApiErrorCode::NotFound => StatusCode::NOT_FOUND,
+            ApiErrorCode::NotKept => StatusCode::GONE,
+            ApiErrorCode::Exists | ApiErrorCode::Refused => StatusCode::CONFLICT,
+            ApiErrorCode::Quota => StatusCode::INSUFFICIENT_STORAGE,
+            ApiErrorCode::Busy => StatusCode::TOO_MANY_REQUESTS,
+            ApiErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }
@@ -81,7 +81,7 @@ impl IntoResponse for Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Error {
-        Code::of(&error).with(error)
+        ApiErrorCode::of(&error).with(error)
     }
 }
 
@@ -89,8 +89,8 @@ impl From<TransferError> for Error {
     fn from(error: TransferError) -> Error {
         match error {
             // Only uploads can be busy, because downloads wait without a deadline of their own.
-            TransferError::Busy => Code::Busy.with("too many uploads at a time"),
-            TransferError::Cut | TransferError::Silent => Code::Invalid.with(error),
+            TransferError::Busy => ApiErrorCode::Busy.with("too many uploads at a time"),
+            TransferError::Cut | TransferError::Silent => ApiErrorCode::Invalid.with(error),
             TransferError::Cluster(error) => error.into(),
         }
     }
@@ -99,10 +99,10 @@ impl From<TransferError> for Error {
 impl From<eggs_trees::Error> for Error {
     fn from(error: eggs_trees::Error) -> Error {
         let code = match (error.client_error(), error.kind()) {
-            (Some(cause), _) => Code::of(cause),
-            (None, ErrorKind::Invalid) => Code::Invalid,
-            (None, ErrorKind::Unreachable) => Code::Unavailable,
-            (None, _) => Code::Refused,
+            (Some(cause), _) => ApiErrorCode::of(cause),
+            (None, ErrorKind::Invalid) => ApiErrorCode::Invalid,
+            (None, ErrorKind::Unreachable) => ApiErrorCode::Unavailable,
+            (None, _) => ApiErrorCode::Refused,
         };
         code.with(error)
     }

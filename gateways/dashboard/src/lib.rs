@@ -52,7 +52,7 @@ pub use crate::args::DashboardArgs;
 /// has a public field of it.
 pub use crate::args::DashboardArgs as CertificateArgs;
 use crate::clients::Clients;
-use crate::passes::Passes;
+use crate::passes::UserPasses;
 use crate::sessions::Sessions;
 
 /// The file name of the dashboard's self-signed certificate, in the registry's directory.
@@ -71,13 +71,13 @@ pub trait Registry: fmt::Debug + Send + Sync + 'static {
 /// The dashboard of one replica of the registry. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Dashboard {
-    state: Arc<Shared>,
+    state: Arc<DashboardState>,
     /// The task that serves the share link port. It is aborted when the last clone is dropped.
     port_of_links: Arc<OnceLock<AbortOnDropHandle<()>>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct DashboardState {
     registry: Box<dyn Registry>,
     secret: Secret,
     advertised: String,
@@ -86,9 +86,9 @@ struct Shared {
     s3_endpoint: OnceLock<String>,
     certificate: Arc<BrowserCertificate>,
     sessions: Sessions,
-    passes: Passes,
+    passes: UserPasses,
     clients: Clients,
-    holders: shared::Holders,
+    holders: shared::ShareLinkResources,
     api: api::Resources,
     _sweeping: AbortOnDropHandle<()>,
 }
@@ -97,8 +97,8 @@ impl Dashboard {
     /// Creates the dashboard. Must be called within a tokio runtime. `directory` and `advertised` are the
     /// registry's directory and address.
     pub fn new(registry: impl Registry, secret: &Secret, directory: &Path, advertised: &str) -> Dashboard {
-        let passes = Passes::new(secret, advertised);
-        let state = Arc::new_cyclic(|state| Shared {
+        let passes = UserPasses::new(secret, advertised);
+        let state = Arc::new_cyclic(|state| DashboardState {
             registry: Box::new(registry),
             secret: secret.clone(),
             advertised: advertised.to_owned(),
@@ -106,7 +106,7 @@ impl Dashboard {
             certificate: Arc::new(BrowserCertificate::own(directory.join(CERTIFICATE_FILE), advertised)),
             sessions: Sessions::new(),
             clients: Clients::new(secret, advertised, &passes),
-            holders: shared::Holders::new(Clients::new(secret, advertised, &passes)),
+            holders: shared::ShareLinkResources::new(Clients::new(secret, advertised, &passes)),
             passes,
             api: api::Resources::default(),
             _sweeping: AbortOnDropHandle::new(tokio::spawn(sweep(Weak::clone(state)))),
@@ -164,7 +164,7 @@ impl Pages for Dashboard {
     }
 
     fn visitor(&self, headers: &HeaderMap) -> Option<access::Caller> {
-        let Shared { sessions, secret, .. } = &*self.state;
+        let DashboardState { sessions, secret, .. } = &*self.state;
         Some(match sessions.at_port(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
             Some(pass) => pass.caller(),
             None => access::Caller::known("browser whose session has ended", Role::Stranger),
@@ -172,7 +172,7 @@ impl Pages for Dashboard {
     }
 }
 
-async fn sweep(state: Weak<Shared>) {
+async fn sweep(state: Weak<DashboardState>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(state) = state.upgrade() else { return };

@@ -18,7 +18,7 @@ type Result<T> = std::result::Result<T, ClientError>;
 
 /// Requests users' passes from the registry. Clones share one client.
 #[derive(Debug, Clone)]
-pub(crate) struct Passes {
+pub(crate) struct UserPasses {
     secret: Secret,
     advertised: String,
     client: Arc<OnceCell<Client>>,
@@ -27,13 +27,13 @@ pub(crate) struct Passes {
 /// Renews a client's pass, so that a transfer survives the revocation of an unrelated grant.
 #[derive(Debug)]
 struct Issuer {
-    passes: Passes,
+    passes: UserPasses,
     first: Pass,
 }
 
-impl Passes {
-    pub fn new(secret: &Secret, advertised: &str) -> Passes {
-        Passes { secret: secret.clone(), advertised: advertised.to_owned(), client: Arc::default() }
+impl UserPasses {
+    pub fn new(secret: &Secret, advertised: &str) -> UserPasses {
+        UserPasses { secret: secret.clone(), advertised: advertised.to_owned(), client: Arc::default() }
     }
 
     /// Returns the client that uses the cluster secret. It has full access, so callers' requests are never

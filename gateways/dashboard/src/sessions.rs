@@ -17,8 +17,8 @@ use eggs_proto::pass::Pass;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::error::{Code, Result};
-use crate::passes::{self, Passes};
+use crate::error::{ApiErrorCode, Result};
+use crate::passes::{self, UserPasses};
 
 pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -44,18 +44,18 @@ pub(crate) struct Sessions {
 
 /// Passes, keyed by the hashes of their tokens, so that the timing of a lookup reveals nothing about a token.
 #[derive(Debug, Default)]
-struct Tokens(BTreeMap<[u8; 32], Held>);
+struct Tokens(BTreeMap<[u8; 32], TokenEntry>);
 
 #[derive(Debug)]
-struct Held {
+struct TokenEntry {
     pass: Pass,
     end: Instant,
     /// When the registry was last asked for a newer pass.
     asked_at: Option<Instant>,
 }
 
-impl Held {
-    fn good_pass(&self, gate: &Gate, now: Instant) -> Option<Pass> {
+impl TokenEntry {
+    fn valid_pass(&self, gate: &Gate, now: Instant) -> Option<Pass> {
         gate.renewed(&self.pass).filter(|_| now < self.end)
     }
 
@@ -79,8 +79,8 @@ impl Sessions {
     /// Consumes a single-use link and returns its pass.
     pub fn take_link(&self, link: &str, gate: &Gate, now: Instant) -> Result<Pass> {
         let found = self.links.lock().0.remove(&hash(link));
-        found.and_then(|held| held.good_pass(gate, now)).ok_or_else(|| {
-            Code::Login.with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
+        found.and_then(|held| held.valid_pass(gate, now)).ok_or_else(|| {
+            ApiErrorCode::Login.with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
         })
     }
 
@@ -108,7 +108,7 @@ impl Sessions {
 
     /// Returns the session's pass, unless the session has ended.
     pub fn find(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
-        self.sessions.lock().0.get(&hash(token))?.good_pass(gate, now)
+        self.sessions.lock().0.get(&hash(token))?.valid_pass(gate, now)
     }
 
     /// Like [`Sessions::find`], but for the listener, which cannot wait for the registry. If the session's
@@ -120,13 +120,13 @@ impl Sessions {
         let Pass { name, number, .. } = &held.pass;
         let powerless =
             || Pass { name: name.clone(), role: Role::Stranger, number: *number, ..Pass::default() };
-        held.good_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
+        held.valid_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
     }
 
     /// Replaces the session's pass with the user's current one if it is invalid or older than `age_max`. The
     /// session ends if the user gets no pass, or one with a different role. Fails if the pass is invalid and
     /// the registry does not respond.
-    pub async fn refresh(&self, token: &str, gate: &Gate, passes: &Passes, age_max: Duration) -> Result<()> {
+    pub async fn refresh(&self, token: &str, gate: &Gate, passes: &UserPasses, age_max: Duration) -> Result<()> {
         let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
         let is_good = gate.is_good(&earlier);
         let wait_max = if is_good { NEWER_PASS_WAIT_MAX } else { passes::TIMEOUT };
@@ -135,7 +135,7 @@ impl Sessions {
             _ if is_good => return Ok(()),
             _ => {
                 return Err(
-                    Code::Unavailable.with("your rights have changed, and the registry does not answer")
+                    ApiErrorCode::Unavailable.with("your rights have changed, and the registry does not answer")
                 );
             }
         };
@@ -164,7 +164,7 @@ impl Sessions {
     pub fn sweep(&self, gate: &Gate, now: Instant) {
         for tokens in [&self.links, &self.sessions] {
             tokens.lock().0.retain(|_, held| {
-                let renewed = held.good_pass(gate, now);
+                let renewed = held.valid_pass(gate, now);
                 renewed.map(|renewed| held.pass = renewed).is_some() || held.is_renewable(now)
             });
         }
@@ -174,14 +174,14 @@ impl Sessions {
 impl Tokens {
     fn add(&mut self, pass: Pass, end: Instant) -> Result<String> {
         let mut random = [0; 32];
-        getrandom::fill(&mut random).map_err(|error| Code::Unavailable.with(error))?;
+        getrandom::fill(&mut random).map_err(|error| ApiErrorCode::Unavailable.with(error))?;
         let own = || self.0.iter().filter(|(_, other)| other.pass.name == pass.name);
         let oldest = own().min_by_key(|(_, held)| held.end).map(|(hash, _)| *hash);
         if let Some(oldest) = oldest.filter(|_| own().count() >= PER_USER_MAX) {
             self.0.remove(&oldest);
         }
         let token = HEXLOWER.encode(&random);
-        self.0.insert(hash(&token), Held { pass, end, asked_at: None });
+        self.0.insert(hash(&token), TokenEntry { pass, end, asked_at: None });
         Ok(token)
     }
 }

@@ -24,11 +24,11 @@ use futures_util::{StreamExt as _, stream};
 use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
 
-use self::visit::Visit;
-use crate::Shared;
+use self::visit::ShareLinkVisit;
+use crate::DashboardState;
 use crate::api;
 use crate::clients::Clients;
-use crate::error::{Code, Error, Result};
+use crate::error::{ApiErrorCode, Error, Result};
 
 /// Dashboard assets that share link pages need.
 pub(crate) const ASSETS: [&str; 2] = ["/assets/egg.svg", "/assets/shared.css"];
@@ -53,22 +53,22 @@ const HEADERS: [(&str, &str); 6] = [
 /// Clients and request slots for share link visitors. They are separate so that visitors cannot use up the
 /// clients of logged-in users.
 #[derive(Debug)]
-pub(crate) struct Holders {
+pub(crate) struct ShareLinkResources {
     pub clients: Clients,
     requests: Semaphore,
 }
 
-impl Holders {
-    pub fn new(clients: Clients) -> Holders {
-        Holders { clients, requests: Semaphore::new(REQUESTS_MAX) }
+impl ShareLinkResources {
+    pub fn new(clients: Clients) -> ShareLinkResources {
+        ShareLinkResources { clients, requests: Semaphore::new(REQUESTS_MAX) }
     }
 }
 
-pub(crate) fn router(state: &Arc<Shared>) -> Router {
+pub(crate) fn router(state: &Arc<DashboardState>) -> Router {
     Router::new().route("/s/{*rest}", get(serve)).with_state(Arc::clone(state))
 }
 
-async fn serve(State(state): State<Arc<Shared>>, uri: Uri, request: HeaderMap) -> Response {
+async fn serve(State(state): State<Arc<DashboardState>>, uri: Uri, request: HeaderMap) -> Response {
     let mut response = answer(&state, &uri, &request).await.unwrap_or_else(|error| html::refusal(error.code));
     let headers =
         HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
@@ -76,16 +76,16 @@ async fn serve(State(state): State<Arc<Shared>>, uri: Uri, request: HeaderMap) -
     response
 }
 
-async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<Response> {
-    let _place = state.holders.requests.try_acquire().map_err(|error| Code::Busy.with(error))?;
+async fn answer(state: &Arc<DashboardState>, uri: &Uri, request: &HeaderMap) -> Result<Response> {
+    let _place = state.holders.requests.try_acquire().map_err(|error| ApiErrorCode::Busy.with(error))?;
     let mut parts = uri.path().trim_start_matches(SHARE_LINKS).split('/').filter(|part| !part.is_empty());
     let token = parts.next().unwrap_or_default();
     let names = parts.map(decoded).collect::<Vec<_>>();
     let needs_password = Internal::needs_password(token);
     // A browser may send the password of a different link.
     let password = typed_password(request).filter(|_| needs_password).unwrap_or_default();
-    let visit = match Visit::begin(state, token, &password).await {
-        Err(error) if error.code == Code::NotFound && needs_password => {
+    let visit = match ShareLinkVisit::begin(state, token, &password).await {
+        Err(error) if error.code == ApiErrorCode::NotFound && needs_password => {
             return Ok(html::password_wanted(token));
         }
         visit => visit?,
@@ -121,7 +121,7 @@ fn decoded(part: &str) -> Bytes {
 }
 
 /// Aborts a download when its link ends or the link's creator loses access.
-fn while_shared(chunks: Chunks, visit: Visit) -> Chunks<Error> {
+fn while_shared(chunks: Chunks, visit: ShareLinkVisit) -> Chunks<Error> {
     let start = (chunks, visit, Instant::now());
     let checked = stream::try_unfold(start, |(mut chunks, visit, mut checked_at)| async move {
         if checked_at.elapsed() >= CHECK_INTERVAL {

@@ -17,9 +17,9 @@ pub(crate) struct Instant(pub Time);
 
 /// A name, or a part of one. `%` and bytes that are not UTF-8 are written as `%XX`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Name(pub Bytes);
+pub(crate) struct EncodedName(pub Bytes);
 
-/// An absolute path, written like a [`Name`].
+/// An absolute path, written like a [`EncodedName`].
 #[derive(Debug, Clone)]
 pub(crate) struct Path(pub ClusterPath);
 
@@ -74,15 +74,15 @@ impl<'de> Deserialize<'de> for Instant {
     }
 }
 
-impl Serialize for Name {
+impl Serialize for EncodedName {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&encode(&self.0))
     }
 }
 
-impl<'de> Deserialize<'de> for Name {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
-        Ok(Name(percent_decode_str(&String::deserialize(deserializer)?).collect()))
+impl<'de> Deserialize<'de> for EncodedName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<EncodedName, D::Error> {
+        Ok(EncodedName(percent_decode_str(&String::deserialize(deserializer)?).collect()))
     }
 }
 
@@ -94,7 +94,7 @@ impl Serialize for Path {
 
 impl<'de> Deserialize<'de> for Path {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Path, D::Error> {
-        ClusterPath::parse(&Name::deserialize(deserializer)?.0).map(Path).map_err(D::Error::custom)
+        ClusterPath::parse(&EncodedName::deserialize(deserializer)?.0).map(Path).map_err(D::Error::custom)
     }
 }
 
@@ -117,9 +117,9 @@ mod tests {
     fn every_name_comes_back() {
         for (bytes, text) in [(&b"a b+\n"[..], "a b+\n"), (b"%41", "%2541"), (b"\xff\xc3\xa9\xc3", "%FFé%C3")]
         {
-            let name = Name(Bytes::from_static(bytes));
+            let name = EncodedName(Bytes::from_static(bytes));
             assert_eq!(to_value(&name).unwrap(), text);
-            assert_eq!(from_value::<Name>(json!(text)).unwrap(), name);
+            assert_eq!(from_value::<EncodedName>(json!(text)).unwrap(), name);
         }
     }
 

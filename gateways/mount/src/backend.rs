@@ -31,10 +31,10 @@ use eggs_proto::xattr_alias::HIDDEN;
 use eggs_proto::{Device, InodeId, SpecialFile, Time};
 use tokio::sync::watch;
 
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 pub(crate) use crate::backend::errors::{is_out_of_reach, leads_nowhere};
-use crate::backend::kept_past::{KeptPast, PageKey};
-use crate::dispatch::Mount;
+use crate::backend::kept_past::{MountHistoryCache, PageKey};
+use crate::dispatch::RunningMount;
 use crate::options::ReadTime;
 use crate::write::file::SetAttributes;
 
@@ -49,16 +49,16 @@ const _: () = assert!(TRUSTED_FOR.as_millis() < PUBLISH_PAUSE.as_millis(), "MT-2
 
 /// The cluster, and the directory that the mountpoint shows.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct MountedCluster {
     pub client: Client,
     /// The mounted path.
     pub root: Vec<u8>,
-    /// The most recent result of [`Cluster::mounted`].
+    /// The most recent result of [`MountedCluster::mounted`].
     pub shown: watch::Sender<MountRoot>,
     /// The new path of the mounted directory, if it has moved and the user is allowed to find that out.
     pub moved_to: parking_lot::Mutex<Option<Vec<u8>>>,
     pub read_time: ReadTime,
-    pub past: KeptPast,
+    pub past: MountHistoryCache,
 }
 
 /// Returns the instant at which to read a view. The view of deleted entries is read at the current time.
@@ -101,7 +101,7 @@ pub(crate) fn listed(entry: Entry) -> Listed {
     Listed { name: entry.name, inode: entry.target, found: entry.metadata.map(found) }
 }
 
-impl Cluster {
+impl MountedCluster {
     /// Returns a directory by its inode. Errors about it are logged with the path that the mount knows.
     pub fn directory(&self, directory: InodeId) -> Result<Directory, ClientError> {
         self.client.names_in(directory, "")
@@ -119,7 +119,7 @@ impl Cluster {
         self.client.is_being_removed(directory).await
     }
 
-    async fn page(&self, at: Time, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, Failure> {
+    async fn page(&self, at: Time, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, MountCallError> {
         let page = if after.is_empty() { FIRST_PAGE } else { PAGE };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
         let mut listing = self.client.at(at).list_inode(directory, options);
@@ -133,7 +133,7 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
-    async fn list_ahead(&self, directory: InodeId, next: &[InodeId]) -> Result<Answer, Failure> {
+    async fn list_ahead(&self, directory: InodeId, next: &[InodeId]) -> Result<Answer, MountCallError> {
         let options = ListOptions { attributes: true, page: FIRST_PAGE, ..ListOptions::default() };
         let mut listing = self.directory(directory)?.list(options).ahead(next);
         let page =
@@ -143,7 +143,7 @@ impl Cluster {
         Ok(Answer::Pages(first, ahead.map(|(inode, entries)| (inode, page(entries, true))).collect()))
     }
 
-    async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, Failure> {
+    async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, MountCallError> {
         // A read delegation fetches pages by itself, and answers each name faster than a page can be copied.
         let page = if self.client.has_shared_hold(directory) { 1 } else { NEARBY };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Creates an overlayfs whiteout. Quotas are not checked, because the rename has already happened.
-    async fn whiteout(&self, place: &NameInDir, owner: Owner) -> Result<Option<Time>, Failure> {
+    async fn whiteout(&self, place: &NameInDir, owner: Owner) -> Result<Option<Time>, MountCallError> {
         let directory = self.directory(place.directory)?;
         let new = directory.make(&place.name).mode(0).owner(owner.uid, owner.gid);
         match new.special_file(SpecialFile::CharacterDevice, Device::default()).await {
@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     /// Returns the instant at which the directory changed, if that is known.
-    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
+    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, MountCallError> {
         let directory = self.directory(place.directory)?;
         Ok(if is_directory {
             // The coordinator may have changed the directory again since.
@@ -176,9 +176,9 @@ impl Cluster {
     }
 }
 
-impl Mount {
+impl RunningMount {
     /// Returns a directory that is about to get a new entry, with its quotas if they can be determined.
-    async fn limited(&self, directory: InodeId) -> Result<Directory, ClientError> {
+    async fn directory_with_quotas(&self, directory: InodeId) -> Result<Directory, ClientError> {
         self.writable
             .shared
             .with_quotas(directory)
@@ -194,8 +194,8 @@ impl Mount {
         what: &New,
         &NewPermissions { mode, owner, ref acls }: &NewPermissions,
         opening: Option<Opening>,
-    ) -> Result<Made, Failure> {
-        let directory = self.limited(place.directory).await?;
+    ) -> Result<Made, MountCallError> {
+        let directory = self.directory_with_quotas(place.directory).await?;
         let attributes = Some(NewAttributes { mode, uid: owner.uid, gid: owner.gid, mtime: None });
         let options = CreateOptions { attributes, replace: Replace::Refuse, size_hint: None };
         let more = || MoreAttributes { xattrs: acls.clone(), ..MoreAttributes::default() };
@@ -227,7 +227,7 @@ impl Mount {
         (from, known): (&NameInDir, Option<InodeId>),
         to: &NameInDir,
         how: Renaming,
-    ) -> Result<Option<Time>, Failure> {
+    ) -> Result<Option<Time>, MountCallError> {
         let mut old = self.cluster.directory(from.directory)?;
         let mut new = self.cluster.directory(to.directory)?;
         // The policy `object-lock` can forbid the rename of a directory.
@@ -236,7 +236,7 @@ impl Mount {
         if (from.directory != to.directory || may_be_directory)
             && let Some(left) = self.writable.shared.with_quotas(from.directory).await
         {
-            (old, new) = (left, self.limited(to.directory).await?);
+            (old, new) = (left, self.directory_with_quotas(to.directory).await?);
         }
         let replace = match how {
             Renaming::Exchange => {
@@ -285,8 +285,8 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
     SetAttributes { changes, ..SetAttributes::default() }
 }
 
-impl Mount {
-    async fn set_acl(&self, node: Option<NodeId>, inode: InodeId, change: &AclChange) -> Result<(), Failure> {
+impl RunningMount {
+    async fn set_acl(&self, node: Option<NodeId>, inode: InodeId, change: &AclChange) -> Result<(), MountCallError> {
         let set = |remove: Option<Bytes>| {
             let changes = AttributeChanges {
                 mode: change.mode,
@@ -304,13 +304,13 @@ impl Mount {
 
     /// Returns the directory that the mount shows now. If there is none, programs get ESTALE, and the reason
     /// is logged.
-    async fn mounted(&self) -> Result<InodeInfo, Failure> {
+    async fn mounted(&self) -> Result<InodeInfo, MountCallError> {
         self.cluster.mounted().await.map(|there| self.seen(View::Now, there)).map_err(|error| {
             if !leads_nowhere(&error) {
                 return error.into();
             }
             self.error_log.note("lookup", "the mounted directory", error);
-            Failure::Refused(Errno::STALE)
+            MountCallError::Refused(Errno::STALE)
         })
     }
 
@@ -322,7 +322,7 @@ impl Mount {
         found(metadata)
     }
 
-    async fn find(&self, view: View, place: &NameInDir) -> Result<InodeInfo, Failure> {
+    async fn find(&self, view: View, place: &NameInDir) -> Result<InodeInfo, MountCallError> {
         if view == View::Dead {
             return dead::lookup(&self.cluster.client, place).await;
         }
@@ -331,7 +331,7 @@ impl Mount {
     }
 
     /// Looks up a name. If `open` is set, the same request also opens the file under that handle.
-    async fn lookup(&self, view: View, place: &NameInDir, open: Option<HandleId>) -> Result<Answer, Failure> {
+    async fn lookup(&self, view: View, place: &NameInDir, open: Option<HandleId>) -> Result<Answer, MountCallError> {
         let (there, reader) = match open {
             Some(_) => {
                 let (metadata, reader) =
@@ -357,7 +357,7 @@ impl Mount {
         view: View,
         place: Option<&NameInDir>,
         inode: InodeId,
-    ) -> Result<FileReader, Failure> {
+    ) -> Result<FileReader, MountCallError> {
         Ok(match (place, view) {
             (Some(place), _) => self.cluster.directory(place.directory)?.open(&place.name).await?,
             (None, View::At(at)) => past::open(self, at, inode).await?,
@@ -371,7 +371,7 @@ impl Mount {
         directory: InodeId,
         after: &Bytes,
         plus: bool,
-    ) -> Result<Page, Failure> {
+    ) -> Result<Page, MountCallError> {
         if after.is_empty() {
             Box::pin(self.cluster.client.look_for_new_grants_in(directory)).await;
         }
@@ -382,7 +382,7 @@ impl Mount {
         }
     }
 
-    async fn stat(&self, request: &Request, view: View, inode: InodeId) -> Result<InodeInfo, Failure> {
+    async fn stat(&self, request: &Request, view: View, inode: InodeId) -> Result<InodeInfo, MountCallError> {
         if let &Request::Attributes { node } = request
             && self.names().may_grow(node)
             && let Some(newest) = self.follow_growth(node).await?
@@ -400,7 +400,7 @@ impl Mount {
     }
 
     /// Makes a call. A file that was opened is kept under its handle.
-    pub async fn answer(self: &Arc<Self>, id: RequestId, question: &Question) -> Result<Answer, Failure> {
+    pub async fn answer(self: &Arc<Self>, id: RequestId, question: &Question) -> Result<Answer, MountCallError> {
         let cluster = &self.cluster;
         let request = &question.request;
         let node = request.about().1.map(|(node, _)| node);
@@ -420,7 +420,7 @@ impl Mount {
         Ok(match &question.call {
             Call::Lookup { view, place, open } => match self.lookup(*view, place, *open).await {
                 // An area's history must also be reachable from a root that the user may only traverse.
-                Err(Failure::Cluster(error)) if error.is_outside_grants() && place.name == EGGS_NAME => {
+                Err(MountCallError::Cluster(error)) if error.is_outside_grants() && place.name == EGGS_NAME => {
                     return Err(Errno::NOENT.into());
                 }
                 found => found?,

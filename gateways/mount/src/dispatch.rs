@@ -23,19 +23,19 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument as _;
 
-use crate::backend::Cluster;
+use crate::backend::MountedCluster;
 use crate::backend::errors::needs_logging;
 use crate::backend::revoked::Protections;
 use crate::backend::space::SpaceCache;
 use crate::dispatch::error_log::ErrorLog;
 use crate::dispatch::syncing::LateErrors;
-use crate::dispatch::waiting::Waiting;
+use crate::dispatch::waiting::PendingKernelRequests;
 use crate::eager;
-use crate::follow::Moves;
+use crate::follow::VersionSwitchLocks;
 use crate::kernel::notices::Notices;
-use crate::kernel::{Gate, Responder};
+use crate::kernel::{RequestReaderGate, Responder};
 use crate::options::MoreOptions;
-use crate::process::record::Record;
+use crate::process::record::MountStatusFile;
 use crate::read::ReadFiles;
 use crate::write::WritableFiles;
 
@@ -45,26 +45,26 @@ const DATA_TIMEOUT_FACTOR: u32 = 2;
 /// grace time without progress, but a large file can take long to publish.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Extra time added to deadlines, so that the client times out first and reports a more specific error.
-const LATER: Duration = Duration::from_secs(5);
+const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
 /// The state of a mount, for as long as the kernel has it.
 #[derive(Debug)]
-pub(crate) struct Mount {
-    pub cluster: Cluster,
+pub(crate) struct RunningMount {
+    pub cluster: MountedCluster,
     pub files: ReadFiles,
     pub writable: WritableFiles,
-    pub moves: Moves,
+    pub moves: VersionSwitchLocks,
     pub space: SpaceCache,
-    pub waiting: Arc<Waiting>,
+    pub waiting: Arc<PendingKernelRequests>,
     pub error_log: ErrorLog,
     pub notices: Notices,
-    pub gate: Gate,
+    pub gate: RequestReaderGate,
     pub more: MoreOptions,
-    pub export: Option<Arc<exported::Export>>,
+    pub export: Option<Arc<exported::NfsExport>>,
     late: Mutex<LateErrors>,
     names: Mutex<Names>,
     /// Set once the mount answers the kernel.
-    pub record: OnceLock<Record>,
+    pub record: OnceLock<MountStatusFile>,
     pub protections: Protections,
     /// Timeout for namespace requests to the cluster.
     grace: Duration,
@@ -75,25 +75,25 @@ pub(crate) struct Mount {
     tasks: TaskTracker,
 }
 
-impl Mount {
+impl RunningMount {
     pub fn new(
-        cluster: Cluster,
+        cluster: MountedCluster,
         names: Names,
         writable: WritableFiles,
         grace: Duration,
         more: MoreOptions,
-        export: Option<Arc<exported::Export>>,
-    ) -> Mount {
-        Mount {
+        export: Option<Arc<exported::NfsExport>>,
+    ) -> RunningMount {
+        RunningMount {
             cluster,
             files: ReadFiles::default(),
             writable,
-            moves: Moves::default(),
+            moves: VersionSwitchLocks::default(),
             space: SpaceCache::default(),
             waiting: Arc::default(),
             error_log: ErrorLog::default(),
             notices: Notices::default(),
-            gate: Gate::default(),
+            gate: RequestReaderGate::default(),
             more,
             export,
             late: Mutex::default(),
@@ -117,7 +117,7 @@ impl Mount {
         let mut names = self.names();
         let outputs = names.step(event, now);
         if let Some(export) = &self.export {
-            export.sightings.store(names.take_sightings());
+            export.observations.store(names.take_sightings());
         }
         outputs
     }
@@ -217,7 +217,7 @@ impl Mount {
             | Call::SetAcl { .. }
             | Call::Whiteout { .. }
             | Call::RemoveXattr { .. } => WRITE_TIMEOUT,
-            _ => self.grace + LATER,
+            _ => self.grace + DEADLINE_MARGIN,
         }
     }
 
@@ -246,7 +246,7 @@ impl Mount {
         }
     }
 
-    /// Lets a request wait until it is taken from [`Mount::waiting`], or its deadline has passed.
+    /// Lets a request wait until it is taken from [`RunningMount::waiting`], or its deadline has passed.
     pub fn wait(
         &self,
         responder: Responder,
@@ -259,7 +259,7 @@ impl Mount {
     }
 
     pub fn data_patience(&self) -> Duration {
-        self.grace * DATA_TIMEOUT_FACTOR + LATER
+        self.grace * DATA_TIMEOUT_FACTOR + DEADLINE_MARGIN
     }
 
     /// Runs `work` in the background, in the span of the request that has caused it.
@@ -268,7 +268,7 @@ impl Mount {
     }
 
     /// Records errors and waiting requests where `eggsctl mounts` reads them. For `end`, see
-    /// [`Record::note`].
+    /// [`MountStatusFile::note`].
     pub fn note_state(&self, end: &str) {
         self.note_late_failures();
         metrics::gauge!("eggs_mount_waiting_requests").set(self.waiting.len() as f64);
@@ -287,7 +287,7 @@ impl Mount {
         self.tasks.close();
         self.tasks.wait().await;
         if let Some(export) = &self.export {
-            let _all_are_stored = export.sightings.find(NodeId::ROOT).await;
+            let _all_are_stored = export.observations.find(NodeId::ROOT).await;
         }
         self.writable.shared.end().await;
         self.locks().give_back().await;

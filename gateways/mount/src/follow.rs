@@ -15,8 +15,8 @@ use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
 use crate::backend::errors::errno;
-use crate::backend::{Cluster, found};
-use crate::dispatch::Mount;
+use crate::backend::{MountedCluster, found};
+use crate::dispatch::RunningMount;
 
 /// Maximum number of attempts. A move restarts if a program on this host opens or changes the file in the
 /// meantime.
@@ -30,9 +30,9 @@ type Turn = tokio::sync::Mutex<()>;
 
 /// Locks of the nodes that are being moved to a newer version.
 #[derive(Debug, Default)]
-pub(crate) struct Moves(Mutex<BTreeMap<NodeId, Weak<Turn>>>);
+pub(crate) struct VersionSwitchLocks(Mutex<BTreeMap<NodeId, Weak<Turn>>>);
 
-impl Moves {
+impl VersionSwitchLocks {
     fn of(&self, node: NodeId) -> Arc<Turn> {
         let mut moves = self.0.lock();
         moves.retain(|_, turn| turn.strong_count() > 0);
@@ -42,7 +42,7 @@ impl Moves {
     }
 }
 
-impl Cluster {
+impl MountedCluster {
     /// Opens the newest version of the file that was at `place`, and returns it with its current location.
     /// Returns `None` if the file was removed.
     async fn find(
@@ -114,7 +114,7 @@ impl Cluster {
     }
 }
 
-impl Mount {
+impl RunningMount {
     async fn newest(&self, node: NodeId, open: &OpenVersion) -> Result<Option<FileReader>, ClientError> {
         let newest = self.cluster.find(open.place.clone(), open.attributes.identity).await?;
         let Some((reader, place)) = newest else { return Ok(None) };
@@ -158,7 +158,7 @@ impl Mount {
         Ok(None)
     }
 
-    /// Like [`Mount::follow_growth`], for the open file at a place where a lookup has found `there`. This
+    /// Like [`RunningMount::follow_growth`], for the open file at a place where a lookup has found `there`. This
     /// lets the file keep its inode number.
     pub async fn follow_growth_at(
         &self,

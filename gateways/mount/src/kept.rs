@@ -12,7 +12,7 @@ use bytes::Bytes;
 use eggs_client::{FileReader, FileWriter, Published, WrittenVersion};
 use eggs_daemon::memory::scaled;
 use eggs_mount_core::NodeId;
-use eggs_mount_core::kept::Kept;
+use eggs_mount_core::kept::BudgetedLruCache;
 use eggs_proto::InodeId;
 use metrics::counter;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 
 /// Memory budget for all cached versions together (MT-12).
 const MEMORY_BYTES_MAX: usize = 128 << 20;
@@ -31,7 +31,7 @@ const WRITTEN_BYTES: usize = 4 << 10;
 const BATCHES_MAX: usize = 8;
 /// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read can
 /// bypass that disk.
-const BATCH_AWAITED_FOR: Duration = Duration::from_millis(250);
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// A cached version.
 #[derive(Debug, Clone)]
@@ -42,14 +42,14 @@ pub(crate) enum KeptVersion {
 
 #[derive(Debug)]
 pub(crate) struct KeptVersions {
-    versions: Mutex<Kept<InodeId, KeptVersion>>,
+    versions: Mutex<BudgetedLruCache<InodeId, KeptVersion>>,
     /// Versions that are being fetched.
-    coming: Mutex<BTreeMap<InodeId, Batch>>,
+    coming: Mutex<BTreeMap<InodeId, PrefetchBatch>>,
     batches: Arc<Semaphore>,
 }
 
 #[derive(Debug, Clone)]
-struct Batch {
+struct PrefetchBatch {
     ended: CancellationToken,
     awaited_until: Instant,
 }
@@ -74,7 +74,7 @@ impl KeptVersion {
 impl Default for KeptVersions {
     fn default() -> KeptVersions {
         KeptVersions {
-            versions: Mutex::new(Kept::new(scaled(MEMORY_BYTES_MAX))),
+            versions: Mutex::new(BudgetedLruCache::new(scaled(MEMORY_BYTES_MAX))),
             coming: Mutex::default(),
             batches: Arc::new(Semaphore::new(scaled(BATCHES_MAX))),
         }
@@ -124,7 +124,7 @@ impl KeptVersions {
     /// being fetched.
     fn expect(&self, files: &mut Vec<InodeId>) -> CancellationToken {
         let batch =
-            Batch { ended: CancellationToken::new(), awaited_until: Instant::now() + BATCH_AWAITED_FOR };
+            PrefetchBatch { ended: CancellationToken::new(), awaited_until: Instant::now() + BATCH_WAIT_MAX };
         let mut coming = self.coming.lock();
         let versions = self.versions.lock();
         files.retain(|file| !versions.contains(file) && !coming.contains_key(file));
@@ -147,7 +147,7 @@ impl KeptVersions {
     }
 }
 
-impl Mount {
+impl RunningMount {
     pub fn kept(&self) -> &KeptVersions {
         &self.writable.shared.kept
     }

@@ -38,15 +38,15 @@ use fuser::{
 use libc::{O_APPEND, O_EXCL, O_TRUNC, SEEK_DATA, SEEK_HOLE, XATTR_CREATE, XATTR_REPLACE};
 use tokio_util::sync::CancellationToken;
 
-use self::locks::{Described, taking};
-use self::reply::Slot;
-use crate::backend::errors::Failure;
-use crate::backend::revoked::Reader;
-use crate::dispatch::Mount;
+use self::locks::{KernelLockRequest, taking};
+use self::reply::FuseReplySlot;
+use crate::backend::errors::MountCallError;
+use crate::backend::revoked::HistoryReader;
+use crate::dispatch::RunningMount;
 use crate::eager;
 
-pub(crate) use connection::Connection;
-pub(crate) use gate::Gate;
+pub(crate) use connection::FuseConnection;
+pub(crate) use gate::RequestReaderGate;
 pub(crate) use init::terms;
 pub(crate) use reply::Responder;
 pub(crate) use session::{Notifier, Session, mount_device};
@@ -57,7 +57,7 @@ const EAGER_BYTES_MAX: usize = 128 << 10;
 
 /// The receiver of the kernel's FUSE requests.
 pub(crate) struct Kernel {
-    mount: Arc<Mount>,
+    mount: Arc<RunningMount>,
     /// Cancelled when the kernel has released the mount.
     ended: CancellationToken,
     incarnation: Incarnation,
@@ -106,7 +106,7 @@ fn opening(header: &fuser::Request, flags: i32) -> Opening {
 }
 
 impl Kernel {
-    fn new(mount: Arc<Mount>, incarnation: Incarnation) -> Kernel {
+    fn new(mount: Arc<RunningMount>, incarnation: Incarnation) -> Kernel {
         Kernel {
             mount,
             ended: CancellationToken::new(),
@@ -134,7 +134,7 @@ impl Kernel {
             header.uid().is_none_or(is_other).then(|| self.mount.names().way_in_past(node(ino))).flatten();
         let Some((at, way)) = past else { return self.ask(request, responder) };
         // Requests carry no user id if the mount supports id mapping.
-        let named = || Some(Reader { uid: header.uid()?, groups: Vec::from_iter(header.gid()) });
+        let named = || Some(HistoryReader { uid: header.uid()?, groups: Vec::from_iter(header.gid()) });
         let reader = self.mount.writable.shared.closers.reader(header.pid()).or_else(named);
         let Some(reader) = reader.filter(|reader| is_other(reader.uid)) else {
             return self.ask(request, responder);
@@ -144,14 +144,14 @@ impl Kernel {
             match Box::pin(mount.is_revoked(&reader, at, &way)).await {
                 Ok(false) => mount.ask(request, responder),
                 Ok(true) => responder.send(Err(Errno::ACCESS)),
-                Err(error) => responder.send(Err(Failure::from(error).errno())),
+                Err(error) => responder.send(Err(MountCallError::from(error).errno())),
             }
         });
     }
 
     /// Returns the new mode if the caller is outside the file's group. Such a caller also clears a setgid bit
     /// that has no effect on execution.
-    fn mode_after_stranger(&self, header: &fuser::Request, node: NodeId) -> Option<u32> {
+    fn mode_after_non_member_change(&self, header: &fuser::Request, node: NodeId) -> Option<u32> {
         let mode = without_setid(self.mount.names().mode(node));
         if mode & SETGID == 0 || !self.mount.names().version(node)?.is_file() {
             return None;
@@ -221,7 +221,7 @@ impl Filesystem for Kernel {
 
     fn lookup(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let request = Request::Lookup { parent: node(parent), name: bytes(name), thread: header.pid() };
-        self.ask(request, Slot::Entry(reply).of("lookup", header));
+        self.ask(request, FuseReplySlot::Entry(reply).of("lookup", header));
     }
 
     fn forget(&self, _: &fuser::Request, ino: INodeNo, count: u64) {
@@ -230,7 +230,7 @@ impl Filesystem for Kernel {
     }
 
     fn getattr(&self, header: &fuser::Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(Request::Attributes { node: node(ino) }, Slot::Attributes(reply).of("getattr", header));
+        self.ask(Request::Attributes { node: node(ino) }, FuseReplySlot::Attributes(reply).of("getattr", header));
     }
 
     fn statx(
@@ -242,7 +242,7 @@ impl Filesystem for Kernel {
         _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.ask(Request::Attributes { node: node(ino) }, Slot::Statx(reply).of("statx", header));
+        self.ask(Request::Attributes { node: node(ino) }, FuseReplySlot::Statx(reply).of("statx", header));
     }
 
     fn setattr(
@@ -273,10 +273,10 @@ impl Filesystem for Kernel {
         let is_empty = size.is_none() && changes == Changes::default();
         let mut changes = Changes { removes_setid: removes_setid || is_empty, ..changes };
         if changes.removes_setid && mode.is_none() {
-            changes.mode = self.mode_after_stranger(header, node(ino));
+            changes.mode = self.mode_after_non_member_change(header, node(ino));
         }
         let node = node(ino);
-        let responder = Slot::Attributes(reply).of("setattr", header);
+        let responder = FuseReplySlot::Attributes(reply).of("setattr", header);
         let Some(size) = size else {
             return self.ask(Request::SetAttributes { node, changes }, responder);
         };
@@ -296,7 +296,7 @@ impl Filesystem for Kernel {
             header,
             ino,
             Request::ReadLink { node: node(ino) },
-            Slot::Link(reply).of("readlink", header),
+            FuseReplySlot::Link(reply).of("readlink", header),
         );
     }
 
@@ -316,7 +316,7 @@ impl Filesystem for Kernel {
         let what = special.map_or(New::File, |special| New::SpecialFile(special, Device(device)));
         let request =
             Request::Make { parent: node(parent), name: bytes(name), what, by: creator(mode, umask, of) };
-        self.ask(request, Slot::Entry(reply).of("mknod", header));
+        self.ask(request, FuseReplySlot::Entry(reply).of("mknod", header));
     }
 
     fn mkdir(
@@ -332,17 +332,17 @@ impl Filesystem for Kernel {
         let what = New::Directory;
         let request =
             Request::Make { parent: node(parent), name: bytes(name), what, by: creator(mode, umask, of) };
-        self.ask(request, Slot::Entry(reply).of("mkdir", header));
+        self.ask(request, FuseReplySlot::Entry(reply).of("mkdir", header));
     }
 
     fn unlink(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::Remove { parent: node(parent), name: bytes(name), is_directory: false };
-        self.ask(request, Slot::Done(reply).of("unlink", header));
+        self.ask(request, FuseReplySlot::Done(reply).of("unlink", header));
     }
 
     fn rmdir(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::Remove { parent: node(parent), name: bytes(name), is_directory: true };
-        self.ask(request, Slot::Done(reply).of("rmdir", header));
+        self.ask(request, FuseReplySlot::Done(reply).of("rmdir", header));
     }
 
     fn symlink(
@@ -357,7 +357,7 @@ impl Filesystem for Kernel {
         let what = New::Link(bytes(target.as_os_str()));
         let request =
             Request::Make { parent: node(parent), name: bytes(name), what, by: creator(0o777, 0, of) };
-        self.ask(request, Slot::Entry(reply).of("symlink", header));
+        self.ask(request, FuseReplySlot::Entry(reply).of("symlink", header));
     }
 
     fn rename(
@@ -371,7 +371,7 @@ impl Filesystem for Kernel {
         of: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let responder = Slot::Done(reply).of("rename", header);
+        let responder = FuseReplySlot::Done(reply).of("rename", header);
         let whiteout = of.filter(|_| flags.contains(RenameFlags::RENAME_WHITEOUT)).map(owner);
         let flags = if whiteout.is_some() { flags - RenameFlags::RENAME_WHITEOUT } else { flags };
         let known = [
@@ -389,7 +389,7 @@ impl Filesystem for Kernel {
 
     fn link(&self, header: &fuser::Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let request = Request::Link { node: node(ino), parent: node(parent), name: bytes(name) };
-        self.ask(request, Slot::Entry(reply).of("link", header));
+        self.ask(request, FuseReplySlot::Entry(reply).of("link", header));
     }
 
     fn open(
@@ -405,7 +405,7 @@ impl Filesystem for Kernel {
             header,
             ino,
             Request::Open { node: node(ino), how },
-            Slot::Open(reply).of("open", header),
+            FuseReplySlot::Open(reply).of("open", header),
         );
     }
 
@@ -421,7 +421,7 @@ impl Filesystem for Kernel {
         reply: ReplyData,
     ) {
         let request = FileRequest::Read { offset, length: size };
-        self.ask_file((ino, fh), request, Slot::Data(reply).of("read", header));
+        self.ask_file((ino, fh), request, FuseReplySlot::Data(reply).of("read", header));
     }
 
     fn write(
@@ -447,7 +447,7 @@ impl Filesystem for Kernel {
             kind,
             removes_setid: flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        self.ask_file((ino, fh), request, Slot::Written(reply).of("write", header));
+        self.ask_file((ino, fh), request, FuseReplySlot::Written(reply).of("write", header));
     }
 
     fn flush(
@@ -458,7 +458,7 @@ impl Filesystem for Kernel {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let responder = Slot::Done(reply).of("flush", header);
+        let responder = FuseReplySlot::Done(reply).of("flush", header);
         if self.incarnation.is_after(handle(fh)) {
             return responder.send(Err(Errno::IO));
         }
@@ -479,8 +479,8 @@ impl Filesystem for Kernel {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let lock = Described { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
-        self.lock(header, lock, Action::Test, Slot::Lock(reply).of("getlk", header));
+        let lock = KernelLockRequest { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
+        self.lock(header, lock, Action::Test, FuseReplySlot::Lock(reply).of("getlk", header));
     }
 
     fn setlk(
@@ -496,8 +496,8 @@ impl Filesystem for Kernel {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let lock = Described { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
-        self.lock(header, lock, taking(waits), Slot::Done(reply).of("setlk", header));
+        let lock = KernelLockRequest { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
+        self.lock(header, lock, taking(waits), FuseReplySlot::Done(reply).of("setlk", header));
     }
 
     fn flock(
@@ -511,8 +511,8 @@ impl Filesystem for Kernel {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let lock = Described { open: (ino, fh), owner, bytes: None, how, pid };
-        self.lock(header, lock, taking(waits), Slot::Done(reply).of("flock", header));
+        let lock = KernelLockRequest { open: (ino, fh), owner, bytes: None, how, pid };
+        self.lock(header, lock, taking(waits), FuseReplySlot::Done(reply).of("flock", header));
     }
 
     fn release(
@@ -526,11 +526,11 @@ impl Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         self.mount.release_locks(node(ino), handle(fh));
-        self.ask(Request::Close { handle: handle(fh) }, Slot::Done(reply).of("release", header));
+        self.ask(Request::Close { handle: handle(fh) }, FuseReplySlot::Done(reply).of("release", header));
     }
 
     fn fsync(&self, header: &fuser::Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.ask_file((ino, fh), FileRequest::Sync, Slot::Done(reply).of("fsync", header));
+        self.ask_file((ino, fh), FileRequest::Sync, FuseReplySlot::Done(reply).of("fsync", header));
     }
 
     fn opendir(&self, header: &fuser::Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -538,7 +538,7 @@ impl Filesystem for Kernel {
             header,
             ino,
             Request::OpenDirectory { node: node(ino) },
-            Slot::Open(reply).of("opendir", header),
+            FuseReplySlot::Open(reply).of("opendir", header),
         );
     }
 
@@ -551,7 +551,7 @@ impl Filesystem for Kernel {
         reply: ReplyDirectory,
     ) {
         let wanted = Wanted { offset, room: room(reply.remaining_capacity()), plus: false };
-        self.list(fh, wanted, Slot::Names(reply).of("readdir", header));
+        self.list(fh, wanted, FuseReplySlot::Names(reply).of("readdir", header));
     }
 
     fn readdirplus(
@@ -563,7 +563,7 @@ impl Filesystem for Kernel {
         reply: ReplyDirectoryPlus,
     ) {
         let wanted = Wanted { offset, room: room(reply.remaining_capacity()), plus: true };
-        self.list(fh, wanted, Slot::NamesPlus(reply).of("readdirplus", header));
+        self.list(fh, wanted, FuseReplySlot::NamesPlus(reply).of("readdirplus", header));
     }
 
     fn releasedir(
@@ -574,15 +574,15 @@ impl Filesystem for Kernel {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.ask(Request::Close { handle: handle(fh) }, Slot::Done(reply).of("releasedir", header));
+        self.ask(Request::Close { handle: handle(fh) }, FuseReplySlot::Done(reply).of("releasedir", header));
     }
 
     fn fsyncdir(&self, header: &fuser::Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        eager::scope(|| self.mount.ask_sync(node(ino), Slot::Done(reply).of("fsyncdir", header)));
+        eager::scope(|| self.mount.ask_sync(node(ino), FuseReplySlot::Done(reply).of("fsyncdir", header)));
     }
 
     fn statfs(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyStatfs) {
-        let responder = Slot::Space(reply).of("statfs", header);
+        let responder = FuseReplySlot::Space(reply).of("statfs", header);
         responder.span.clone().in_scope(|| self.mount.ask_space(node(ino), responder));
     }
 
@@ -613,7 +613,7 @@ impl Filesystem for Kernel {
         } else {
             Request::SetXattr { node, name, value, when }
         };
-        self.ask(request, Slot::Done(reply).of("setxattr", header));
+        self.ask(request, FuseReplySlot::Done(reply).of("setxattr", header));
     }
 
     fn getxattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -622,7 +622,7 @@ impl Filesystem for Kernel {
             return self.pass_gate();
         }
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
-        let responder = Slot::Xattr(reply).of("getxattr", header);
+        let responder = FuseReplySlot::Xattr(reply).of("getxattr", header);
         if name.as_bytes().starts_with(b"user.") {
             self.ask_to_read(header, ino, request, responder);
         } else {
@@ -631,7 +631,7 @@ impl Filesystem for Kernel {
     }
 
     fn listxattr(&self, header: &fuser::Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.ask(Request::Xattrs { node: node(ino), room: size }, Slot::Xattr(reply).of("listxattr", header));
+        self.ask(Request::Xattrs { node: node(ino), room: size }, FuseReplySlot::Xattr(reply).of("listxattr", header));
     }
 
     fn removexattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -641,12 +641,12 @@ impl Filesystem for Kernel {
         } else {
             Request::RemoveXattr { node: node(ino), name }
         };
-        self.ask(request, Slot::Done(reply).of("removexattr", header));
+        self.ask(request, FuseReplySlot::Done(reply).of("removexattr", header));
     }
 
     /// The kernel checks permissions itself.
     fn access(&self, header: &fuser::Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
-        Slot::Done(reply).of("access", header).send(Ok(Reply::Done));
+        FuseReplySlot::Done(reply).of("access", header).send(Ok(Reply::Done));
     }
 
     fn create(
@@ -664,7 +664,7 @@ impl Filesystem for Kernel {
         let how = opening(header, flags);
         let request =
             Request::Create { parent: node(parent), name: bytes(name), by: creator(mode, umask, of), how };
-        self.ask(request, Slot::Create(reply).of("create", header));
+        self.ask(request, FuseReplySlot::Create(reply).of("create", header));
     }
 
     /// Always refuses, because no file is a terminal or supports any other ioctl.
@@ -707,7 +707,7 @@ impl Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         let request = FileRequest::Allocate { offset, length, mode };
-        self.ask_file((ino, fh), request, Slot::Done(reply).of("fallocate", header));
+        self.ask_file((ino, fh), request, FuseReplySlot::Done(reply).of("fallocate", header));
     }
 
     /// The kernel asks only for data and holes.
@@ -720,7 +720,7 @@ impl Filesystem for Kernel {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let responder = Slot::Offset(reply).of("lseek", header);
+        let responder = FuseReplySlot::Offset(reply).of("lseek", header);
         match (u64::try_from(offset), whence) {
             (Ok(offset), SEEK_DATA | SEEK_HOLE) => {
                 let request = FileRequest::Seek { offset, to_data: whence == SEEK_DATA };
@@ -748,7 +748,7 @@ impl Filesystem for Kernel {
         let from = (node(from_ino), handle(from_fh));
         let length = u32::try_from(length).unwrap_or(u32::MAX);
         let request = FileRequest::Copy { from, at, offset, length };
-        self.ask_file((ino, fh), request, Slot::Written(reply).of("copy_file_range", header));
+        self.ask_file((ino, fh), request, FuseReplySlot::Written(reply).of("copy_file_range", header));
     }
 
     fn tmpfile(
@@ -764,6 +764,6 @@ impl Filesystem for Kernel {
     ) {
         let how = opening(header, flags);
         let request = Request::CreateUnnamed { parent: node(parent), by: creator(mode, umask, of), how };
-        self.ask(request, Slot::Create(reply).of("tmpfile", header));
+        self.ask(request, FuseReplySlot::Create(reply).of("tmpfile", header));
     }
 }

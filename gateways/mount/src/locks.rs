@@ -21,8 +21,8 @@ use eggs_proto::pb::LockKind;
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
-use self::leases::Leases;
-use crate::dispatch::Mount;
+use self::leases::MountLockLeases;
+use crate::dispatch::RunningMount;
 use crate::kernel::Responder;
 use crate::options::{MoreOptions, Options};
 
@@ -36,8 +36,8 @@ pub(crate) struct LockTable {
     /// Whether the mount handles locks. Otherwise the kernel does, for this host only.
     pub is_on: bool,
     /// Lock order: take this before the namespace core's mutex, never after it.
-    state: Mutex<State>,
-    leases: Leases,
+    state: Mutex<LockTableState>,
+    leases: MountLockLeases,
     /// Held while the kernel is told to look names up again, because the next grant relies on that too.
     expiring: tokio::sync::Mutex<()>,
     grace: Duration,
@@ -47,10 +47,10 @@ pub(crate) struct LockTable {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LockTableState {
     core: Locks,
     /// One entry for each key in the core.
-    files: BTreeMap<Key, LockedFile>,
+    files: BTreeMap<Key, LockKeyContext>,
     families: BTreeMap<Family, BTreeSet<Key>>,
     /// Waiting calls, keyed by the kernel's request numbers, which interrupts refer to.
     callers: BTreeMap<RequestId, (Key, Responder)>,
@@ -61,7 +61,7 @@ struct State {
 }
 
 #[derive(Debug, Clone, Default)]
-struct LockedFile {
+struct LockKeyContext {
     family: Option<Family>,
     lease: Option<Arc<Lease>>,
     /// Whether no lease is available for the file, so that its locks apply to this host only.
@@ -76,7 +76,7 @@ struct LockedFile {
     flushed: BTreeMap<HandleId, Instant>,
 }
 
-impl State {
+impl LockTableState {
     fn set_family(&mut self, key: Key, family: Option<Family>) {
         let before = std::mem::replace(&mut self.files.entry(key).or_default().family, family.clone());
         if let Some(before) = before
@@ -99,7 +99,7 @@ impl LockTable {
         LockTable {
             is_on: more.locks_across_hosts(options),
             state: Mutex::default(),
-            leases: Leases::new(&options.host, more.lock_lifetime),
+            leases: MountLockLeases::new(&options.host, more.lock_lifetime),
             expiring: tokio::sync::Mutex::default(),
             grace: options.grace,
             started: Instant::now(),
@@ -161,7 +161,7 @@ impl LockTable {
 /// file knows whether the process was killed (MT-1).
 #[derive(Debug)]
 pub(crate) struct Closing {
-    mount: Arc<Mount>,
+    mount: Arc<RunningMount>,
     keys: Vec<Key>,
     handle: HandleId,
     owner: LockOwner,
@@ -181,7 +181,7 @@ impl Drop for Closing {
     }
 }
 
-impl Mount {
+impl RunningMount {
     pub fn locks(&self) -> &LockTable {
         &self.writable.shared.locks
     }
@@ -296,7 +296,7 @@ impl Mount {
         self.step_locks(self.locks().state.lock(), key, event);
     }
 
-    fn step_locks(self: &Arc<Self>, mut state: MutexGuard<'_, State>, key: Key, event: Event) {
+    fn step_locks(self: &Arc<Self>, mut state: MutexGuard<'_, LockTableState>, key: Key, event: Event) {
         let is_held = state.core.nodes(key).next().is_some();
         let Some(file) = state.files.get_mut(&key) else { return };
         if let Event::Released(handle) = &event {

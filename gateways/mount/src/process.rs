@@ -31,33 +31,33 @@ use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::{Cluster, found, is_out_of_reach};
-use crate::dispatch::Mount;
+use crate::backend::{MountedCluster, found, is_out_of_reach};
+use crate::dispatch::RunningMount;
 use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
-use crate::dispatch::exported::Export;
-use crate::kernel::{Connection, Gate, Session};
+use crate::dispatch::exported::NfsExport;
+use crate::kernel::{FuseConnection, RequestReaderGate, Session};
 use crate::options::{MoreOptions, Options};
 use crate::process::heartbeat::{first_report, heartbeat};
 use crate::process::mountpoint::{is_left_behind, prepare_stage};
 use crate::process::pending::PendingMount;
 use crate::process::record::{STORED, STORING};
-use crate::sightings::Sightings;
+use crate::sightings::HandleLocationStore;
 use crate::write::WritableFiles;
-use crate::write::shared::{Shared, while_rising};
+use crate::write::shared::{SharedWriteState, while_rising};
 use crate::write::staging::blocking;
-use crate::write::staging::disk::is_of_disk;
+use crate::write::staging::disk::is_disk_error;
 
 /// Maximum number of lost files named in an error message. The log has all of them.
-const NAMED_MAX: usize = 5;
+const LOST_FILES_LISTED_MAX: usize = 5;
 /// Maximum number of characters in a lease holder's name, chosen so that the name fits even with four-byte
 /// characters.
 const HOLDER_CHARS_MAX: usize = HOLDER_BYTES_MAX / 4;
 /// How often a mount that is shutting down checks whether files are still open or not yet stored.
-const LOOKED_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a process that hands over its mount waits for a moment without open files, and then again for its
 /// threads to stop.
-const LEAVING_STEP: Duration = Duration::from_secs(3);
+const HANDOVER_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why mounting failed, or why the mount ended with an error.
 #[derive(Debug, thiserror::Error)]
@@ -168,7 +168,7 @@ pub fn serve_at<'a>(
 
 /// Answers each `umount` that has left copies of the mount behind, once the files that programs have closed
 /// are stored. Never returns.
-fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> impl Future<Output = ()> {
+fn answer_umount(mount: &RunningMount, connection: &FuseConnection, grace: Duration) -> impl Future<Output = ()> {
     let listener = mount.record.get().and_then(|record| record.listen().ok());
     async move {
         while let Some(listener) = &listener
@@ -191,13 +191,13 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
 
 /// Waits for the files that no program has open for writing any more, as long as they make progress. Returns
 /// the paths that are not stored.
-async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
+async fn store_closed(mount: &RunningMount, connection: &FuseConnection, grace: Duration) -> Vec<String> {
     let shared = &mount.writable.shared;
     shared.note_losses();
     let lost_before = shared.lost().len();
     // The kernel reports the last close of a file asynchronously.
-    let _ = tokio::time::timeout(LOOKED_EVERY * 5, until(|| !connection.has_unread())).await;
-    tokio::time::sleep(LOOKED_EVERY).await;
+    let _ = tokio::time::timeout(POLL_INTERVAL * 5, until(|| !connection.has_unread())).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
     let closed = || {
         let written = mount.writable.nodes();
         mount.names().being_stored(written)
@@ -241,13 +241,13 @@ fn calls_thread() -> io::Result<Handle> {
 
 async fn until(is_true: impl Fn() -> bool) {
     while !is_true() {
-        tokio::time::sleep(LOOKED_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn named(files: &[String]) -> String {
-    let first = files[..files.len().min(NAMED_MAX)].join(", ");
-    match files.len().saturating_sub(NAMED_MAX) {
+    let first = files[..files.len().min(LOST_FILES_LISTED_MAX)].join(", ");
+    match files.len().saturating_sub(LOST_FILES_LISTED_MAX) {
         0 => first,
         more => format!("{first} and {more} more"),
     }
@@ -260,11 +260,11 @@ async fn find(
     pending: &PendingMount,
     options: &Options,
     more: MoreOptions,
-) -> Result<Mount, ServeError> {
+) -> Result<RunningMount, ServeError> {
     let view = if options.at.is_unset() { View::Now } else { View::At(options.at) };
     let tree = client.at(options.at);
     let can_lack_root = view == View::Now && pending.is_awaited(client.cluster_id(), options, more);
-    let cluster = Cluster {
+    let cluster = MountedCluster {
         client: client.clone(),
         root: options.path.clone(),
         shown: Default::default(),
@@ -304,7 +304,7 @@ async fn find(
     if view == View::Now && !more.no_holds {
         client.share_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>());
     }
-    let shared = Shared::new(client.clone(), cluster.shown.subscribe(), stage, options, more);
+    let shared = SharedWriteState::new(client.clone(), cluster.shown.subscribe(), stage, options, more);
     let mut names = Names::new(settings, root, Duration::ZERO);
     names.scale_memory(eggs_daemon::memory::scaled);
     if shared.locks.is_on {
@@ -316,7 +316,7 @@ async fn find(
     names.skip_own_numbers(RandomState::new().hash_one(()) as u32);
     let export = more.nfs.then(|| export(&client, &mut names, pending.mountpoint(), options));
     let export = export.transpose().map_err(ServeError::Stage)?;
-    Ok(Mount::new(cluster, names, WritableFiles::new(shared), options.grace, more, export))
+    Ok(RunningMount::new(cluster, names, WritableFiles::new(shared), options.grace, more, export))
 }
 
 fn export(
@@ -324,15 +324,15 @@ fn export(
     names: &mut Names,
     mountpoint: &Path,
     options: &Options,
-) -> io::Result<Arc<Export>> {
+) -> io::Result<Arc<NfsExport>> {
     let cluster = client.cluster_id();
     names.export(u16::from_le_bytes([cluster.0[0], cluster.0[1]]));
     let directory = prepare_stage(&options.stage.directory.with_file_name("handles"), mountpoint)?;
-    Ok(Arc::new(Export::new(Sightings::open(&directory.join(cluster.to_string()))?)))
+    Ok(Arc::new(NfsExport::new(HandleLocationStore::open(&directory.join(cluster.to_string()))?)))
 }
 
 /// Returns the directory that this mount's previous process showed, if it was only moved.
-async fn find_moved(cluster: &Cluster, mountpoint: &Path, options: &Options) -> Option<InodeId> {
+async fn find_moved(cluster: &MountedCluster, mountpoint: &Path, options: &Options) -> Option<InodeId> {
     let former = heartbeat::reported_root(&cluster.client, mountpoint, options).await;
     cluster.shown.send_replace(former.unwrap_or_default());
     cluster.mounted().await.ok().map(|moved| moved.inode)
@@ -343,7 +343,7 @@ async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<Pat
     let place = mountpoint.to_owned();
     let prepared = blocking(move || prepare_stage(&directory, &place));
     match tokio::time::timeout(options.grace / 2, prepared).await.unwrap_or_else(|late| Err(late.into())) {
-        Err(error) if is_of_disk(&error) => {
+        Err(error) if is_disk_error(&error) => {
             tracing::warn!(%error, "the disk of --cache-dir fails; mounting without it");
             std::path::absolute(&options.stage.directory)
         }
@@ -353,7 +353,7 @@ async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<Pat
 
 /// Publishes what programs have written, as long as that makes progress. Returns the files that have lost
 /// data.
-async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
+async fn end(mount: &Arc<RunningMount>, grace: Duration) -> Vec<String> {
     let mut lost = Vec::new();
     if while_rising(&mount.writable.shared.moved, grace, mount.end()).await.is_none() {
         let paths = mount.writable.nodes().into_iter().map(|node| mount.path(node));
@@ -373,7 +373,7 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
 
 /// Detaches the mount so that no new program can enter it, and waits for the programs that use it. Copies of
 /// the mount may stay forever, so for them only open files count.
-async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
+async fn detach(mount: &RunningMount, mountpoint: &Path, session: &Session, grace: Duration) {
     let place = mountpoint.to_owned();
     let connection = Arc::clone(&session.connection);
     let is_used = blocking(move || match connection.is_at(&place).then(|| unmount(&place, false)) {
@@ -392,16 +392,16 @@ async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Dura
 
 /// Stops reading requests, and answers those that were read. The mount stays, and later requests wait for the
 /// next process.
-async fn leave(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
+async fn leave(mount: &RunningMount, mountpoint: &Path, session: &Session, grace: Duration) {
     mount.gate.close_when_unused();
     let unused = until(|| mount.gate.is_closed() || mount.is_unused());
-    if tokio::time::timeout(LEAVING_STEP, unused).await.is_err() {
+    if tokio::time::timeout(HANDOVER_STEP_TIMEOUT, unused).await.is_err() {
         tracing::warn!("programs still use the mount; their open files will fail");
     }
     mount.gate.close();
     if session.connection.is_at(mountpoint) {
-        Gate::wake_readers(mountpoint);
-        let _ = tokio::time::timeout(LEAVING_STEP, until(|| mount.gate.has_stopped_all())).await;
+        RequestReaderGate::wake_readers(mountpoint);
+        let _ = tokio::time::timeout(HANDOVER_STEP_TIMEOUT, until(|| mount.gate.has_stopped_all())).await;
     }
     while_rising(&mount.writable.shared.moved, grace, until(|| mount.waiting.len() == 0)).await;
 }

@@ -13,20 +13,20 @@ use eggs_proto::InodeId;
 use metrics::counter;
 use parking_lot::Mutex;
 
-use self::pieces::{Budget, Pieces, chunks_of};
+use self::pieces::{ReadAheadBudget, Pieces, chunks_of};
 
 /// The files that are open for reading, by handle.
 #[derive(Debug, Default)]
 pub(crate) struct ReadFiles {
-    files: Mutex<BTreeMap<HandleId, Arc<OpenFile>>>,
+    files: Mutex<BTreeMap<HandleId, Arc<OpenReadFile>>>,
     /// The read-ahead state of each file version. Entries for closed files are removed lazily.
     versions: Mutex<BTreeMap<InodeId, Weak<Mutex<Pieces>>>>,
-    pub budget: Budget,
+    pub budget: ReadAheadBudget,
 }
 
 /// A file that is open for reading.
 #[derive(Debug)]
-pub(crate) struct OpenFile {
+pub(crate) struct OpenReadFile {
     pub reader: FileReader,
     pieces: Arc<Mutex<Pieces>>,
 }
@@ -38,7 +38,7 @@ impl ReadFiles {
     }
 
     /// Attaches the shared read-ahead state of the reader's file version to the reader.
-    fn share(&self, reader: FileReader) -> Arc<OpenFile> {
+    fn share(&self, reader: FileReader) -> Arc<OpenReadFile> {
         let open = self.files.lock().len();
         let mut versions = self.versions.lock();
         if versions.len() > 2 * open {
@@ -47,7 +47,7 @@ impl ReadFiles {
         let known = versions.entry(reader.inode()).or_default();
         let pieces = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&pieces);
-        Arc::new(OpenFile { reader, pieces })
+        Arc::new(OpenReadFile { reader, pieces })
     }
 
     /// Switches the given handles to another file version, skipping handles that are already closed.
@@ -67,7 +67,7 @@ impl ReadFiles {
         Some(taken.reader.clone())
     }
 
-    pub fn get(&self, handle: HandleId) -> Option<Arc<OpenFile>> {
+    pub fn get(&self, handle: HandleId) -> Option<Arc<OpenReadFile>> {
         self.files.lock().get(&handle).cloned()
     }
 
@@ -79,7 +79,7 @@ impl ReadFiles {
 
     /// Keeps all open files from being garbage collected, however long they stay idle.
     pub fn hold(&self) {
-        let files: Vec<Arc<OpenFile>> = self.files.lock().values().cloned().collect();
+        let files: Vec<Arc<OpenReadFile>> = self.files.lock().values().cloned().collect();
         files.iter().for_each(|file| file.reader.hold());
     }
 
@@ -89,7 +89,7 @@ impl ReadFiles {
         if self.budget.is_unused() {
             return false;
         }
-        let files: Vec<Arc<OpenFile>> = self.files.lock().values().cloned().collect();
+        let files: Vec<Arc<OpenReadFile>> = self.files.lock().values().cloned().collect();
         for file in files {
             let mut pieces = file.pieces.lock();
             if pieces.is_unread(now) {
@@ -102,7 +102,7 @@ impl ReadFiles {
     }
 }
 
-impl OpenFile {
+impl OpenReadFile {
     /// Returns the offset of the first data or the first hole at or after `offset`. Every file ends with an
     /// implicit hole, and nothing is found beyond it.
     pub async fn seek(&self, offset: u64, to_data: bool) -> Result<Option<u64>> {
@@ -120,7 +120,7 @@ impl OpenFile {
     /// result is short only at the end of the file.
     pub async fn read(
         &self,
-        budget: &Budget,
+        budget: &ReadAheadBudget,
         wide_bytes: u64,
         offset: u64,
         length: usize,

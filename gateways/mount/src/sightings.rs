@@ -13,7 +13,7 @@ use std::sync::mpsc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use eggs_mount_core::NodeId;
-use eggs_mount_core::names::Sighting;
+use eggs_mount_core::names::FileObservation;
 use eggs_mount_core::request::NameInDir;
 use eggs_proto::InodeId;
 use tokio::sync::oneshot;
@@ -26,47 +26,47 @@ const NEIGHBOURS: u64 = 16;
 /// Maximum number of queued jobs. If the disk hangs, further jobs are dropped.
 const WAITING_MAX: usize = 1 << 16;
 
-enum Job {
-    Store(Vec<Sighting>),
-    Find(NodeId, oneshot::Sender<io::Result<Option<Sighting>>>),
+enum HandleStoreJob {
+    Store(Vec<FileObservation>),
+    Find(NodeId, oneshot::Sender<io::Result<Option<FileObservation>>>),
 }
 
 /// A handle to the thread that owns the file. A separate thread is needed because the threads that read
 /// requests must not block (MT-7).
 #[derive(Debug)]
-pub(crate) struct Sightings(mpsc::SyncSender<Job>);
+pub(crate) struct HandleLocationStore(mpsc::SyncSender<HandleStoreJob>);
 
-impl Sightings {
-    pub fn open(path: &Path) -> io::Result<Sightings> {
+impl HandleLocationStore {
+    pub fn open(path: &Path) -> io::Result<HandleLocationStore> {
         let file =
             File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
         let (sender, jobs) = mpsc::sync_channel(WAITING_MAX);
         std::thread::Builder::new().name("eggs-handles".to_owned()).spawn(move || work(&file, jobs))?;
-        Ok(Sightings(sender))
+        Ok(HandleLocationStore(sender))
     }
 
-    pub fn store(&self, sightings: Vec<Sighting>) {
+    pub fn store(&self, sightings: Vec<FileObservation>) {
         if !sightings.is_empty() {
-            let _ = self.0.try_send(Job::Store(sightings));
+            let _ = self.0.try_send(HandleStoreJob::Store(sightings));
         }
     }
 
     /// Looks up a node's last known location, after all earlier stores have been written to the file.
-    pub async fn find(&self, node: NodeId) -> io::Result<Option<Sighting>> {
+    pub async fn find(&self, node: NodeId) -> io::Result<Option<FileObservation>> {
         let (sender, answer) = oneshot::channel();
-        let _ = self.0.try_send(Job::Find(node, sender));
+        let _ = self.0.try_send(HandleStoreJob::Find(node, sender));
         answer.await.map_err(io::Error::other)?
     }
 }
 
-fn work(file: &File, jobs: mpsc::Receiver<Job>) {
+fn work(file: &File, jobs: mpsc::Receiver<HandleStoreJob>) {
     let mut is_failing = false;
     for job in jobs {
         match job {
-            Job::Find(node, answer) => {
+            HandleStoreJob::Find(node, answer) => {
                 let _ = answer.send(read(file, node).map(|all| all.into_iter().find(|one| one.node == node)));
             }
-            Job::Store(sightings) => {
+            HandleStoreJob::Store(sightings) => {
                 // All mounts of a cluster share the file.
                 let stored = file
                     .lock()
@@ -87,7 +87,7 @@ fn offset_of(node: NodeId) -> u64 {
     (hash >> (u64::BITS - BUCKET_BITS)) * BUCKET_BYTES as u64
 }
 
-fn read(file: &File, node: NodeId) -> io::Result<Vec<Sighting>> {
+fn read(file: &File, node: NodeId) -> io::Result<Vec<FileObservation>> {
     let mut length = [0; 2];
     let header_bytes = file.read_at(&mut length, offset_of(node))?;
     let mut bucket = vec![0; u16::from_le_bytes(length).into()];
@@ -96,23 +96,23 @@ fn read(file: &File, node: NodeId) -> io::Result<Vec<Sighting>> {
     Ok(std::iter::from_fn(|| decode(&mut rest)).collect())
 }
 
-fn decode(rest: &mut Bytes) -> Option<Sighting> {
+fn decode(rest: &mut Bytes) -> Option<FileObservation> {
     let node = NodeId(rest.try_get_u64_le().ok()?);
     let identity = rest.try_get_u64_le().ok()?;
     let directory = InodeId(rest.try_get_u64_le().ok()?);
     let length = usize::from(rest.try_get_u8().ok()?);
     let name = (length <= rest.len()).then(|| rest.split_to(length))?;
-    Some(Sighting { node, identity, name: NameInDir { directory, name } })
+    Some(FileObservation { node, identity, name: NameInDir { directory, name } })
 }
 
-fn write(file: &File, new: &Sighting) -> io::Result<()> {
+fn write(file: &File, new: &FileObservation) -> io::Result<()> {
     let known = read(file, new.node)?;
     // A second walk of a tree writes nothing, unless entries are about to drop out.
     if known.iter().take(2 * NEIGHBOURS as usize).any(|known| known == new) {
         return Ok(());
     }
     let mut bucket = Vec::new();
-    for Sighting { node, identity, name } in
+    for FileObservation { node, identity, name } in
         [new].into_iter().chain(known.iter().filter(|known| known.node != new.node))
     {
         bucket.put_u64_le(node.0);
@@ -140,7 +140,7 @@ mod tests {
         let name = NameInDir { directory: InodeId::ROOT, name: vec![b'n'; 255].into() };
         let nodes = sharing.flat_map(|node| node..node + NEIGHBOURS).take(70);
         let all = nodes
-            .map(|node| Sighting { node: NodeId(node), identity: 7, name: name.clone() })
+            .map(|node| FileObservation { node: NodeId(node), identity: 7, name: name.clone() })
             .collect::<Vec<_>>();
         for sighting in &all {
             write(&file, sighting).unwrap();

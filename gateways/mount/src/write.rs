@@ -32,15 +32,15 @@ use eggs_mount_core::{Errno, Event, HandleId, NodeId, RequestId};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
-use crate::backend::errors::Failure;
-use crate::dispatch::Mount;
+use crate::backend::errors::MountCallError;
+use crate::dispatch::RunningMount;
 use crate::write::file::{Pause, SetAttributes, WritableFile};
-use crate::write::shared::Shared;
+use crate::write::shared::SharedWriteState;
 
 /// The tasks of files that are open for writing.
 #[derive(Debug)]
 pub(crate) struct WritableFiles {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedWriteState>,
     /// The task of each file, with the handle that started it ([`Writable::first`]).
     files: Mutex<BTreeMap<NodeId, (HandleId, WritableFile)>>,
     is_cut_off: AtomicBool,
@@ -49,7 +49,7 @@ pub(crate) struct WritableFiles {
 }
 
 impl WritableFiles {
-    pub fn new(shared: Arc<Shared>) -> WritableFiles {
+    pub fn new(shared: Arc<SharedWriteState>) -> WritableFiles {
         WritableFiles {
             shared,
             files: Mutex::default(),
@@ -63,7 +63,7 @@ impl WritableFiles {
     }
 
     /// Returns an identity for a file that the cluster does not know yet.
-    pub async fn number(&self) -> Result<u64, Failure> {
+    pub async fn number(&self) -> Result<u64, MountCallError> {
         if let Some(number) = self.numbers.lock().next() {
             return Ok(number);
         }
@@ -112,7 +112,7 @@ async fn paused(file: Option<&WritableFile>) -> Result<Option<Pause>, Errno> {
     }
 }
 
-impl Mount {
+impl RunningMount {
     /// Returns the task of a file, starting it if necessary. `handle` is the handle under which the file was
     /// opened.
     fn writable_file(self: &Arc<Self>, asked: &Writable, handle: HandleId) -> Result<WritableFile, Errno> {
@@ -219,7 +219,7 @@ impl Mount {
         }
     }
 
-    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
+    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, MountCallError> {
         let node = self.names().written_at(place);
         self.settle_links(node).await;
         let pause = paused(self.written_at(place).as_ref()).await?;
@@ -243,7 +243,7 @@ impl Mount {
         (from, known): (&NameInDir, Option<InodeId>),
         to: &NameInDir,
         how: Renaming,
-    ) -> Result<Option<Time>, Failure> {
+    ) -> Result<Option<Time>, MountCallError> {
         let replaced = self.names().written_at(to);
         // Both names may be links to one file.
         let is_other = self.names().written_at(from) != replaced;
@@ -282,10 +282,10 @@ impl Mount {
         node: Option<NodeId>,
         inode: InodeId,
         set: SetAttributes,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MountCallError> {
         let written = || node.and_then(|node| self.writable.get(node));
         if let Some(file) = written() {
-            return file.set_attributes(set).await.map_err(Failure::Refused);
+            return file.set_attributes(set).await.map_err(MountCallError::Refused);
         }
         let SetAttributes { changes, with, without } = set;
         self.cluster.client.set_attributes_if(inode, changes.clone(), with, without).await?;
@@ -293,7 +293,7 @@ impl Mount {
             // A program has opened the file for writing in the meantime, possibly with the old attributes.
             Some(file) => {
                 let again = SetAttributes { changes, ..SetAttributes::default() };
-                file.set_attributes(again).await.map_err(Failure::Refused)
+                file.set_attributes(again).await.map_err(MountCallError::Refused)
             }
             None => Ok(()),
         }

@@ -9,14 +9,14 @@ use s3s::{S3Result, s3_error};
 
 use crate::callers::{ANONYMOUS, Caller, Callers, FRESH, KeyInUse, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
-use crate::exchange::Exchange;
+use crate::exchange::RequestExchange;
 use crate::form::FromForm;
 use crate::operations::Query;
 use crate::public;
 use crate::signature::Signer;
 use crate::sums::{as_text, text};
 
-pub struct Access {
+pub struct GatewayAccessCheck {
     pub callers: Callers,
     /// Whether unsigned requests may list what they may read.
     pub anonymous_lists: bool,
@@ -38,10 +38,10 @@ pub async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3R
 }
 
 #[async_trait::async_trait]
-impl S3Access for Access {
+impl S3Access for GatewayAccessCheck {
     async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
         let query = cx.extensions_mut().get::<Query>().cloned().unwrap_or_default();
-        let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().unwrap_or_default();
+        let exchange = cx.extensions_mut().get::<Arc<RequestExchange>>().cloned().unwrap_or_default();
         let form = cx.extensions_mut().get::<FromForm>().copied();
         let operation =
             Head { headers: &as_text(cx.headers())?, query: &query }.operation(cx.s3_op().name()).s3()?;

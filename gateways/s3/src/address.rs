@@ -33,7 +33,7 @@ impl S3Host for Domains {
 
 /// The target of a request, attached to every request as an extension.
 #[derive(Debug, Clone)]
-pub struct Address {
+pub struct BucketAddress {
     /// Empty if the request names no bucket.
     pub bucket: String,
     pub has_key: bool,
@@ -41,16 +41,16 @@ pub struct Address {
     has_tls: bool,
 }
 
-impl Address {
-    pub fn of(request: &Parts, domains: &Domains, has_tls: bool) -> S3Result<Address> {
+impl BucketAddress {
+    pub fn of(request: &Parts, domains: &Domains, has_tls: bool) -> S3Result<BucketAddress> {
         let host = text(&request.headers, "host").unwrap_or_default();
         let path = percent_decode_str(request.uri.path()).decode_utf8_lossy();
         let path = path.strip_prefix('/').ok_or_else(|| s3_error!(InvalidURI))?;
         if let Some(bucket) = host::bucket(&domains.0, host).s3()? {
-            return Ok(Address { bucket, has_key: !path.is_empty(), is_in_host: true, has_tls });
+            return Ok(BucketAddress { bucket, has_key: !path.is_empty(), is_in_host: true, has_tls });
         }
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
-        Ok(Address { bucket: bucket.to_owned(), has_key: !key.is_empty(), is_in_host: false, has_tls })
+        Ok(BucketAddress { bucket: bucket.to_owned(), has_key: !key.is_empty(), is_in_host: false, has_tls })
     }
 
     /// Puts a bucket that the host names into the path. The signature must be verified already.

@@ -30,12 +30,12 @@ use eggs_trees::times::Typed;
 use s3s::dto::ETag;
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
-pub use self::delete_versions::Deleted;
+pub use self::delete_versions::DeletionOutcome;
 pub use self::list_versions::ListedVersion;
 pub use self::prune::Prune;
 pub use self::publish::{Place, Written};
-use self::second_name::Target;
-pub use self::versions::{VERSION_ID, Version, parse_id};
+use self::second_name::NameTarget;
+pub use self::versions::{VERSION_ID, VersionLookup, parse_id};
 use crate::callers::{Caller, Callers};
 use crate::error::{InS3 as _, if_found};
 use crate::sums;
@@ -76,7 +76,7 @@ pub struct Found {
 }
 
 /// The result of walking to a key.
-struct Search {
+struct KeySearchResult {
     found: Option<Found>,
     /// Whether the key may have old versions.
     is_versioned: bool,
@@ -216,9 +216,9 @@ impl Bucket {
         Ok(self.search(key, opens).await?.found)
     }
 
-    async fn search(&self, key: &Key, opens: bool) -> S3Result<Search> {
+    async fn search(&self, key: &Key, opens: bool) -> S3Result<KeySearchResult> {
         let Some(first) = &key.file else {
-            return Ok(Search { found: self.find_directory(&key.directories).await?, is_versioned: false });
+            return Ok(KeySearchResult { found: self.find_directory(&key.directories).await?, is_versioned: false });
         };
         let mut name = first.clone();
         for _ in 0..TRIES_MAX {
@@ -245,7 +245,7 @@ impl Bucket {
                     if is_versioned && !found.has_plain_version(named_at) {
                         Box::pin(self.settle_id(key, &mut found)).await?;
                     }
-                    return Ok(Search { found: Some(found), is_versioned });
+                    return Ok(KeySearchResult { found: Some(found), is_versioned });
                 }
                 Some(Metadata { parent: Some(parent), .. })
                     if depth == path.len() && self.at.is_unset() && !parent.is_null() =>
@@ -257,7 +257,7 @@ impl Bucket {
                 }
                 _ => Some(directory.inode()),
             };
-            let Some(parent) = parent else { return Ok(Search { found: None, is_versioned }) };
+            let Some(parent) = parent else { return Ok(KeySearchResult { found: None, is_versioned }) };
             let next = match self.name_of_object(parent, first).await {
                 // The caller may have a grant for that directory, and none for the names beside it.
                 Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => None,
@@ -265,7 +265,7 @@ impl Bucket {
             };
             // A listing reports the hard link of a special file as a regular file.
             let Some(next) = next.filter(|next| *next != name || inode.special_file().is_none()) else {
-                return Ok(Search { found: None, is_versioned });
+                return Ok(KeySearchResult { found: None, is_versioned });
             };
             name = next;
         }
@@ -281,8 +281,8 @@ impl Bucket {
             return Ok(found.filter(|found| found.inode.is_file()).map(|_| second));
         }
         Ok(match second_name::targets(&parent, first).await? {
-            (Target::Object(_), _) => Some(first.clone()),
-            (_, Target::Object(_)) => Some(second),
+            (NameTarget::Object(_), _) => Some(first.clone()),
+            (_, NameTarget::Object(_)) => Some(second),
             _ => None,
         })
     }

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::error::InS3 as _;
-use crate::root_key::Installed;
+use crate::root_key::InstalledRootKey;
 use crate::signature::Signer;
 
 /// The id that stands for unsigned requests.
@@ -56,14 +56,14 @@ pub struct Caller {
 
 impl Caller {
     /// Returns a directory and its ancestors, excluding `/`.
-    pub async fn with_those_above(&self, directory: InodeId) -> eggs_client::Result<Vec<u64>> {
+    pub async fn with_ancestors(&self, directory: InodeId) -> eggs_client::Result<Vec<u64>> {
         let lineage = Internal(&self.client).lineage(directory, InodeId::ROOT).await?;
         Ok(lineage.directories().iter().map(|directory| directory.0).collect())
     }
 }
 
 #[derive(Debug)]
-struct Known {
+struct CachedAccessKey {
     key: OpenAccessKey,
     asked: Instant,
     /// Whether the registry replied to the last query. Requests must not wait every second for an
@@ -74,13 +74,13 @@ struct Known {
     caller: Option<Arc<Caller>>,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Known>>;
-type Locked = tokio::sync::OwnedMutexGuard<Known>;
+type Slot = Arc<tokio::sync::Mutex<CachedAccessKey>>;
+type Locked = tokio::sync::OwnedMutexGuard<CachedAccessKey>;
 
 #[derive(Debug, Clone)]
 pub struct Callers {
     gateway: Client,
-    root_key: Option<Arc<Installed>>,
+    root_key: Option<Arc<InstalledRootKey>>,
     /// The cached keys by id, each with the time of its last use.
     known: Arc<Mutex<BTreeMap<String, (Slot, Instant)>>>,
     lookups: Arc<Semaphore>,
@@ -113,7 +113,7 @@ async fn rooted_at(client: &Client, key: &AccessKey) -> S3Result<Time> {
 }
 
 impl Callers {
-    pub fn new(gateway: Client, root_key: Option<Installed>) -> Callers {
+    pub fn new(gateway: Client, root_key: Option<InstalledRootKey>) -> Callers {
         Callers {
             gateway,
             root_key: root_key.map(Arc::new),
@@ -122,7 +122,7 @@ impl Callers {
         }
     }
 
-    fn root_key(&self, id: &str) -> Option<&Installed> {
+    fn root_key(&self, id: &str) -> Option<&InstalledRootKey> {
         self.root_key.as_deref().filter(|root| root.key.id == id)
     }
 
@@ -246,7 +246,7 @@ impl Callers {
             let oldest = all.values().map(|(_, used)| *used).min();
             all.retain(|_, (_, used)| Some(*used) != oldest);
         }
-        let new = Arc::new(Known { key, asked: now, was_answered: true, client: None, caller: None }.into());
+        let new = Arc::new(CachedAccessKey { key, asked: now, was_answered: true, client: None, caller: None }.into());
         Ok(Arc::clone(&all.entry(id.to_owned()).or_insert((new, now)).0))
     }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use eggs_client::{Refusal, Time};
-use eggs_s3_core::cors::{self, METHODS, Sharing};
+use eggs_s3_core::cors::{self, METHODS, CorsSharing};
 use eggs_s3_core::key;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
@@ -24,21 +24,21 @@ pub struct Origins(pub Arc<[String]>);
 
 /// A request from a page whose origin the gateway lists.
 #[derive(Debug)]
-pub struct Page {
+pub struct CrossOriginPage {
     origin: String,
     method: Method,
     /// Unset if the request has failed before the rules of its bucket were read.
-    sharing: OnceLock<Sharing>,
+    sharing: OnceLock<CorsSharing>,
 }
 
 impl Origins {
     /// Returns the requesting page if its origin is listed. Returns `None` for a page of the gateway's own
     /// origin too, which needs no permission.
-    pub fn page<B>(&self, request: &Request<B>) -> Option<Page> {
+    pub fn page<B>(&self, request: &Request<B>) -> Option<CrossOriginPage> {
         let headers = request.headers();
         let origin = text(headers, "origin").filter(|origin| cors::is_listed(&self.0, origin))?;
         let is_own = text(headers, "sec-fetch-site") == Some("same-origin");
-        (!is_own).then(|| Page {
+        (!is_own).then(|| CrossOriginPage {
             origin: origin.to_owned(),
             method: request.method().clone(),
             sharing: OnceLock::new(),
@@ -46,7 +46,7 @@ impl Origins {
     }
 
     /// Adds the CORS headers to any response, including an error.
-    pub fn share(&self, page: Option<&Page>, headers: &mut HeaderMap) {
+    pub fn share(&self, page: Option<&CrossOriginPage>, headers: &mut HeaderMap) {
         if let Some(page) = page {
             page.share(self, headers);
         }
@@ -59,7 +59,7 @@ impl Origins {
 }
 
 /// Returns the response to `OPTIONS`. This needs neither a key nor the cluster.
-pub fn preflight(page: Option<&Page>, asked: &HeaderMap) -> S3Result<Response<Body>> {
+pub fn preflight(page: Option<&CrossOriginPage>, asked: &HeaderMap) -> S3Result<Response<Body>> {
     let method = text(asked, "access-control-request-method").filter(|_| asked.contains_key(header::ORIGIN));
     let Some(method) = method else {
         let message = "OPTIONS needs the headers Origin and Access-Control-Request-Method";
@@ -82,7 +82,7 @@ pub fn preflight(page: Option<&Page>, asked: &HeaderMap) -> S3Result<Response<Bo
     Ok(response)
 }
 
-impl Page {
+impl CrossOriginPage {
     /// Applies the rules of a bucket. A change that S3 would have stopped at its preflight is refused here. A
     /// form has no preflight.
     pub async fn obey_rules(&self, caller: &Caller, bucket: &str, form: Option<FromForm>) -> S3Result<()> {
@@ -95,19 +95,19 @@ impl Page {
             Err(error) => return Err(error).s3(),
         };
         let rules = directory.and_then(|directory| cors::rules(&directory.xattrs));
-        let sharing = self.sharing.get_or_init(|| Sharing::of(rules, &self.origin, self.method.as_str()));
+        let sharing = self.sharing.get_or_init(|| CorsSharing::of(rules, &self.origin, self.method.as_str()));
         let is_read = matches!(self.method, Method::GET | Method::HEAD);
-        if *sharing == Sharing::Nothing && !is_read && form.is_none() {
+        if *sharing == CorsSharing::Nothing && !is_read && form.is_none() {
             return Err(s3_error!(AccessDenied, "no rule of the bucket allows this origin and method"));
         }
         Ok(())
     }
 
     fn share(&self, listed: &Origins, headers: &mut HeaderMap) {
-        let exposed = match self.sharing.get().unwrap_or(&Sharing::Everything) {
-            Sharing::Nothing => return,
-            Sharing::Everything => "ETag, *".to_owned(),
-            Sharing::ByRule(rule) => {
+        let exposed = match self.sharing.get().unwrap_or(&CorsSharing::Everything) {
+            CorsSharing::Nothing => return,
+            CorsSharing::Everything => "ETag, *".to_owned(),
+            CorsSharing::ByRule(rule) => {
                 set(headers, header::ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
                 rule.exposed.iter().map(String::as_str).chain(["ETag"]).collect::<Vec<_>>().join(", ")
             }

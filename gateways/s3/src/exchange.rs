@@ -3,13 +3,13 @@
 use std::sync::OnceLock;
 
 use crate::body::Outcome;
-use crate::cors::Page;
+use crate::cors::CrossOriginPage;
 
 #[derive(Debug, Default)]
-pub struct Exchange {
+pub struct RequestExchange {
     pub operation: OnceLock<&'static str>,
     /// The region for which the client should sign again.
     pub region: OnceLock<&'static str>,
     pub body: Outcome,
-    pub page: Option<Page>,
+    pub page: Option<CrossOriginPage>,
 }

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use eggs_s3_core::form::{
-    FIELDS_BYTES_MAX, FieldReader, FileReader, Form, Policy, Signature, Success, Version,
+    FIELDS_BYTES_MAX, FieldReader, FormFileReader, PostForm, Policy, Signature, Success, FormSignatureVersion,
 };
 use eggs_s3_core::{key, xml};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -25,7 +25,7 @@ use s3s::dto::Tagging;
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{Body, S3Error, S3Result, StdError, s3_error};
 
-use crate::address::{Address, ESCAPED};
+use crate::address::{BucketAddress, ESCAPED};
 use crate::body::Outcome;
 use crate::callers::{ANONYMOUS, Callers};
 use crate::error::{InS3 as _, damaged, with_code};
@@ -40,7 +40,7 @@ pub struct FromForm;
 
 /// The parts of a form that are needed to build the response.
 pub struct Receipt {
-    form: Form,
+    form: PostForm,
     bucket: String,
     key: String,
     url: String,
@@ -51,7 +51,7 @@ pub struct Receipt {
 pub async fn begin(
     request: &mut Parts,
     mut body: Body,
-    address: &Address,
+    address: &BucketAddress,
     callers: &Callers,
     outcome: Outcome,
 ) -> S3Result<(Body, Receipt)> {
@@ -75,13 +75,13 @@ pub async fn begin(
     request.extensions.insert(Query::from([]));
     request.extensions.insert(signer);
     request.extensions.insert(FromForm);
-    let file = File { body, reader, sizes, size: 0, has_begun: false, outcome };
+    let file = FormFileBody { body, reader, sizes, size: 0, has_begun: false, outcome };
     Ok((Body::http_body_unsync(file), Receipt { form, bucket: address.bucket.clone(), key, url }))
 }
 
 /// Reads the fields before the file, and also returns the number of body bytes from the start of the file
 /// onwards.
-async fn read_fields(headers: &HeaderMap, body: &mut Body) -> S3Result<(Form, FileReader, u64)> {
+async fn read_fields(headers: &HeaderMap, body: &mut Body) -> S3Result<(PostForm, FormFileReader, u64)> {
     let length = text(headers, "content-length").and_then(|length| length.parse::<u64>().ok());
     let mut left = length.ok_or_else(|| s3_error!(MissingContentLength, "a form needs Content-Length"))?;
     let mut reader = FieldReader::new(text(headers, "content-type").unwrap_or_default()).s3()?;
@@ -96,12 +96,12 @@ async fn read_fields(headers: &HeaderMap, body: &mut Body) -> S3Result<(Form, Fi
 }
 
 /// Returns the identity that the form acts as, and the allowed sizes of its file.
-async fn authorize(form: &Form, callers: &Callers) -> S3Result<(Signer, RangeInclusive<u64>)> {
+async fn authorize(form: &PostForm, callers: &Callers) -> S3Result<(Signer, RangeInclusive<u64>)> {
     let Some(signature) = form.signature().s3()? else {
         return Ok((Signer(ANONYMOUS.to_owned()), 0..=BODY_BYTES_MAX));
     };
     let secret = callers.get_secret_key(signature.key_id).await?;
-    if !is_right(&signature, secret.expose()) {
+    if !is_valid_signature(&signature, secret.expose()) {
         return Err(s3_error!(SignatureDoesNotMatch, "the signature is not that of the form's policy"));
     }
     // Some signers break the lines of base64.
@@ -114,10 +114,10 @@ async fn authorize(form: &Form, callers: &Callers) -> S3Result<(Signer, RangeInc
     Ok((callers.signer(signature.key_id), least..=most.min(BODY_BYTES_MAX)))
 }
 
-fn is_right(signature: &Signature<'_>, secret: &str) -> bool {
+fn is_valid_signature(signature: &Signature<'_>, secret: &str) -> bool {
     let (key, encoding) = match signature.version {
-        Version::V2 => (hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64),
-        Version::V4 { scope } => {
+        FormSignatureVersion::V2 => (hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64),
+        FormSignatureVersion::V4 { scope } => {
             let first = hmac::Key::new(hmac::HMAC_SHA256, format!("AWS4{secret}").as_bytes());
             let derive = |key: hmac::Key, word: &str| {
                 hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, word.as_bytes()).as_ref())
@@ -129,7 +129,7 @@ fn is_right(signature: &Signature<'_>, secret: &str) -> bool {
     claimed.is_ok_and(|claimed| hmac::verify(&key, signature.policy.as_bytes(), &claimed).is_ok())
 }
 
-fn headers(form: &Form) -> S3Result<HeaderMap> {
+fn headers(form: &PostForm) -> S3Result<HeaderMap> {
     let tags = form.field("tagging").filter(|tags| !tags.is_empty()).map(tags_as_header).transpose()?;
     let mut given = form.headers().s3()?;
     given.extend(tags.as_deref().map(|tags| ("x-amz-tagging", tags)));
@@ -158,9 +158,9 @@ fn too_large(sizes: &RangeInclusive<u64>) -> S3Error {
 
 /// The file of a form, as a body. The body ends without an error only if the form is complete and the file's
 /// size is allowed (S3-4).
-struct File {
+struct FormFileBody {
     body: Body,
-    reader: FileReader,
+    reader: FormFileReader,
     sizes: RangeInclusive<u64>,
     size: u64,
     /// Whether the bytes that came with the fields have been passed on.
@@ -168,7 +168,7 @@ struct File {
     outcome: Outcome,
 }
 
-impl File {
+impl FormFileBody {
     fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
         loop {
             let next = if std::mem::replace(&mut self.has_begun, true) {
@@ -201,7 +201,7 @@ impl File {
     }
 }
 
-impl http_body::Body for File {
+impl http_body::Body for FormFileBody {
     type Data = Bytes;
     type Error = StdError;
 

@@ -9,8 +9,8 @@ use std::time::Instant;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{self, Head, Operation, Signing};
 use eggs_s3_core::key;
-use eggs_s3_core::list::order::Order;
-use eggs_transfer::Budget;
+use eggs_s3_core::list::order::VersionListOrder;
+use eggs_transfer::HttpTransferBudget;
 use http::header::{CONNECTION, CONTENT_RANGE, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -20,26 +20,26 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
-use crate::access::{Access, permitted};
-use crate::address::{Address, Domains};
+use crate::access::{GatewayAccessCheck, permitted};
+use crate::address::{BucketAddress, Domains};
 use crate::args::Settings;
 use crate::body::Guarded;
 use crate::callers::Callers;
 use crate::cors::{self, Origins};
 use crate::error::InS3 as _;
-use crate::exchange::Exchange;
+use crate::exchange::RequestExchange;
 use crate::operations::{FIRST_REGION, Operations, Query, WAIT_MAX};
-use crate::signature::{Signer, Verdict, Verifier};
+use crate::signature::{Signer, SignatureVerification, Verifier};
 use crate::sums::{Claims, Hasher, as_text, text};
 use crate::{form, rewrite};
 
 /// A placeholder for an operation with an XML body, whose name is not known until the body has been read.
 const ANY_CHANGE: Operation = Operation { name: "change anything", changes: true };
 
-pub struct Handler {
+pub struct S3RequestHandler {
     verifier: Verifier,
     service: S3Service,
-    budget: Budget,
+    budget: HttpTransferBudget,
     pub callers: Callers,
     domains: Domains,
     origins: Origins,
@@ -48,18 +48,18 @@ pub struct Handler {
     next_id: AtomicU64,
 }
 
-impl Handler {
-    pub fn new(callers: Callers, settings: &Settings) -> Handler {
-        let budget = Budget::new(settings.memory_mib(), WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
+impl S3RequestHandler {
+    pub fn new(callers: Callers, settings: &Settings) -> S3RequestHandler {
+        let budget = HttpTransferBudget::new(settings.memory_mib(), WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
         let domains = Domains(settings.domains.as_slice().into());
         let origins = Origins(settings.cors_origins.as_slice().into());
         let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), origins.clone(), settings));
         // This service sees no signatures, but `s3s` checks access only if it has keys.
         builder.set_auth(callers.clone());
-        builder.set_access(Access { callers: callers.clone(), anonymous_lists: !settings.anonymous_no_list });
-        builder.set_validation(Directories);
-        Handler {
-            verifier: Verifier::new(callers.clone(), domains.clone(), Directories),
+        builder.set_access(GatewayAccessCheck { callers: callers.clone(), anonymous_lists: !settings.anonymous_no_list });
+        builder.set_validation(BucketNameValidator);
+        S3RequestHandler {
+            verifier: Verifier::new(callers.clone(), domains.clone(), BucketNameValidator),
             service: builder.build(),
             budget,
             callers,
@@ -70,7 +70,7 @@ impl Handler {
         }
     }
 
-    async fn route(&self, request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Response<Body>> {
+    async fn route(&self, request: Request<Incoming>, exchange: &Arc<RequestExchange>) -> S3Result<Response<Body>> {
         let (mut parts, incoming) = request.into_parts();
         if parts.method == Method::OPTIONS {
             let _ = exchange.operation.set("Preflight");
@@ -80,7 +80,7 @@ impl Handler {
             let _ = exchange.operation.set("Health");
             return health;
         }
-        let address = Address::of(&parts, &self.domains, self.has_tls)?;
+        let address = BucketAddress::of(&parts, &self.domains, self.has_tls)?;
         parts.extensions.insert(address.clone());
         parts.extensions.insert(Arc::clone(exchange));
         let body = Guarded::new(incoming, Arc::clone(&exchange.body));
@@ -113,8 +113,8 @@ impl Handler {
         &self,
         mut parts: Parts,
         body: Guarded,
-        address: &Address,
-        exchange: &Exchange,
+        address: &BucketAddress,
+        exchange: &RequestExchange,
     ) -> S3Result<Response<Body>> {
         let body = Body::http_body_unsync(body);
         let outcome = Arc::clone(&exchange.body);
@@ -122,10 +122,10 @@ impl Handler {
         Ok(receipt.answer(self.run(parts, file).await?))
     }
 
-    async fn verify_and_run(&self, request: Request<Body>, address: &Address) -> S3Result<Response<Body>> {
+    async fn verify_and_run(&self, request: Request<Body>, address: &BucketAddress) -> S3Result<Response<Body>> {
         let (mut parts, mut body) = match self.verifier.verify(request).await? {
-            Verdict::Verified(request) => request.into_parts(),
-            Verdict::Refused(response) => return Ok(response),
+            SignatureVerification::Verified(request) => request.into_parts(),
+            SignatureVerification::Refused(response) => return Ok(response),
         };
         if let Some(Signer(id)) = parts.extensions.remove() {
             parts.extensions.insert(self.callers.signer(&id));
@@ -150,7 +150,7 @@ impl Handler {
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let began = Instant::now();
-        let exchange = Arc::new(Exchange { page: self.origins.page(&request), ..Exchange::default() });
+        let exchange = Arc::new(RequestExchange { page: self.origins.page(&request), ..RequestExchange::default() });
         let has_body = !request.body().is_end_stream();
         let answered = self.route(request, &exchange).await;
         let body = exchange.body.lock().take();
@@ -161,7 +161,7 @@ impl Handler {
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let operation = *exchange.operation.get().unwrap_or(&"other");
-        mend(&mut response, &exchange, id);
+        fix_response(&mut response, &exchange, id);
         self.origins.share(exchange.page.as_ref(), response.headers_mut());
         let status = response.status().as_u16();
         tracing::debug!(id, operation, status, took = ?began.elapsed(), "answered");
@@ -173,7 +173,7 @@ impl Handler {
 }
 
 /// Corrects the responses in which `s3s` differs from S3.
-fn mend(response: &mut Response<Body>, exchange: &Exchange, id: u64) {
+fn fix_response(response: &mut Response<Body>, exchange: &RequestExchange, id: u64) {
     response.headers_mut().insert("x-amz-request-id", id.into());
     // `s3s` sets this status for GET, but not for HEAD.
     if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
@@ -187,7 +187,7 @@ fn mend(response: &mut Response<Body>, exchange: &Exchange, id: u64) {
     } else if exchange.operation.get() == Some(&"GetObjectAttributes") {
         let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         *response.body_mut() = xml.into();
-    } else if let Some(order) = response.extensions_mut().remove::<Order>() {
+    } else if let Some(order) = response.extensions_mut().remove::<VersionListOrder>() {
         *response.body_mut() = order.apply(&String::from_utf8_lossy(&xml)).into();
     }
 }
@@ -208,7 +208,7 @@ fn is_form(request: &Parts) -> bool {
 }
 
 /// Refuses what `s3s` must not see (S3-1), and tells the body what to check (S3-5).
-fn guard(mut parts: Parts, mut body: Guarded, exchange: &Exchange) -> S3Result<Request<Body>> {
+fn guard(mut parts: Parts, mut body: Guarded, exchange: &RequestExchange) -> S3Result<Request<Body>> {
     let query: Query =
         form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
     let head = Head { headers: &as_text(&parts.headers)?, query: &query };
@@ -238,9 +238,9 @@ fn guard(mut parts: Parts, mut body: Guarded, exchange: &Exchange) -> S3Result<R
 
 /// A lenient bucket name validator, because mounts create directories whose names S3 would not allow for a
 /// new bucket.
-struct Directories;
+struct BucketNameValidator;
 
-impl NameValidation for Directories {
+impl NameValidation for BucketNameValidator {
     fn validate_bucket_name(&self, name: &str) -> bool {
         key::is_bucket(key::bucket(name).0)
     }

@@ -22,20 +22,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_s3_core::conditions::Conditions;
-use eggs_transfer::{Budget, Reserved};
+use eggs_transfer::{HttpTransferBudget, Reserved};
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub use self::put::BODY_BYTES_MAX;
-use crate::address::Address;
+use crate::address::BucketAddress;
 use crate::args::Settings;
 use crate::bucket::{Bucket, seconds};
 use crate::callers::{Caller, KeyInUse};
 use crate::cors::Origins;
 use crate::form::FromForm;
-use crate::rewrite::Hidden;
+use crate::rewrite::HiddenRequestParts;
 use crate::sums::text;
 
 /// How long a request waits for memory, or for its turn to list. SDKs give up after a minute without a
@@ -51,14 +51,14 @@ const LISTS_MAX: usize = 32;
 pub type Query = Arc<[(String, String)]>;
 
 pub struct Operations {
-    budget: Budget,
+    budget: HttpTransferBudget,
     lists: Arc<Semaphore>,
     region: Arc<str>,
     origins: Origins,
 }
 
 impl Operations {
-    pub fn new(budget: Budget, origins: Origins, settings: &Settings) -> Operations {
+    pub fn new(budget: HttpTransferBudget, origins: Origins, settings: &Settings) -> Operations {
         Operations {
             budget,
             lists: Arc::new(Semaphore::new(LISTS_MAX)),
@@ -68,14 +68,14 @@ impl Operations {
     }
 
     /// Splits a request into the input of its operation and the rest.
-    fn begin<T>(&self, request: S3Request<T>) -> S3Result<(Call, T)> {
+    fn begin<T>(&self, request: S3Request<T>) -> S3Result<(OperationContext, T)> {
         let mut extensions = request.extensions;
         let (caller, key) = extensions.remove().ok_or_else(|| s3_error!(AccessDenied))?;
         let query = extensions.remove().ok_or_else(|| s3_error!(AccessDenied))?;
-        let hidden: Hidden = extensions.remove().unwrap_or_default();
+        let hidden: HiddenRequestParts = extensions.remove().unwrap_or_default();
         let mut headers = request.headers;
         headers.extend(hidden.headers);
-        let call = Call {
+        let call = OperationContext {
             caller,
             key,
             budget: self.budget.clone(),
@@ -98,16 +98,16 @@ impl Operations {
 
 /// The context of an operation, apart from its input.
 #[derive(Clone)]
-struct Call {
+struct OperationContext {
     caller: Arc<Caller>,
     key: KeyInUse,
-    budget: Budget,
+    budget: HttpTransferBudget,
     lists: Arc<Semaphore>,
     /// The memory reserved for the input.
     for_xml: Option<Arc<Reserved>>,
     region: Arc<str>,
     origins: Origins,
-    address: Address,
+    address: BucketAddress,
     form: Option<FromForm>,
     headers: HeaderMap,
     query: Query,
@@ -119,7 +119,7 @@ struct Call {
     response_extensions: Extensions,
 }
 
-impl Call {
+impl OperationContext {
     async fn bucket(&self, name: &str) -> S3Result<Bucket> {
         Bucket::new(&self.key.callers, &self.caller, name).await
     }

@@ -22,7 +22,7 @@ pub async fn of(callers: &Callers, caller: &Caller, directory: InodeId) -> S3Res
     if grants.is_empty() {
         return Ok(Public::Nothing);
     }
-    let above = caller.with_those_above(directory).await.s3()?;
+    let above = caller.with_ancestors(directory).await.s3()?;
     let granted =
         grants.iter().filter(|grant| grant.directory == InodeId::ROOT || above.contains(&grant.directory.0));
     let rights = granted.map(|grant| match grant.role {
@@ -35,7 +35,7 @@ pub async fn of(callers: &Callers, caller: &Caller, directory: InodeId) -> S3Res
 /// Whether nothing in a directory is public, at any depth.
 pub async fn is_private(callers: &Callers, caller: &Caller, directory: InodeId) -> S3Result<bool> {
     for grant in callers.public_grants().await? {
-        let above = if_found(caller.with_those_above(grant.directory).await)?;
+        let above = if_found(caller.with_ancestors(grant.directory).await)?;
         if above.is_some_and(|above| above.contains(&directory.0)) {
             return Ok(false);
         }

@@ -1,14 +1,14 @@
 //! Rewrites a verified request for the `s3s` parser, which rejects or misreads some requests that S3 accepts.
 
 use eggs_s3_core::{key, xml};
-use eggs_transfer::{Budget, Reserved};
+use eggs_transfer::{HttpTransferBudget, Reserved};
 use futures_util::TryStreamExt as _;
 use http::header::{self, HeaderName};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use s3s::{Body, S3Result, s3_error};
 
-use crate::address::Address;
+use crate::address::BucketAddress;
 use crate::error::{InS3 as _, damaged};
 use crate::operations::Query;
 use crate::sums::text;
@@ -26,7 +26,7 @@ const XML_OF_OBJECTS: [&str; 4] = ["acl", "legal-hold", "retention", "tagging"];
 const KEPT_AS_TEXT: [HeaderName; 3] = [header::CACHE_CONTROL, header::CONTENT_DISPOSITION, header::EXPIRES];
 /// Read headers that are hidden from the parser, because RFC 9110 allows lists in them, and a read must
 /// ignore a date or range that it cannot use.
-const OF_READS: [HeaderName; 5] = [
+const READ_HEADERS: [HeaderName; 5] = [
     header::IF_MATCH,
     header::IF_NONE_MATCH,
     header::IF_MODIFIED_SINCE,
@@ -39,17 +39,17 @@ const HIDDEN_PARAMETERS: [&str; 3] = ["Signature", "X-Amz-Signature", "response-
 
 /// The parts of a request that are passed to the operation but hidden from the parser.
 #[derive(Debug, Clone, Default)]
-pub struct Hidden {
+pub struct HiddenRequestParts {
     pub headers: HeaderMap,
     /// The bucket of a copy's source, if the header was given a substitute name.
     pub source_bucket: Option<Box<str>>,
 }
 
-/// Moves what the parser must not see into the extension [`Hidden`].
+/// Moves what the parser must not see into the extension [`HiddenRequestParts`].
 pub fn head(request: &mut Parts) -> S3Result<()> {
-    let mut hidden = Hidden::default();
+    let mut hidden = HiddenRequestParts::default();
     let is_read = matches!(request.method, Method::GET | Method::HEAD);
-    for name in KEPT_AS_TEXT.into_iter().chain(OF_READS.into_iter().filter(|_| is_read)) {
+    for name in KEPT_AS_TEXT.into_iter().chain(READ_HEADERS.into_iter().filter(|_| is_read)) {
         if let Some(value) = take_joined(&mut request.headers, &name) {
             hidden.headers.insert(name, value);
         }
@@ -93,7 +93,7 @@ fn hide_parameters(uri: &mut Uri) -> S3Result<()> {
 
 /// Whether the body of a request is XML, if it has one. All such operations change something.
 pub fn has_xml(request: &Parts, query: &Query) -> bool {
-    let has_key = request.extensions.get::<Address>().is_some_and(|address| address.has_key);
+    let has_key = request.extensions.get::<BucketAddress>().is_some_and(|address| address.has_key);
     match request.method {
         Method::POST => true,
         Method::PUT => !has_key || query.iter().any(|(name, _)| XML_OF_OBJECTS.contains(&&**name)),
@@ -102,7 +102,7 @@ pub fn has_xml(request: &Parts, query: &Query) -> bool {
 }
 
 /// Reads an XML body. Returns it in plain form, with the memory reserved for parsing it.
-pub async fn xml(headers: &HeaderMap, mut body: Body, budget: &Budget) -> S3Result<(Body, Reserved)> {
+pub async fn xml(headers: &HeaderMap, mut body: Body, budget: &HttpTransferBudget) -> S3Result<(Body, Reserved)> {
     let length_max = if headers.contains_key(header::TRANSFER_ENCODING) {
         XML_BYTES_MAX
     } else {

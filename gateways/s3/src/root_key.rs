@@ -45,7 +45,7 @@ pub struct RootKey {
 
 /// A root key, with the id of the key that represents it in the cluster.
 #[derive(Debug)]
-pub struct Installed {
+pub struct InstalledRootKey {
     pub key: RootKey,
     pub stored_id: String,
 }
@@ -105,7 +105,7 @@ fn from_file_or(file: Option<&Path>, value: Option<String>) -> Result<String, St
 
 impl RootKey {
     /// Creates the user, its key and the buckets if they are missing. Needs the cluster secret.
-    pub async fn install(&self, client: &Client) -> eggs_client::Result<Installed> {
+    pub async fn install(&self, client: &Client) -> eggs_client::Result<InstalledRootKey> {
         if client.accounts().await?.iter().all(|user| user.name != USER) {
             client.add_user_as(USER, UserRole::Admin.into()).await?;
         }
@@ -127,6 +127,6 @@ impl RootKey {
                 Ok(_) => {}
             }
         }
-        Ok(Installed { key: self.clone(), stored_id: stored.id })
+        Ok(InstalledRootKey { key: self.clone(), stored_id: stored.id })
     }
 }

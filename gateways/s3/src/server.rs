@@ -11,7 +11,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientBuilder};
 use eggs_daemon::server::{self, BindError};
 use eggs_daemon::{BoxFuture, CancellationToken};
-use eggs_transfer::{SILENCE_MAX, Silence};
+use eggs_transfer::{SILENCE_MAX, IdleTimer};
 use eggs_wire::{BrowserCertificate, Buffered};
 use futures_util::future::{FutureExt as _, OptionFuture};
 use hyper::server::conn::http1;
@@ -26,8 +26,8 @@ use tokio_util::sync::DropGuard;
 
 use crate::args::Settings;
 use crate::callers::{ANONYMOUS, Callers};
-use crate::handler::Handler;
-use crate::root_key::{Installed, RootKey};
+use crate::handler::S3RequestHandler;
+use crate::root_key::{InstalledRootKey, RootKey};
 
 /// Further connections wait in the queue of the kernel.
 const CONNECTIONS_MAX: usize = 1024;
@@ -154,7 +154,7 @@ impl Gateway {
             let installing = OptionFuture::from(self.root_key.as_ref().map(|key| install(key, &client)));
             let Some(root_key) = stop.run_until_cancelled(Box::pin(installing)).await else { return };
             drop(until_installed);
-            let handler = Arc::new(Handler::new(Callers::new(client, root_key), &self.settings));
+            let handler = Arc::new(S3RequestHandler::new(Callers::new(client, root_key), &self.settings));
             let mut connections = JoinSet::new();
             let mut sweeps = tokio::time::interval(SILENCE_MAX);
             loop {
@@ -177,7 +177,7 @@ impl Gateway {
 
 /// Installs the root key, retrying until it succeeds. Requests wait at the port meanwhile, so the first one
 /// finds its bucket.
-async fn install(key: &RootKey, client: &Client) -> Installed {
+async fn install(key: &RootKey, client: &Client) -> InstalledRootKey {
     loop {
         match key.install(client).await {
             Ok(installed) => return installed,
@@ -243,11 +243,11 @@ fn tls(certificate: BrowserCertificate) -> Result<Arc<rustls::ServerConfig>, Str
 async fn connect(
     socket: TcpStream,
     tls: Option<Arc<rustls::ServerConfig>>,
-    handler: Arc<Handler>,
+    handler: Arc<S3RequestHandler>,
     stop: CancellationToken,
 ) {
     let _ = socket.set_nodelay(true);
-    let socket = Watched { socket, silence: Silence::default() };
+    let socket = WriteTimeoutSocket { socket, silence: IdleTimer::default() };
     let Some(tls) = tls else { return answer(socket, handler, stop).await };
     let socket = Buffered::new(socket);
     let greeted = stop.run_until_cancelled(timeout(SILENCE_MAX, TlsAcceptor::from(tls).accept(socket)));
@@ -258,7 +258,7 @@ async fn connect(
 
 async fn answer(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    handler: Arc<Handler>,
+    handler: Arc<S3RequestHandler>,
     stop: CancellationToken,
 ) {
     let service = service_fn(|request| Arc::clone(&handler).answer(request).map(Ok::<_, Infallible>).boxed());
@@ -281,12 +281,12 @@ async fn answer(
 }
 
 /// A socket whose writes fail if its client does not read.
-struct Watched {
+struct WriteTimeoutSocket {
     socket: TcpStream,
-    silence: Silence,
+    silence: IdleTimer,
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for WriteTimeoutSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -296,7 +296,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for WriteTimeoutSocket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }

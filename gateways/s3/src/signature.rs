@@ -16,7 +16,7 @@ use crate::callers::{ANONYMOUS, Callers};
 #[derive(Debug, Clone)]
 pub struct Signer(pub String);
 
-pub enum Verdict {
+pub enum SignatureVerification {
     /// The verified request. Its extensions hold the [`Signer`] and any trailers. Its body is decoded, and
     /// fails if it does not match the signature.
     Verified(Request<Body>),
@@ -27,20 +27,20 @@ pub struct Verifier(S3Service);
 
 impl Verifier {
     pub fn new(callers: Callers, domains: Domains, names: impl NameValidation) -> Verifier {
-        let mut builder = S3ServiceBuilder::new(Echo);
+        let mut builder = S3ServiceBuilder::new(RequestEchoRoute);
         builder.set_auth(callers);
         builder.set_host(domains);
         builder.set_validation(names);
-        builder.set_route(Echo);
+        builder.set_route(RequestEchoRoute);
         Verifier(builder.build())
     }
 
-    pub async fn verify(&self, request: Request<Body>) -> S3Result<Verdict> {
+    pub async fn verify(&self, request: Request<Body>) -> S3Result<SignatureVerification> {
         let method = request.method().clone();
         let uri = request.uri().clone();
         let response = self.0.call(request).await.map_err(|_| s3_error!(InternalError))?;
         if response.extensions().get::<Signer>().is_none() {
-            return Ok(Verdict::Refused(response));
+            return Ok(SignatureVerification::Refused(response));
         }
         let (echo, body) = response.into_parts();
         let mut request = Request::new(body);
@@ -48,17 +48,17 @@ impl Verifier {
         *request.uri_mut() = uri;
         *request.headers_mut() = echo.headers;
         *request.extensions_mut() = echo.extensions;
-        Ok(Verdict::Verified(request))
+        Ok(SignatureVerification::Verified(request))
     }
 }
 
 /// A route that accepts every request without an invalid signature, and returns the request as the response.
-struct Echo;
+struct RequestEchoRoute;
 
-impl S3 for Echo {}
+impl S3 for RequestEchoRoute {}
 
 #[async_trait::async_trait]
-impl S3Route for Echo {
+impl S3Route for RequestEchoRoute {
     fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
         true
     }

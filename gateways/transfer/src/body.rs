@@ -18,9 +18,9 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Measures how long something has been pending.
 #[derive(Debug, Default)]
-pub struct Silence(Option<Pin<Box<Sleep>>>);
+pub struct IdleTimer(Option<Pin<Box<Sleep>>>);
 
-impl Silence {
+impl IdleTimer {
     /// Passes `poll` through, or returns `None` once it has been pending for [`SILENCE_MAX`].
     pub fn watch<T>(&mut self, cx: &mut Context<'_>, poll: Poll<T>) -> Poll<Option<T>> {
         if poll.is_ready() {
@@ -34,7 +34,7 @@ impl Silence {
 
 /// How the completeness of a body is determined.
 #[derive(Debug, Clone, Copy)]
-enum End {
+enum BodyEndCheck {
     /// The body must have the declared number of bytes.
     Length(u64),
     /// The body must end without an error. Over HTTP/1, hyper reports every truncation.
@@ -48,9 +48,9 @@ enum End {
 #[derive(Debug)]
 pub struct RequestBody<B> {
     body: B,
-    end: End,
+    end: BodyEndCheck,
     received_bytes: u64,
-    silence: Silence,
+    silence: IdleTimer,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> RequestBody<B> {
@@ -58,23 +58,23 @@ impl<B: Body<Data = Bytes> + Unpin> RequestBody<B> {
     pub fn of(request: Request<B>) -> Self {
         let header = request.headers().get(CONTENT_LENGTH);
         let end = match header.and_then(|length| length.to_str().ok()?.parse().ok()) {
-            Some(length) => End::Length(length),
-            None if request.version() >= Version::HTTP_2 => End::Flag,
-            None => End::Framing,
+            Some(length) => BodyEndCheck::Length(length),
+            None if request.version() >= Version::HTTP_2 => BodyEndCheck::Flag,
+            None => BodyEndCheck::Framing,
         };
         RequestBody { end, ..RequestBody::of_http1(request.into_body()) }
     }
 
     /// Takes a body from a port that speaks only HTTP/1.
     pub fn of_http1(body: B) -> Self {
-        RequestBody { body, end: End::Framing, received_bytes: 0, silence: Silence::default() }
+        RequestBody { body, end: BodyEndCheck::Framing, received_bytes: 0, silence: IdleTimer::default() }
     }
 
     /// The `Content-Length` that [`RequestBody::of`] has found.
     pub fn length(&self) -> Option<u64> {
         match self.end {
-            End::Length(length) => Some(length),
-            End::Framing | End::Flag => None,
+            BodyEndCheck::Length(length) => Some(length),
+            BodyEndCheck::Framing | BodyEndCheck::Flag => None,
         }
     }
 
@@ -107,9 +107,9 @@ impl<B: Body<Data = Bytes> + Unpin> RequestBody<B> {
 
     fn is_whole(&self) -> bool {
         match self.end {
-            End::Length(length) => self.received_bytes == length,
-            End::Framing => true,
-            End::Flag => self.body.is_end_stream(),
+            BodyEndCheck::Length(length) => self.received_bytes == length,
+            BodyEndCheck::Framing => true,
+            BodyEndCheck::Flag => self.body.is_end_stream(),
         }
     }
 }

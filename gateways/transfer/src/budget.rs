@@ -21,7 +21,7 @@ const SHORT_SPAN_BYTES: u64 = 8 << 20;
 
 /// Memory that transfers reserve in first-come, first-served order. Clones share the same budget.
 #[derive(Debug, Clone)]
-pub struct Budget {
+pub struct HttpTransferBudget {
     free_kib: Arc<Semaphore>,
     all_kib: u32,
     wait_max: Duration,
@@ -35,17 +35,17 @@ pub struct Reserved {
     gauge: Option<&'static str>,
 }
 
-impl Budget {
+impl HttpTransferBudget {
     /// A budget of `mib` MiB. A request that has waited for `wait_max` fails with [`Error::Busy`].
-    pub fn new(mib: u32, wait_max: Duration) -> Budget {
+    pub fn new(mib: u32, wait_max: Duration) -> HttpTransferBudget {
         let free_kib = Arc::new(Semaphore::new((mib as usize) << 10));
-        Budget { free_kib, all_kib: mib << 10, wait_max, gauge: None }
+        HttpTransferBudget { free_kib, all_kib: mib << 10, wait_max, gauge: None }
     }
 
     /// Reports the reserved bytes in the metric of this name.
     #[must_use]
-    pub fn with_gauge(self, name: &'static str) -> Budget {
-        Budget { gauge: Some(name), ..self }
+    pub fn with_gauge(self, name: &'static str) -> HttpTransferBudget {
+        HttpTransferBudget { gauge: Some(name), ..self }
     }
 
     /// Waits until `bytes` are free. A request that needs more than the budget gets all of it.
@@ -116,7 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_transfer_that_grows_leaves_half_of_the_budget_to_others() {
-        let budget = Budget::new(8, Duration::ZERO);
+        let budget = HttpTransferBudget::new(8, Duration::ZERO);
         let slow = budget.reserve(MIB).await.unwrap();
         assert!(budget.spare(&slow, 3 * MIB));
         assert!(!budget.spare(&slow, 1));
@@ -125,7 +125,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_budget_admits_only_small_requests_until_memory_returns() {
-        let budget = Budget::new(8, Duration::ZERO);
+        let budget = HttpTransferBudget::new(8, Duration::ZERO);
         let all = budget.reserve(u64::MAX).await.unwrap();
         budget.reserve(FREE_BYTES).await.unwrap();
         assert!(matches!(budget.reserve(FREE_BYTES + 1).await, Err(Error::Busy)));

@@ -13,7 +13,7 @@ use futures_util::future::poll_immediate;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
-use crate::{Budget, Error, Reserved, Result};
+use crate::{HttpTransferBudget, Error, Reserved, Result};
 
 /// The initial read-ahead. A range of up to this length is read in one go.
 const AHEAD_BYTES_MIN: u64 = 1 << 20;
@@ -35,7 +35,7 @@ pub async fn begin<E: Send + 'static>(mut chunks: Chunks<E>) -> Result<Chunks<E>
 
 /// Reads ahead as far as the client keeps up and the budget allows. The memory stays reserved until the
 /// socket has taken the last chunk.
-pub fn with_read_ahead(budget: Budget, file: FileReader, range: Range<u64>) -> Chunks {
+pub fn with_read_ahead(budget: HttpTransferBudget, file: FileReader, range: Range<u64>) -> Chunks {
     if range.end - range.start <= AHEAD_BYTES_MIN {
         let chunks =
             read_chunks(budget, file, range).map_ok(|chunks| stream::iter(chunks).map(Ok::<_, Error>));
@@ -54,7 +54,7 @@ pub fn with_read_ahead(budget: Budget, file: FileReader, range: Range<u64>) -> C
 /// Reads each part only after the client has taken the previous one. This is slower, but a download that a
 /// browser has paused holds none of the budget. The port must bound the bytes that clients have not read
 /// (DA-3).
-pub fn on_demand(budget: Budget, file: FileReader, range: Range<u64>) -> Chunks {
+pub fn on_demand(budget: HttpTransferBudget, file: FileReader, range: Range<u64>) -> Chunks {
     let end = range.end;
     let parts = range.step_by(PART_BYTES as usize).map(move |start| start..end.min(start + PART_BYTES));
     let parts = stream::iter(parts).then(move |part| read_part(budget.clone(), file.clone(), part));
@@ -67,7 +67,7 @@ pub fn memory(length: u64, ahead: u64, stripe: u64) -> u64 {
     length.min(ahead + 2 * ahead.min(SEGMENT_BYTES_MAX).max(stripe))
 }
 
-async fn read_part(budget: Budget, file: FileReader, range: Range<u64>) -> Result<(Bytes, Reserved)> {
+async fn read_part(budget: HttpTransferBudget, file: FileReader, range: Range<u64>) -> Result<(Bytes, Reserved)> {
     let length = range.end - range.start;
     let reserved = budget.reserve(length).await?;
     let bytes = file.read_part(range.start, length as usize).await?;
@@ -75,7 +75,7 @@ async fn read_part(budget: Budget, file: FileReader, range: Range<u64>) -> Resul
 }
 
 /// Reads a short range in one go, without concatenating its cells.
-async fn read_chunks(budget: Budget, file: FileReader, range: Range<u64>) -> Result<Vec<Bytes>> {
+async fn read_chunks(budget: HttpTransferBudget, file: FileReader, range: Range<u64>) -> Result<Vec<Bytes>> {
     let length = range.end - range.start;
     let reserved = Arc::new(budget.reserve(length).await?);
     let chunks = file.read_chunks(range.start, length as usize).await?;
@@ -87,12 +87,12 @@ struct ReadAhead {
     length: u64,
     ahead: u64,
     stripe: u64,
-    budget: Budget,
+    budget: HttpTransferBudget,
     reserved: Arc<Reserved>,
 }
 
 impl ReadAhead {
-    async fn open(budget: Budget, file: FileReader, range: Range<u64>) -> Result<ReadAhead> {
+    async fn open(budget: HttpTransferBudget, file: FileReader, range: Range<u64>) -> Result<ReadAhead> {
         let length = range.end - range.start;
         let mut stream = file.stream_part(range);
         let stripe = stream.stripe_bytes().await?;

@@ -1,7 +1,7 @@
 //! Moves a file over HTTP, for `cache serve`, the dashboard and the S3 gateway.
 //!
 //! [`Selection`] decides which bytes a request gets, and [`download`] reads them. [`RequestBody`] tells a
-//! whole body from a cut one, and [`upload()`] stores it. A [`Budget`] bounds the memory of both directions.
+//! whole body from a cut one, and [`upload()`] stores it. A [`HttpTransferBudget`] bounds the memory of both directions.
 //! [`media_type`] gives a file its `Content-Type`.
 //! Each gateway keeps its own port, authentication and error responses.
 //!
@@ -15,8 +15,8 @@ mod range;
 mod upload;
 
 pub use attachment::attachment_type;
-pub use body::{RequestBody, SILENCE_MAX, Silence};
-pub use budget::{Budget, Reserved};
+pub use body::{RequestBody, SILENCE_MAX, IdleTimer};
+pub use budget::{HttpTransferBudget, Reserved};
 pub use eggs_s3_core::media_type;
 pub use range::{Selection, Unsatisfiable, range_of};
 pub use upload::upload;

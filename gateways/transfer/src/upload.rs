@@ -4,7 +4,7 @@ use bytes::Bytes;
 use eggs_client::{Directory, NewEntry, Published};
 use http_body::Body;
 
-use crate::{Budget, RequestBody, Result};
+use crate::{HttpTransferBudget, RequestBody, Result};
 
 /// Writes `body` to `entry`, and publishes the file once the whole body has arrived. `parent` is the
 /// directory of the entry: its policies decide how much memory the writer needs.
@@ -12,7 +12,7 @@ use crate::{Budget, RequestBody, Result};
 /// # Errors
 /// Fails if no memory becomes available in time, the body is incomplete, or the cluster fails.
 pub async fn upload<B: Body<Data = Bytes> + Unpin>(
-    budget: &Budget,
+    budget: &HttpTransferBudget,
     parent: &Directory,
     mut entry: NewEntry<'_>,
     mut body: RequestBody<B>,

@@ -27,14 +27,14 @@ pub struct Backlog {
     count_at: Option<Time>,
     /// The last complete count, minus what has been removed since.
     counted: Option<Sum>,
-    counting: Option<Count>,
+    counting: Option<BacklogCount>,
     /// Entries per second, since the work began or continued.
     rate: Option<Rate>,
 }
 
 /// A count in progress.
 #[derive(Debug, Default)]
-struct Count {
+struct BacklogCount {
     began: Time,
     /// The entries found so far, minus what has been removed.
     due: Sum,
@@ -69,7 +69,7 @@ impl Backlog {
     pub fn begin_count(&mut self, now: Time) -> bool {
         let begins = self.count_at.is_some_and(|at| at <= now);
         if begins {
-            self.counting = Some(Count { began: now, ..Count::default() });
+            self.counting = Some(BacklogCount { began: now, ..BacklogCount::default() });
         }
         begins
     }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     /// Returns the due entries and bytes, and the seconds remaining.
-    fn told(backlog: &mut Backlog, now: Time) -> (u64, u64, u64) {
+    fn reported(backlog: &mut Backlog, now: Time) -> (u64, u64, u64) {
         let mut task = pb::JanitorTask { spans_done: 7, bytes_done: 9, ..pb::JanitorTask::default() };
         backlog.report(&mut task, now);
         (task.spans_total - 7, task.bytes_total - 9, task.seconds_left)
@@ -159,7 +159,7 @@ mod tests {
         assert!(backlog.begin_count(second(2)));
         find(&mut backlog, 1000);
         remove(&mut backlog, 100, second(3));
-        assert_eq!(told(&mut backlog, second(3)), (900, 9000, 0), "no time until all is counted");
+        assert_eq!(reported(&mut backlog, second(3)), (900, 9000, 0), "no time until all is counted");
         backlog.end_count(true, second(3));
         backlog
     }
@@ -177,11 +177,11 @@ mod tests {
     #[test]
     fn the_time_left_is_that_of_all_entries_that_are_due() {
         let mut backlog = counted();
-        assert!(matches!(told(&mut backlog, second(3)), (900, 9000, 9 | 10)));
+        assert!(matches!(reported(&mut backlog, second(3)), (900, 9000, 9 | 10)));
         remove(&mut backlog, 100, second(4));
-        assert!(matches!(told(&mut backlog, second(4)), (800, 8000, 8 | 9)));
+        assert!(matches!(reported(&mut backlog, second(4)), (800, 8000, 8 | 9)));
         remove(&mut backlog, 2000, second(5));
-        assert_eq!(told(&mut backlog, second(5)), (0, 0, 0));
+        assert_eq!(reported(&mut backlog, second(5)), (0, 0, 0));
         assert!(backlog.begin_count(second(7)), "more was removed than was counted");
     }
 
@@ -190,14 +190,14 @@ mod tests {
         let mut backlog = counted();
         assert!(!backlog.begin_count(second(34)) && backlog.begin_count(second(35)));
         find(&mut backlog, 500);
-        assert_eq!(told(&mut backlog, second(35)).0, 900);
+        assert_eq!(reported(&mut backlog, second(35)).0, 900);
         backlog.end_count(true, second(35));
-        assert_eq!(told(&mut backlog, second(35)).0, 500);
+        assert_eq!(reported(&mut backlog, second(35)).0, 500);
         backlog.outdate(second(36));
         assert!(backlog.begin_count(second(38)));
         find(&mut backlog, 600);
         backlog.end_count(false, second(48));
-        assert_eq!(told(&mut backlog, second(48)), (600, 6000, 0));
+        assert_eq!(reported(&mut backlog, second(48)), (600, 6000, 0));
         assert!(!backlog.begin_count(second(67)) && backlog.begin_count(second(68)));
     }
 
@@ -205,13 +205,13 @@ mod tests {
     fn what_was_found_stays_due_during_a_pause() {
         let mut backlog = counted();
         backlog.pause();
-        assert_eq!(told(&mut backlog, second(99)), (900, 9000, 0));
+        assert_eq!(reported(&mut backlog, second(99)), (900, 9000, 0));
         assert!(!backlog.begin_count(second(99)));
         backlog.begin(second(100));
         assert!(backlog.begin_count(second(102)));
         backlog.end();
         find(&mut backlog, 5);
         backlog.end_count(true, second(103));
-        assert_eq!(told(&mut backlog, second(103)), (0, 0, 0));
+        assert_eq!(reported(&mut backlog, second(103)), (0, 0, 0));
     }
 }

@@ -17,8 +17,8 @@ use eggs_proto::retention::ALL_VERSIONS;
 use eggs_proto::{InodeId, Time};
 
 pub use eggs_client_core::retention::Verdict;
-pub use rest::Rests;
-pub use resume::{LastLook, LastLooks, Window};
+pub use rest::VisitCooldowns;
+pub use resume::{PreviousVisit, PreviousVisits, Window};
 
 /// A directory is revisited no sooner than after 1/32 of the time for which it keeps entries. An entry is
 /// therefore read a few dozen times, and is removed slightly late.
@@ -147,7 +147,7 @@ pub struct Visit {
     /// Whether some entries stay only as versions, or because they are locked or lead to versions.
     has_versions: bool,
     /// The previous visit, if this visit reads only the names whose verdict may have changed since then.
-    follows: Option<LastLook>,
+    follows: Option<PreviousVisit>,
 }
 
 impl Visit {

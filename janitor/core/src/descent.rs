@@ -35,7 +35,7 @@ impl Left {
 }
 
 #[derive(Debug, Default)]
-struct Node {
+struct DescentNode {
     /// The directory that contains this directory's name, once a visit has reported it.
     parent: Option<InodeId>,
     /// The child directories.
@@ -51,7 +51,7 @@ struct Node {
 /// The directories of one round.
 #[derive(Debug)]
 pub struct Descent {
-    nodes: BTreeMap<InodeId, Node>,
+    nodes: BTreeMap<InodeId, DescentNode>,
     /// The directories that are ready, as a stack, so that one tree is finished before another is started.
     ready: Vec<InodeId>,
 }
@@ -60,7 +60,7 @@ impl Descent {
     /// Begins with these directories, in their order.
     pub fn new(directories: impl IntoIterator<Item = InodeId>) -> Descent {
         let mut nodes = BTreeMap::new();
-        let is_new = |directory: &InodeId| nodes.insert(*directory, Node::default()).is_none();
+        let is_new = |directory: &InodeId| nodes.insert(*directory, DescentNode::default()).is_none();
         let mut ready: Vec<InodeId> = directories.into_iter().filter(is_new).collect();
         ready.reverse();
         Descent { nodes, ready }
@@ -91,7 +91,7 @@ impl Descent {
                 Entry::Occupied(known) if known.get().parent.is_none() => known.into_mut(),
                 Entry::Vacant(new) if has_room => {
                     self.ready.push(child);
-                    new.insert(Node::default())
+                    new.insert(DescentNode::default())
                 }
                 _ => continue,
             };
@@ -102,7 +102,7 @@ impl Descent {
             looks_again |= node.done == Some(true);
         }
         if let Some(node) = self.nodes.get_mut(&directory) {
-            *node = Node { parent: node.parent, children, waits_for, looks_again, done: None };
+            *node = DescentNode { parent: node.parent, children, waits_for, looks_again, done: None };
         }
         self.settle(directory, left.is_empty);
     }
@@ -143,21 +143,21 @@ mod tests {
 
     /// A model of deleted directories, each with the names of its subdirectories. The entries of `kept`
     /// directories cannot all be removed.
-    struct Trees {
+    struct DeletedTreeModel {
         names: BTreeMap<InodeId, Vec<InodeId>>,
         /// Directories that have dead files.
         files: BTreeSet<InodeId>,
         kept: BTreeSet<InodeId>,
     }
 
-    impl Trees {
+    impl DeletedTreeModel {
         /// Directory n + 1 is in `parents[n]`, and all have files.
-        fn new(parents: &[usize], kept: BTreeSet<InodeId>) -> Trees {
+        fn new(parents: &[usize], kept: BTreeSet<InodeId>) -> DeletedTreeModel {
             let mut names = BTreeMap::<_, Vec<_>>::new();
             for (child, &parent) in (1..).zip(parents) {
                 names.entry(InodeId(parent as u64)).or_default().push(InodeId(child));
             }
-            Trees { names, files: (0..=parents.len() as u64).map(InodeId).collect(), kept }
+            DeletedTreeModel { names, files: (0..=parents.len() as u64).map(InodeId).collect(), kept }
         }
 
         fn is_empty(&self, directory: InodeId) -> bool {
@@ -201,7 +201,7 @@ mod tests {
     fn a_deep_tree_goes_in_one_round_and_so_does_a_wide_one() {
         let deep: Vec<usize> = (0..20_000).collect();
         for parents in [deep, vec![0; FILLED_MAX + 10]] {
-            let mut trees = Trees::new(&parents, BTreeSet::new());
+            let mut trees = DeletedTreeModel::new(&parents, BTreeSet::new());
             assert!(trees.round(vec![InodeId(0)], &[]) <= 2 * parents.len() + 1);
             assert!(trees.is_empty(InodeId(0)));
         }
@@ -210,7 +210,7 @@ mod tests {
     /// Visits at different times can see such a cycle, if users undelete and move directories in between.
     #[test]
     fn directories_that_seem_to_be_in_each_other_end_the_round() {
-        let mut trees = Trees::new(&[0, 1], BTreeSet::new());
+        let mut trees = DeletedTreeModel::new(&[0, 1], BTreeSet::new());
         trees.names.insert(InodeId(2), vec![InodeId(0)]);
         assert_eq!(trees.round(vec![InodeId(0)], &[]), 3);
     }
@@ -226,7 +226,7 @@ mod tests {
             order in prop::collection::vec(any::<Index>(), 80),
         ) {
             let parents: Vec<usize> = (1..).zip(parents).map(|(before, parent)| parent.index(before)).collect();
-            let mut trees = Trees::new(&parents, kept.into_iter().map(InodeId).collect());
+            let mut trees = DeletedTreeModel::new(&parents, kept.into_iter().map(InodeId).collect());
             let due = due.iter().map(|due| InodeId(due.index(parents.len() + 1) as u64));
             let looks = trees.round(due.chain([InodeId(0)]).collect(), &order);
             prop_assert!(trees.files.is_subset(&trees.kept));

@@ -110,11 +110,11 @@ fn intervals_in(time: Duration, interval: Duration) -> u32 {
 #[derive(Debug, Default)]
 pub struct Lateness {
     /// `None` while nothing is due.
-    waiting: Option<Waiting>,
+    waiting: Option<OverdueWork>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Waiting {
+struct OverdueWork {
     /// When the longest-waiting directory became due.
     due_at: Time,
     /// Since when the collector has had work. Entries that became due while it was idle or paused do not
@@ -126,13 +126,13 @@ impl Lateness {
     /// Records the shards' report of when the first directory became due, if any is due.
     pub fn found(&mut self, due_at: Option<Time>, now: Time) {
         let busy_since = self.waiting.map_or(now, |waiting| waiting.busy_since);
-        self.waiting = due_at.map(|due_at| Waiting { due_at, busy_since });
+        self.waiting = due_at.map(|due_at| OverdueWork { due_at, busy_since });
     }
 
     /// Records work of unknown age: a user has requested a visit to directories, or a host has not reported
     /// what is due.
     pub fn asked(&mut self, now: Time) {
-        self.waiting.get_or_insert(Waiting { due_at: now, busy_since: now });
+        self.waiting.get_or_insert(OverdueWork { due_at: now, busy_since: now });
     }
 
     /// Records that the collector is paused, or that another janitor is collecting.
@@ -168,7 +168,7 @@ mod tests {
         Time((1_000_000 + second) * 1_000_000_000)
     }
 
-    fn told(lateness: &Lateness, now: Time) -> (u64, bool) {
+    fn reported(lateness: &Lateness, now: Time) -> (u64, bool) {
         let mut task = pb::JanitorTask::default();
         lateness.report(&mut task, INTERVAL, now);
         (task.seconds_late, task.falls_behind)
@@ -194,14 +194,14 @@ mod tests {
         let mut lateness = Lateness::default();
         lateness.asked(second(0));
         lateness.stop();
-        assert_eq!(told(&lateness, second(9000)), (0, false));
+        assert_eq!(reported(&lateness, second(9000)), (0, false));
         lateness.found(Some(second(0)), second(9000));
         assert_eq!(lateness.effort(INTERVAL, second(9001)), Effort::LEAST);
-        assert_eq!(told(&lateness, second(9599)), (9599, false));
+        assert_eq!(reported(&lateness, second(9599)), (9599, false));
         lateness.asked(second(9599));
-        assert_eq!(told(&lateness, second(9600)), (9600, true));
+        assert_eq!(reported(&lateness, second(9600)), (9600, true));
         lateness.found(None, second(9601));
-        assert_eq!(told(&lateness, second(9601)), (0, false));
+        assert_eq!(reported(&lateness, second(9601)), (0, false));
     }
 
     /// Simulates a day, and returns the collector's maximum lateness in seconds and whether the health check
@@ -221,9 +221,9 @@ mod tests {
             let entries = u64::from(effort.page_entries(1));
             let busy_micros = u64::from(effort.busy_percent()) * 10_000;
             left = left.saturating_sub(entries * busy_micros / (50_000 + 50 * entries));
-            latest = latest.max(told(&lateness, second(now)).0);
+            latest = latest.max(reported(&lateness, second(now)).0);
         }
-        (latest, told(&lateness, second(86_400)).1)
+        (latest, reported(&lateness, second(86_400)).1)
     }
 
     /// GC-10

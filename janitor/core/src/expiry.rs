@@ -11,20 +11,20 @@ use crate::places::Places;
 
 /// The value of `expire` that is in force in a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expiry {
+pub struct EffectiveExpiry {
     /// The age at which files expire, or [`ALL_TIME`] if nothing expires.
     pub age_ns: u64,
     /// When a previous value stops applying, or `Time::MAX` if there is no such value.
     pub changes_at: Time,
 }
 
-impl Expiry {
+impl EffectiveExpiry {
     /// Returns the effective value for a directory. A previous value applies for a day, and the longest value
     /// wins. No data may be [`missing`](Places::missing) for the directory.
-    pub fn of(places: &Places, directory: InodeId, now: Time) -> Expiry {
+    pub fn of(places: &Places, directory: InodeId, now: Time) -> EffectiveExpiry {
         let mut values = places.expire_values(directory);
         values.retain(|said| said.left == Time::MAX && said.ends > now);
-        Expiry {
+        EffectiveExpiry {
             age_ns: values.iter().map(|said| said.value).max().unwrap_or(ALL_TIME),
             changes_at: values.iter().map(|said| said.ends).min().unwrap_or(Time::MAX),
         }
@@ -124,9 +124,9 @@ mod tests {
         ];
         let mut places = Places::default();
         places.learn(&[InodeId::ROOT, top, left, entered], known);
-        let at = |directory, hours: u64| Expiry::of(&places, directory, Time(hours * HOUR));
-        assert_eq!(at(entered, 23), Expiry { age_ns: ALL_TIME, changes_at: Time(24 * HOUR) });
-        assert_eq!(at(entered, 24), Expiry { age_ns: HOUR, changes_at: Time::MAX });
+        let at = |directory, hours: u64| EffectiveExpiry::of(&places, directory, Time(hours * HOUR));
+        assert_eq!(at(entered, 23), EffectiveExpiry { age_ns: ALL_TIME, changes_at: Time(24 * HOUR) });
+        assert_eq!(at(entered, 24), EffectiveExpiry { age_ns: HOUR, changes_at: Time::MAX });
         assert_eq!(at(left, 24).age_ns, ALL_TIME);
     }
 

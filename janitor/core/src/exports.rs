@@ -46,7 +46,7 @@ pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
 
 /// Whether the map names several janitors. A janitor that has never seen that does not wait for a
 /// [`HANDOVER`].
-pub fn has_company(map: &pb::ClusterMapReply) -> bool {
+pub fn has_several_janitors(map: &pb::ClusterMapReply) -> bool {
     map.janitor.as_ref().is_some_and(|janitor| janitor.members.len() > 1)
 }
 

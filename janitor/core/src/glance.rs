@@ -47,8 +47,8 @@ impl Agenda {
         self.names.first().map(|&(at, _)| at).or(self.ends_at)
     }
 
-    fn shorten(&mut self, room: usize) {
-        while self.names.len() > room {
+    fn shorten(&mut self, capacity: usize) {
+        while self.names.len() > capacity {
             self.ends_at = self.names.pop_last().map(|(at, _)| at);
         }
     }
@@ -63,14 +63,14 @@ pub struct Glance {
     looked_at: Time,
     agenda: Agenda,
     /// Maximum number of names that `agenda` keeps between scans.
-    room: usize,
+    capacity: usize,
     pub thorough_at: Time,
     /// Files whose steps have failed, that are still needed on the disks, or that have pieces.
     unfinished: BTreeSet<InodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sight {
+pub enum GlanceDecision {
     Examine,
     /// The file reaches the age of a policy at this time.
     Later(Time),
@@ -87,7 +87,7 @@ impl Glance {
             since: began,
             looked_at: began,
             agenda: Agenda::default(),
-            room: usize::try_from(files / ENTRIES_PER_NAME).unwrap_or(AGENDA_MAX),
+            capacity: usize::try_from(files / ENTRIES_PER_NAME).unwrap_or(AGENDA_MAX),
             thorough_at,
             unfinished: BTreeSet::new(),
         })
@@ -120,7 +120,7 @@ impl Glance {
     /// Stores the agenda that a scan has produced.
     #[must_use]
     pub fn with_agenda(self, mut agenda: Agenda) -> Glance {
-        agenda.shorten(self.room);
+        agenda.shorten(self.capacity);
         Glance { agenda, ..self }
     }
 
@@ -135,16 +135,16 @@ impl Glance {
     }
 
     /// Judges a file that was made at `made_at`, and whose name began or ended at `named_at`.
-    pub fn at(&self, file: InodeId, made_at: Time, named_at: Time, tiers: &pb::Tiers, now: Time) -> Sight {
+    pub fn at(&self, file: InodeId, made_at: Time, named_at: Time, tiers: &pb::Tiers, now: Time) -> GlanceDecision {
         if made_at.max(named_at).saturating_add(LATE_NAMES) > self.since || self.unfinished.contains(&file) {
-            return Sight::Examine;
+            return GlanceDecision::Examine;
         }
         let ages = [tiers.copies_at(), tiers.drops_at()].into_iter().flatten();
         let times = ages.map(|age| Time(made_at.0.saturating_add(age)));
         match times.filter(|&time| time > self.since).min() {
-            Some(time) if time <= now => Sight::Examine,
-            Some(time) => Sight::Later(time),
-            None => Sight::Done,
+            Some(time) if time <= now => GlanceDecision::Examine,
+            Some(time) => GlanceDecision::Later(time),
+            None => GlanceDecision::Done,
         }
     }
 }
@@ -166,14 +166,14 @@ mod tests {
         let glance = glance.looked(minute(100), [InodeId(9)].into()).unwrap();
         assert_eq!(glance.thorough_at, minute(110));
         for (file, made, named, sight) in [
-            (1, 1, 1, Sight::Done),
-            (9, 1, 1, Sight::Examine),
-            (1, 1, 101, Sight::Examine),
-            (1, 101, 1, Sight::Examine),
-            (1, 91, 91, Sight::Examine),
-            (1, 51, 51, Sight::Examine),
-            (1, 95, 95, Sight::Later(minute(105))),
-            (1, 80, 80, Sight::Later(minute(130))),
+            (1, 1, 1, GlanceDecision::Done),
+            (9, 1, 1, GlanceDecision::Examine),
+            (1, 1, 101, GlanceDecision::Examine),
+            (1, 101, 1, GlanceDecision::Examine),
+            (1, 91, 91, GlanceDecision::Examine),
+            (1, 51, 51, GlanceDecision::Examine),
+            (1, 95, 95, GlanceDecision::Later(minute(105))),
+            (1, 80, 80, GlanceDecision::Later(minute(130))),
         ] {
             let seen = glance.at(InodeId(file), minute(made), minute(named), &tiers, minute(102));
             assert_eq!(seen, sight, "file {file}, made at {made}, named at {named}");
@@ -204,7 +204,7 @@ mod tests {
         // last scan.
         let glance = glance.skimmed(minute(263), BTreeSet::new()).unwrap();
         let tiers = pb::Tiers { cloud_ns: Some(minute(262).0), local_ns: None, spill: None };
-        assert_eq!(glance.at(InodeId(1), minute(1), minute(1), &tiers, minute(264)), Sight::Examine);
+        assert_eq!(glance.at(InodeId(1), minute(1), minute(1), &tiers, minute(264)), GlanceDecision::Examine);
     }
 
     #[test]

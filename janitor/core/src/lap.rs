@@ -33,7 +33,7 @@ pub struct Standings {
 
 /// The amount of work that a janitor has in flight at once.
 #[derive(Debug, Clone, Copy)]
-pub struct Flight {
+pub struct InFlightLimits {
     pub spans: u32,
     pub block_bytes_max: u64,
 }
@@ -48,7 +48,7 @@ pub enum Lap {
 impl Standings {
     /// Evaluates this janitor's progress since `start`. The janitor must have had work, and must not have
     /// been throttled, for that whole period.
-    pub fn since(&self, start: &Standings, flight: Flight) -> Lap {
+    pub fn since(&self, start: &Standings, flight: InFlightLimits) -> Lap {
         let moved = |(boot, bytes): (&u64, &u64)| bytes.checked_sub(*start.others_bytes.get(boot)?);
         let mut others = self.others_bytes.iter().filter_map(moved).collect::<Vec<_>>();
         others.sort_unstable();
@@ -91,7 +91,7 @@ mod tests {
             ("too early to say", standings(5, 0, 0, &[900; 3]), Lap::GoesOn),
             ("alone", standings(20, 0, 0, &[]), Lap::KeptUp),
         ] {
-            assert_eq!(now.since(&start, Flight { spans: 8, block_bytes_max: 10 }), expected, "{what}");
+            assert_eq!(now.since(&start, InFlightLimits { spans: 8, block_bytes_max: 10 }), expected, "{what}");
         }
     }
 }

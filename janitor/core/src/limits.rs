@@ -27,27 +27,27 @@ pub fn nearly_full(used: u64, limit: Option<u64>) -> Option<u128> {
 
 /// The entries that died within one time interval.
 #[derive(Debug, Clone, Copy, Default)]
-struct Deaths {
+struct DeathBucket {
     last: Time,
     bytes: u64,
 }
 
 /// A count of the history below a directory.
 #[derive(Debug, Default)]
-pub struct History {
+pub struct HistoryTally {
     /// The time at which the count began.
     now: Time,
     bytes: u64,
     /// Bytes that the limit cannot remove.
     fixed_bytes: u64,
     /// Entries that the limit can remove, keyed by time of death without its `shift` lowest bits.
-    removable: BTreeMap<u64, Deaths>,
+    removable: BTreeMap<u64, DeathBucket>,
     shift: u32,
 }
 
-impl History {
-    pub fn at(now: Time) -> History {
-        History { now, ..History::default() }
+impl HistoryTally {
+    pub fn at(now: Time) -> HistoryTally {
+        HistoryTally { now, ..HistoryTally::default() }
     }
 
     /// Counts an entry, given the verdict of its directory's `rule`. `entered_at` is the time at which the
@@ -71,7 +71,7 @@ impl History {
             self.fixed_bytes = self.fixed_bytes.saturating_add(bytes);
             return false;
         }
-        self.insert(Deaths { last: died_at, bytes });
+        self.insert(DeathBucket { last: died_at, bytes });
         while self.removable.len() > DEATHS_MAX {
             self.shift += 1;
             std::mem::take(&mut self.removable).into_values().for_each(|deaths| self.insert(deaths));
@@ -79,7 +79,7 @@ impl History {
         true
     }
 
-    fn insert(&mut self, deaths: Deaths) {
+    fn insert(&mut self, deaths: DeathBucket) {
         let step = self.removable.entry(deaths.last.0 >> self.shift).or_default();
         step.last = step.last.max(deaths.last);
         step.bytes = step.bytes.saturating_add(deaths.bytes);

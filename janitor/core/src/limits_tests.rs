@@ -1,6 +1,6 @@
 //! Tests the history limit against a model that knows where each entry was created.
 
-use eggs_client_core::needs::history_limit::Cut;
+use eggs_client_core::needs::history_limit::RetentionCutoff;
 use eggs_client_core::retention::{Noncurrent, Places, Said};
 use eggs_client_core::snapshot_paths::Ways;
 use eggs_proto::pb::{DirectoryPlaces, FormerParent, Kept, Pin, Quota, Retention};
@@ -130,7 +130,7 @@ proptest! {
         let pin = |&instant: &u64| Pin { directory: InodeId::ROOT.0, instant, ..Pin::default() };
         let pins = instants.iter().map(pin).collect::<Vec<_>>();
         let rule = |dead: &Dead| places.rule(dead.site.inode(), &pins, GRACE);
-        let mut history = History::default();
+        let mut history = HistoryTally::default();
         for dead in all.iter().filter(|dead| dead.site.is_below_top()) {
             let entered_at = places.entered_at(dead.site.inode(), top);
             history.add(&dead.entry(), &dead.verdict(&rule(dead)), &rule(dead), entered_at);
@@ -147,7 +147,7 @@ proptest! {
 
         // The cutoff also applies in directories that the count did not visit.
         for dead in &all {
-            let cut = Cut { top, until }.shorten(rule(dead), &places, dead.site.inode(), NOW);
+            let cut = RetentionCutoff { top, until }.shorten(rule(dead), &places, dead.site.inode(), NOW);
             let is_taken = may_go(dead) && dead.died_at <= until.0 && dead.died_at + GRACE <= NOW.0;
             let goes = is_taken || dead.verdict(&rule(dead)) == Verdict::Goes;
             prop_assert_eq!(dead.verdict(&cut) == Verdict::Goes, goes, "{:?}", dead);
@@ -189,7 +189,7 @@ fn a_limit_that_was_handed_over_begins_then() {
 #[test]
 fn a_locked_version_counts_and_cannot_be_taken() {
     let rule = places().rule(Site::Top.inode(), &[], GRACE);
-    let mut history = History::at(NOW);
+    let mut history = HistoryTally::at(NOW);
     for (locked_until, may_go) in [(NOW.0, true), (NOW.0 + 1, false)] {
         let version = Some(eggs_proto::pb::VersionState { locked_until, ..Default::default() });
         let entry = Entry { died_at: 900, size: 7, version, ..Entry::default() };
@@ -208,7 +208,7 @@ fn a_large_history_is_counted_in_bounded_memory() {
         pins: Vec::new(),
         grace_ns: 0,
     };
-    let mut history = History::default();
+    let mut history = HistoryTally::default();
     let entries = 3 * DEATHS_MAX as u64;
     for died_at in 1..=entries {
         let entry = Entry { died_at, size: 1, ..Entry::default() };

@@ -38,17 +38,17 @@ impl Need {
             let wanted_away = disks.get(service).is_none_or(crate::Disk::to_be_emptied);
             match disks.presence(service) {
                 // A bad block on an offline disk will still be bad when the disk returns, so rebuild it now.
-                _ if bad.contains(&(service, id)) => Part::Lost,
-                Presence::Gone => Part::Lost,
-                Presence::Away => Part::Away,
-                Presence::Here if wanted_away => Part::ToMove,
-                Presence::Here => Part::Good,
+                _ if bad.contains(&(service, id)) => BlockCondition::Lost,
+                Presence::Gone => BlockCondition::Lost,
+                Presence::Away => BlockCondition::Away,
+                Presence::Here if wanted_away => BlockCondition::ToMove,
+                Presence::Here => BlockCondition::Good,
             }
         };
         let need = Need::with(span, part);
         let drops_copy = match span.copy_block().map(part) {
-            Some(Part::Lost) => true,
-            Some(Part::ToMove) => need.rebuild.is_empty() && need.away.is_empty(),
+            Some(BlockCondition::Lost) => true,
+            Some(BlockCondition::ToMove) => need.rebuild.is_empty() && need.away.is_empty(),
             _ => false,
         };
         Need { drops_copy, ..need }
@@ -57,13 +57,13 @@ impl Need {
     /// Returns the work needed to move the span's blocks off an online disk.
     pub fn to_leave(span: &pb::Span, disks: &Disks, service: BlockServiceId) -> Need {
         Need::with(span, |block| match disks.presence(BlockServiceId(block.block_service)) {
-            Presence::Here if block.block_service == service.0 => Part::ToMove,
-            Presence::Here => Part::Good,
-            Presence::Away | Presence::Gone => Part::Away,
+            Presence::Here if block.block_service == service.0 => BlockCondition::ToMove,
+            Presence::Here => BlockCondition::Good,
+            Presence::Away | Presence::Gone => BlockCondition::Away,
         })
     }
 
-    fn with(span: &pb::Span, part: impl Fn(&pb::Block) -> Part) -> Need {
+    fn with(span: &pb::Span, part: impl Fn(&pb::Block) -> BlockCondition) -> Need {
         let Some(blocks) = &span.blocks else { return Need { redundancy: i32::MAX, ..Need::default() } };
         let mut need = Need {
             parity: blocks.parity,
@@ -72,10 +72,10 @@ impl Need {
         };
         for (index, block) in (0u32..).zip(&blocks.blocks) {
             match part(block) {
-                Part::Good => {}
-                Part::ToMove => need.copy.push(index),
-                Part::Away => need.away.push(index),
-                Part::Lost => need.rebuild.push(index),
+                BlockCondition::Good => {}
+                BlockCondition::ToMove => need.copy.push(index),
+                BlockCondition::Away => need.away.push(index),
+                BlockCondition::Lost => need.rebuild.push(index),
             }
         }
         let missing = i64::try_from(need.rebuild.len() + need.away.len()).unwrap_or(i64::MAX);
@@ -131,7 +131,7 @@ impl Need {
     }
 }
 
-enum Part {
+enum BlockCondition {
     Good,
     ToMove,
     Away,

@@ -11,9 +11,9 @@ use crate::collect::Sum;
 
 /// The parts that this janitor has finished, one for each job.
 #[derive(Debug, Default)]
-pub struct Parts(Vec<pb::JobPart>);
+pub struct FinishedJobParts(Vec<pb::JobPart>);
 
-impl Parts {
+impl FinishedJobParts {
     pub fn has(&self, job: u64, share: Share) -> bool {
         self.0.iter().any(|part| part.job == job && share_of(part) == share)
     }
@@ -62,14 +62,14 @@ mod tests {
     const ONE: Sum = Sum { entries: 1, bytes: 10 };
 
     fn reported(job: u64, index: u32, count: u32) -> pb::JanitorUpkeep {
-        let mut parts = Parts::default();
+        let mut parts = FinishedJobParts::default();
         parts.finish(job, Share::new(index, count), ONE);
         pb::JanitorUpkeep { parts: parts.report(), ..Default::default() }
     }
 
     #[test]
     fn a_job_ends_only_when_every_shard_is_in_a_part() {
-        let mut own = Parts::default();
+        let mut own = FinishedJobParts::default();
         own.finish(7, Share::new(0, 3), ONE);
         assert_eq!(own.whole(7, [reported(7, 1, 3), reported(6, 2, 3)].iter()), None);
         let whole = own.whole(7, [reported(7, 1, 3), reported(7, 2, 3)].iter());

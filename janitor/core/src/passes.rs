@@ -67,11 +67,11 @@ pub struct Outcome {
 pub struct Passes {
     pause_max: Duration,
     takers: BTreeSet<BlockServiceId>,
-    past: Vec<Past>,
+    past: Vec<PassRecord>,
 }
 
 #[derive(Debug)]
-struct Past {
+struct PassRecord {
     shape: pb::Shape,
     /// The lowest span count that the shape has had since the pass began.
     spans: u64,
@@ -150,7 +150,7 @@ impl Passes {
         let pause = before.map_or(AGAIN, |past| past.pause.saturating_mul(2)).min(self.pause_max);
         let spans = count.spans;
         let unmoved = (!outcome.has_moved).then_some(count.spans);
-        self.past.push(Past { shape, spans, unmoved, ended: now, pause, is_whole: outcome.is_whole });
+        self.past.push(PassRecord { shape, spans, unmoved, ended: now, pause, is_whole: outcome.is_whole });
     }
 }
 

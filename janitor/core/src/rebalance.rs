@@ -22,7 +22,7 @@ const SPANS_MAX: usize = 4096;
 const FILES_MAX: usize = 4 * SPANS_MAX;
 /// Minimum time before a disk on which nothing could move is listed again, unless the target disks or the
 /// shares change.
-const FRUITLESS_PAUSE: Duration = Duration::from_secs(3600);
+const EMPTY_PASS_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A source disk to move blocks from, and the disks that may receive them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,12 +109,12 @@ pub struct Cursor {
     has_chosen: bool,
     /// Whether a shard was skipped since the cursor was last at the beginning.
     has_gap: bool,
-    fruitless: Option<Fruitless>,
+    empty_pass: Option<EmptyPass>,
 }
 
 /// A pass over the whole disk that found no span to move.
 #[derive(Debug, Clone)]
-struct Fruitless {
+struct EmptyPass {
     at: Time,
     plan: Plan,
     share: Share,
@@ -137,13 +137,13 @@ pub struct Choice<'a> {
 
 impl<'a> Choice<'a> {
     pub fn new(plan: &'a Plan, share: Share, cursor: &'a mut Cursor, now: Time) -> Choice<'a> {
-        let is_at_end = cursor.fruitless.as_ref().is_some_and(|last| {
+        let is_at_end = cursor.empty_pass.as_ref().is_some_and(|last| {
             // While the disks stay as full as they are, the plan stays the same, and listing again would find
             // nothing.
             let is_idle = last.plan == *plan && !last.has_gap;
             last.plan.to == plan.to
                 && last.share == share
-                && (is_idle || now.since(last.at) < FRUITLESS_PAUSE)
+                && (is_idle || now.since(last.at) < EMPTY_PASS_PAUSE)
         });
         Choice { plan, share, cursor, now, files: 0, is_at_end, spans: Vec::new(), bytes: 0 }
     }
@@ -201,13 +201,13 @@ impl<'a> Choice<'a> {
             return;
         }
         let Cursor { has_chosen, has_gap, .. } = *self.cursor;
-        let fruitless = (!has_chosen).then(|| Fruitless {
+        let empty_pass = (!has_chosen).then(|| EmptyPass {
             at: self.now,
             plan: self.plan.clone(),
             share: self.share,
             has_gap,
         });
-        *self.cursor = Cursor { fruitless, ..Cursor::default() };
+        *self.cursor = Cursor { empty_pass, ..Cursor::default() };
         self.is_at_end = true;
     }
 
@@ -369,7 +369,7 @@ mod tests {
         assert!(plans.iter().all(|&listed| listed < FILES_MAX + 100) && plans[3..] == [0, 0], "{plans:?}");
         assert!(plans.iter().sum::<usize>() >= files as usize);
         let fuller = to_fourth(70_000);
-        let later = Time(1).saturating_add(FRUITLESS_PAUSE);
+        let later = Time(1).saturating_add(EMPTY_PASS_PAUSE);
         assert_eq!(listed(&plan, later), 0, "the cluster is idle");
         assert_eq!(listed(&fuller, Time(1)), 0, "too soon");
         assert!(listed(&fuller, later) > 0);
@@ -387,7 +387,7 @@ mod tests {
         choice.skip_shard();
         choose(choice, 10, 4);
         let mut listed = |now| choose(Choice::new(&plan, Share::ALL, &mut cursor, now), 10, 4).1;
-        assert_eq!([Time(1), Time(1).saturating_add(FRUITLESS_PAUSE)].map(&mut listed), [0, 10]);
+        assert_eq!([Time(1), Time(1).saturating_add(EMPTY_PASS_PAUSE)].map(&mut listed), [0, 10]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use eggs_client_core::needs::redundancy::Claim;
+use eggs_client_core::needs::redundancy::RedundancyClaim;
 use eggs_proto::{BlockId, BlockServiceId, credit, pb, policy, totals};
 use eggs_rules::hardware::{DiskPool, Fitted, Hardware};
 
@@ -53,9 +53,9 @@ pub fn lowers_parity(span: &pb::Span, layout: pb::SpanLayout) -> bool {
 
 /// Returns the parity that a span must keep, according to the quotas of the directories that need it. A lock
 /// requires as much as the drives allow.
-pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
+pub fn parity_min(span: &pb::Span, claims: &[RedundancyClaim], disks: &Disks) -> u32 {
     let Some(shape) = disks.shape(span) else { return 0 };
-    let asked = |claim: &Claim| match &claim.policies {
+    let asked = |claim: &RedundancyClaim| match &claim.policies {
         Some(policies) => credit::parity_min(totals::quotas(policies)),
         None => disks.hardware().drives(DiskPool::of_shape(&shape)).saturating_sub(1),
     };
@@ -63,7 +63,7 @@ pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
 }
 
 /// Returns the most freedom in fitting that all directories which need a span leave to the cluster.
-pub fn fit_max(claims: &[Claim]) -> pb::Fit {
+pub fn fit_max(claims: &[RedundancyClaim]) -> pb::Fit {
     let places = claims.iter().filter_map(|claim| claim.policies.as_ref());
     places
         .map(|policies| policy::fitting(policies).unwrap_or_default().fit())

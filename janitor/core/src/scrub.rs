@@ -24,17 +24,17 @@ const PACE_MIN: u64 = 1 << 20;
 pub fn due(scrubbed_at: Time, created_at: Time, period: Duration, now: Time) -> bool {
     let half_ns = (period / 2).as_nanos().max(1);
     let scrub_of = |at: Time| u128::from(at.0) / half_ns;
-    scrub_of(found_right(scrubbed_at, created_at, now)) < scrub_of(now)
+    scrub_of(last_verified_at(scrubbed_at, created_at, now)) < scrub_of(now)
 }
 
 /// Returns whether a file has gone unscrubbed for longer than the period.
 pub fn overdue(scrubbed_at: Time, created_at: Time, period: Duration, now: Time) -> bool {
-    now.since(found_right(scrubbed_at, created_at, now)) > period
+    now.since(last_verified_at(scrubbed_at, created_at, now)) > period
 }
 
 /// Returns when a file was last verified or created. A time in the future is ignored, because it comes from a
 /// wrong clock.
-fn found_right(scrubbed_at: Time, created_at: Time, now: Time) -> Time {
+fn last_verified_at(scrubbed_at: Time, created_at: Time, now: Time) -> Time {
     let believed = |at: Time| if at > now.saturating_add(CLOCK_AHEAD_MAX) { Time(0) } else { at };
     believed(scrubbed_at).max(believed(created_at))
 }

@@ -18,30 +18,30 @@ const DIRECTORIES_MAX: usize = 1024;
 
 /// A value that changes whenever a name in the directory changes, or a file there is purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamp {
+pub struct DirectoryChangeStamp {
     changed_at: Time,
     past_files: u64,
 }
 
-impl Stamp {
+impl DirectoryChangeStamp {
     /// Returns the stamp from a directory's totals, or `None` if the totals do not provide one.
-    pub fn of(report: &pb::TotalsReport) -> Option<Stamp> {
+    pub fn of(report: &pb::TotalsReport) -> Option<DirectoryChangeStamp> {
         let own = report.own.filter(|own| own.changed_at != 0 && !report.is_counting)?;
-        Some(Stamp { changed_at: Time(own.changed_at), past_files: own.past_files })
+        Some(DirectoryChangeStamp { changed_at: Time(own.changed_at), past_files: own.past_files })
     }
 }
 
 /// The outcomes of the last scans of large directories.
 #[derive(Debug, Default)]
-pub struct Settled(BTreeMap<InodeId, (Stamp, Outcome)>);
+pub struct SettledDirectories(BTreeMap<InodeId, (DirectoryChangeStamp, Outcome)>);
 
-impl Settled {
+impl SettledDirectories {
     pub fn knows(&self, directory: InodeId) -> bool {
         self.0.contains_key(&directory)
     }
 
     /// Remembers the outcome of a complete scan. `stamp` must have been read after the scan.
-    pub fn remember(&mut self, directory: InodeId, stamp: Stamp, visit: &Visit) {
+    pub fn remember(&mut self, directory: InodeId, stamp: DirectoryChangeStamp, visit: &Visit) {
         self.0.retain(|_, (_, outcome)| outcome.holds_at(visit.now()));
         // The scan may have missed a change that was in progress when it began.
         let is_quiet = stamp.changed_at.0.saturating_add(visit.rule().grace_ns) <= visit.now().0;
@@ -55,7 +55,7 @@ impl Settled {
     pub fn resume(
         &mut self,
         directory: InodeId,
-        stamp: Option<Stamp>,
+        stamp: Option<DirectoryChangeStamp>,
         pins: &[pb::Pin],
         visit: &mut Visit,
     ) -> bool {
@@ -82,8 +82,8 @@ mod tests {
     const HOUR: u64 = 3_600_000_000_000;
     const DIRECTORY: InodeId = InodeId(1);
 
-    fn stamp(hour: u64) -> Stamp {
-        Stamp { changed_at: Time(hour * HOUR), past_files: 2 }
+    fn stamp(hour: u64) -> DirectoryChangeStamp {
+        DirectoryChangeStamp { changed_at: Time(hour * HOUR), past_files: 2 }
     }
 
     fn pin(hour: u64) -> pb::Pin {
@@ -111,8 +111,8 @@ mod tests {
         visit
     }
 
-    fn resumes(before: &Visit, stamps: [Stamp; 2], mut visit: Visit) -> bool {
-        let mut settled = Settled::default();
+    fn resumes(before: &Visit, stamps: [DirectoryChangeStamp; 2], mut visit: Visit) -> bool {
+        let mut settled = SettledDirectories::default();
         let pins = visit.rule().pins.clone();
         settled.remember(DIRECTORY, stamps[0], before);
         let resumes = settled.resume(DIRECTORY, Some(stamps[1]), &pins, &mut visit);

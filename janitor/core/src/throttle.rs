@@ -71,9 +71,9 @@ pub fn rest_after(busy: Duration, percent: u32) -> Duration {
 /// (JA-18). Repair does not delay users who request far less than repair gets, or almost nothing.
 pub fn are_users_busy(users_bytes: u64, upkeep_bytes: u64, time: Duration) -> bool {
     const BYTES_PER_SECOND_MIN: f64 = 500_000.0;
-    const UPKEEP_FACTOR: u64 = 10;
+    const MAINTENANCE_FACTOR: u64 = 10;
     users_bytes as f64 >= BYTES_PER_SECOND_MIN * time.as_secs_f64()
-        && users_bytes >= upkeep_bytes / UPKEEP_FACTOR
+        && users_bytes >= upkeep_bytes / MAINTENANCE_FACTOR
 }
 
 /// Returns how long the remaining bytes take at this rate, or `None` if the rate is zero.

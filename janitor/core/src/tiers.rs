@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_client_core::layout::Storage;
-use eggs_client_core::needs::redundancy::{Claim, back_on_disks};
+use eggs_client_core::needs::redundancy::{RedundancyClaim, back_on_disks};
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
 use eggs_rules::hardware::FitRequest;
@@ -27,12 +27,12 @@ const IDLE_TIMES: u32 = 10;
 /// Computes the pauses between rounds. A series of long idle rounds takes a tenth of the time. A single long
 /// round, such as the daily walk, does not delay the next.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct RoundPacer {
     /// The length of the previous round, if it was idle.
     idle_before: Duration,
 }
 
-impl Pace {
+impl RoundPacer {
     /// Returns the pause after a round. `idle_for` is the round's length if it found nothing to do, and zero
     /// otherwise.
     pub fn pause_after(&mut self, idle_for: Duration, interval: Duration) -> Duration {
@@ -95,7 +95,7 @@ pub fn returns_to_disks(span: &pb::Span, disks: &Disks) -> bool {
 /// because cloud providers charge for reads.
 pub fn storage_on_return(
     size: u32,
-    claims: &[Claim],
+    claims: &[RedundancyClaim],
     root: &pb::Policies,
     disks: &Disks,
 ) -> Result<Storage, String> {
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn only_long_rounds_in_a_row_make_long_pauses() {
-        let mut pace = Pace::default();
+        let mut pace = RoundPacer::default();
         let pause =
             |seconds| pace.pause_after(Duration::from_secs(seconds), Duration::from_secs(60)).as_secs();
         assert_eq!([3600, 1, 3600, 100, 100, 0, 100].map(pause), [60, 60, 60, 1000, 1000, 60, 60]);

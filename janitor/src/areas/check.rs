@@ -12,13 +12,13 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use tokio::sync::watch;
 
 use crate::claims::RecentClaims;
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::repair::scan::FILES_IN_FLIGHT;
-use crate::restripe::version::{Outcome, make_plain};
+use crate::restripe::version::{RestripeOutcome, make_plain};
 
 /// Number of areas that are checked concurrently, so that a small area does not wait for the files of a large
 /// one.
-const AREAS_AT_ONCE: usize = 8;
+const CONCURRENT_AREAS_MAX: usize = 8;
 /// A file that borrows from more than this many files outside its area is rewritten without examining the
 /// rest.
 const OUTSIDE_MAX: usize = 1024;
@@ -31,7 +31,7 @@ const STEP_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Checks the areas that `due` lists.
-pub(super) async fn run(context: &Context, mut due: watch::Receiver<Vec<pb::Area>>) {
+pub(super) async fn run(context: &JanitorContext, mut due: watch::Receiver<Vec<pb::Area>>) {
     let mut running = FuturesUnordered::new();
     let mut numbers = BTreeSet::new();
     loop {
@@ -48,7 +48,7 @@ pub(super) async fn run(context: &Context, mut due: watch::Receiver<Vec<pb::Area
         }
         let areas = due.borrow_and_update().clone();
         for area in areas {
-            if numbers.len() < AREAS_AT_ONCE && numbers.insert(area.number) {
+            if numbers.len() < CONCURRENT_AREAS_MAX && numbers.insert(area.number) {
                 running.push(check_and_report(context, area, due.clone()));
             }
         }
@@ -56,7 +56,7 @@ pub(super) async fn run(context: &Context, mut due: watch::Receiver<Vec<pb::Area
 }
 
 /// Checks an area and reports the result to the registry. Returns the number of the area.
-async fn check_and_report(context: &Context, area: pb::Area, mut due: watch::Receiver<Vec<pb::Area>>) -> u64 {
+async fn check_and_report(context: &JanitorContext, area: pb::Area, mut due: watch::Receiver<Vec<pb::Area>>) -> u64 {
     let marking = marking_to_check(&area);
     let work = async {
         let unchecked = tree(context, &area).await?;
@@ -78,14 +78,14 @@ async fn check_and_report(context: &Context, area: pb::Area, mut due: watch::Rec
 
 /// Checks a marked tree, and returns the files that could not be rewritten. After an error, a retry may
 /// succeed.
-pub(crate) async fn tree(context: &Context, area: &pb::Area) -> Result<Option<pb::UncheckedFiles>> {
-    let mut check = Check {
+pub(crate) async fn tree(context: &JanitorContext, area: &pb::Area) -> Result<Option<pb::UncheckedFiles>> {
+    let mut check = AreaCheck {
         context,
         area,
         purged: BTreeSet::new(),
         failed: BTreeSet::new(),
         first: String::new(),
-        setback: None,
+        transient_error: None,
     };
     let mut marking = Marking::checking(area);
     let mut progressed = Instant::now();
@@ -112,11 +112,11 @@ pub(crate) async fn tree(context: &Context, area: &pb::Area) -> Result<Option<pb
     }
     let count = check.failed.len() as u32;
     let unchecked = (count > 0).then_some(pb::UncheckedFiles { count, first: check.first });
-    check.setback.map_or(Ok(unchecked), Err)
+    check.transient_error.map_or(Ok(unchecked), Err)
 }
 
-struct Check<'a> {
-    context: &'a Context,
+struct AreaCheck<'a> {
+    context: &'a JanitorContext,
     area: &'a pb::Area,
     /// The purged lenders that were checked.
     purged: BTreeSet<InodeId>,
@@ -124,10 +124,10 @@ struct Check<'a> {
     failed: BTreeSet<u64>,
     first: String,
     /// A transient error, if one occurred. The check continues with the other files, and is then repeated.
-    setback: Option<ClientError>,
+    transient_error: Option<ClientError>,
 }
 
-impl Check<'_> {
+impl AreaCheck<'_> {
     /// Opens or rewrites the files of one reply and their purged lenders, and returns how many.
     async fn borrowers(&mut self, mut waiting: Vec<pb::Borrower>) -> u32 {
         let context = self.context;
@@ -138,12 +138,12 @@ impl Check<'_> {
             let borrowers = std::mem::take(&mut waiting);
             let verdicts =
                 borrowers.iter().map(|found| judge(context, InodeId(found.file), area)).collect::<Vec<_>>();
-            let verdicts: Vec<Result<Verdict>> =
+            let verdicts: Vec<Result<LeakVerdict>> =
                 stream::iter(verdicts).buffered(FILES_IN_FLIGHT).collect().await;
             let mut harmless = Vec::new();
             for (borrower, verdict) in borrowers.into_iter().zip(verdicts) {
                 let done = match verdict {
-                    Ok(Verdict::Harmless { purged }) => {
+                    Ok(LeakVerdict::Harmless { purged }) => {
                         harmless.push(InodeId(borrower.file));
                         for lender in purged {
                             waiting.extend(
@@ -153,7 +153,7 @@ impl Check<'_> {
                         }
                         Ok(())
                     }
-                    Ok(Verdict::GivesAway) => rewrite(context, &borrower, InodeId(self.area.directory)).await,
+                    Ok(LeakVerdict::Leaks) => rewrite(context, &borrower, InodeId(self.area.directory)).await,
                     Err(error) => Err(error),
                 };
                 match done {
@@ -162,7 +162,7 @@ impl Check<'_> {
                 }
             }
             if let Err(error) = context.upkeep.open_in_area(area, harmless).await {
-                self.setback = Some(error);
+                self.transient_error = Some(error);
             }
         }
         changed
@@ -177,8 +177,8 @@ impl Check<'_> {
     }
 
     fn fail(&mut self, borrower: &pb::Borrower, error: ClientError) {
-        if may_pass(&error) {
-            self.setback = Some(error);
+        if is_transient(&error) {
+            self.transient_error = Some(error);
             return;
         }
         let file = InodeId(borrower.file);
@@ -196,11 +196,11 @@ impl Check<'_> {
     /// Tells the shard of `step` where the targets of its former names are. Returns how many entries that has
     /// changed.
     async fn departed(&mut self, step: &pb::MarkArea, targets: &[u64]) -> u32 {
-        locate(self.context, step, targets).await.map_err(|error| self.setback = Some(error)).unwrap_or(0)
+        locate(self.context, step, targets).await.map_err(|error| self.transient_error = Some(error)).unwrap_or(0)
     }
 }
 
-async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Result<u32> {
+async fn locate(context: &JanitorContext, step: &pb::MarkArea, targets: &[u64]) -> Result<u32> {
     let targets = targets.iter().copied().collect::<BTreeSet<_>>();
     let asked =
         targets.into_iter().map(|inode| context.upkeep.attributes_of(InodeId(inode))).collect::<Vec<_>>();
@@ -221,7 +221,7 @@ async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Resu
 ///
 /// An area that is still being marked is left for a later round, because the lenders may be about to get the
 /// area's mark.
-pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Result<()> {
+pub(crate) async fn published(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<()> {
     let file = InodeId(marked.file);
     let areas =
         context.client.areas().await?.into_iter().map(|area| (area.number, area)).collect::<BTreeMap<_, _>>();
@@ -230,14 +230,14 @@ pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Res
         if area.is_some_and(|area| area.state() == pb::AreaState::Marking) {
             continue;
         }
-        let gives_away = area.is_some() && matches!(judge(context, file, number).await?, Verdict::GivesAway);
+        let gives_away = area.is_some() && matches!(judge(context, file, number).await?, LeakVerdict::Leaks);
         let Some(area) = area.filter(|_| gives_away) else {
             context.upkeep.open_in_area(number, vec![file]).await?;
             continue;
         };
         let borrower = pb::Borrower { file: file.0, directory: marked.directory, name: marked.name.clone() };
         return match rewrite(context, &borrower, InodeId(area.directory)).await {
-            Err(error) if !may_pass(&error) => {
+            Err(error) if !is_transient(&error) => {
                 tracing::warn!(area = number, %file, %error, "cannot rewrite a file that borrows from outside its area");
                 context.upkeep.unmark(file.shard(), vec![file.0]).await
             }
@@ -247,9 +247,9 @@ pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Res
     Ok(())
 }
 
-enum Verdict {
+enum LeakVerdict {
     /// Readers of the file could fetch bytes from outside the area that are not part of the file.
-    GivesAway,
+    Leaks,
     /// The file leaks nothing. `purged` contains the lenders inside the area that have pieces, but no entry
     /// through which a check would find them.
     Harmless { purged: Vec<InodeId> },
@@ -258,7 +258,7 @@ enum Verdict {
 /// Decides whether a file leaks data from outside the area. A lender inside the area is checked separately. A
 /// lender outside is harmless if the file contains all of it, and the same is true for that lender's own
 /// lenders.
-async fn judge(context: &Context, file: InodeId, area: u64) -> Result<Verdict> {
+async fn judge(context: &JanitorContext, file: InodeId, area: u64) -> Result<LeakVerdict> {
     let mut waiting = vec![file];
     let mut outside = BTreeSet::new();
     let mut purged = Vec::new();
@@ -271,22 +271,22 @@ async fn judge(context: &Context, file: InodeId, area: u64) -> Result<Verdict> {
                 purged.extend((found.nameless && has_pieces).then_some(lender));
             } else if outside.insert(lender) {
                 if !is_whole(ranges, found.size) || outside.len() > OUTSIDE_MAX {
-                    return Ok(Verdict::GivesAway);
+                    return Ok(LeakVerdict::Leaks);
                 }
                 waiting.extend(has_pieces.then_some(lender));
             }
         }
     }
-    Ok(Verdict::Harmless { purged })
+    Ok(LeakVerdict::Harmless { purged })
 }
 
 /// Gives a file plain spans. `top` is the top of its area.
-async fn rewrite(context: &Context, borrower: &pb::Borrower, top: InodeId) -> Result<()> {
+async fn rewrite(context: &JanitorContext, borrower: &pb::Borrower, top: InodeId) -> Result<()> {
     let file = InodeId(borrower.file);
     let directory = first_directory(context, [InodeId(borrower.directory), top]).await?;
     match make_plain(context, &RecentClaims::default(), &directory, file).await {
-        Ok(Outcome::Written(_)) => Ok(()),
-        Ok(Outcome::Spared(need)) => {
+        Ok(RestripeOutcome::Written(_)) => Ok(()),
+        Ok(RestripeOutcome::Spared(need)) => {
             Err(ClientError::Invalid(format!("it would lose redundancy that is needed: {}", need.name())))
         }
         // The file was purged in the meantime.
@@ -296,17 +296,17 @@ async fn rewrite(context: &Context, borrower: &pb::Borrower, top: InodeId) -> Re
 }
 
 /// The first of these directories whose policies are known, or the root.
-async fn first_directory(context: &Context, directories: [InodeId; 2]) -> Result<Directory> {
+async fn first_directory(context: &JanitorContext, directories: [InodeId; 2]) -> Result<Directory> {
     for directory in directories.into_iter().filter(|directory| !directory.is_null()) {
         match context.client.directory_inode(directory).await {
-            Err(error) if !may_pass(&error) => {}
+            Err(error) if !is_transient(&error) => {}
             found => return found,
         }
     }
     context.client.directory_inode(InodeId::ROOT).await
 }
 
-fn may_pass(error: &ClientError) -> bool {
+fn is_transient(error: &ClientError) -> bool {
     error.is_unreachable()
         || error.refusal() == Some(Refusal::Busy)
         || matches!(error, ClientError::WriteFailed { .. })

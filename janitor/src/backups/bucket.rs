@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
-use super::state::Begun;
+use super::state::BackupRoundStart;
 use super::{INTERVAL, check_if_asked, contents, open, scrub, snapshot};
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The time from one cut to the next, while anything changes.
 const CUT_INTERVAL: Duration = Duration::from_secs(600);
@@ -30,7 +30,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 const SHORT_ROUND: Duration = Duration::from_secs(60);
 
 /// Runs the backups to the configured bucket. Never returns.
-pub(super) async fn run(context: &Context) {
+pub(super) async fn run(context: &JanitorContext) {
     loop {
         let map = context.map.get();
         let Some(id) = bucket_id(&map) else {
@@ -60,7 +60,7 @@ pub(super) async fn run(context: &Context) {
 
 /// Removes the backups from a bucket that is no longer a backup target, since its objects are erased from now
 /// on. Retries until the bucket has left the cluster, or the cluster has a bucket for backups again.
-async fn clear(context: &Context, id: BlockServiceId) {
+async fn clear(context: &JanitorContext, id: BlockServiceId) {
     while let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
         tracing::warn!(bucket = %id, %error, "the backups in the bucket are not removed yet");
         let has_left = |map: &pb::ClusterMapReply| map.block_services.iter().all(|info| info.id != id.0);
@@ -71,7 +71,7 @@ async fn clear(context: &Context, id: BlockServiceId) {
     }
 }
 
-async fn rounds(context: &Context, id: BlockServiceId) {
+async fn rounds(context: &JanitorContext, id: BlockServiceId) {
     let mut writer = None;
     let mut took = Duration::MAX;
     let mut retry = FIRST_RETRY;
@@ -105,10 +105,10 @@ async fn rounds(context: &Context, id: BlockServiceId) {
 }
 
 async fn round(
-    context: &Context,
+    context: &JanitorContext,
     id: BlockServiceId,
     writer: &mut Option<BackupWriter<ServedPlace>>,
-    begun: Begun,
+    begun: BackupRoundStart,
     may_be_long: bool,
 ) -> Result<(), BackupError> {
     let map = context.map.get();
@@ -156,7 +156,7 @@ async fn round(
 }
 
 /// Returns whether a file that is complete in the last backup now lacks a copy, for example after a restripe.
-async fn has_lost_copies(context: &Context, writer: &BackupWriter<ServedPlace>) -> Result<bool, BackupError> {
+async fn has_lost_copies(context: &JanitorContext, writer: &BackupWriter<ServedPlace>) -> Result<bool, BackupError> {
     let complete_at = writer.complete_at();
     if complete_at.is_unset() {
         return Ok(false);
@@ -169,7 +169,7 @@ async fn has_lost_copies(context: &Context, writer: &BackupWriter<ServedPlace>) 
 /// Takes a snapshot, and copies all contents as of its instant to the bucket. The inner error explains why
 /// some contents are missing.
 async fn complete(
-    context: &Context,
+    context: &JanitorContext,
     writer: &mut BackupWriter<ServedPlace>,
     before: Time,
     not_before: Time,
@@ -183,7 +183,7 @@ async fn complete(
 
 /// Copies the spans of the files that were published between two instants, and follows the logs meanwhile.
 async fn copy(
-    context: &Context,
+    context: &JanitorContext,
     writer: &mut BackupWriter<ServedPlace>,
     before: Time,
     until: Time,
@@ -208,7 +208,7 @@ async fn copy(
 /// Returns when a round is due: at `next` or later if something has changed, and immediately if a user
 /// requests one. `map` must be from before the last round.
 async fn follow_until_due(
-    context: &Context,
+    context: &JanitorContext,
     id: BlockServiceId,
     writer: &mut BackupWriter<ServedPlace>,
     map: &pb::ClusterMapReply,
@@ -227,7 +227,7 @@ async fn follow_until_due(
 
 /// Follows the logs until `next`, or until a user requests a round.
 async fn follow_until(
-    context: &Context,
+    context: &JanitorContext,
     writer: &mut BackupWriter<ServedPlace>,
     map: &pb::ClusterMapReply,
     next: Instant,
@@ -245,7 +245,7 @@ async fn follow_until(
 }
 
 /// Follows the logs, ignoring errors from the cluster, which may be responding again by the time of the cut.
-async fn follow(context: &Context, writer: &mut BackupWriter<ServedPlace>) -> Result<(), BackupError> {
+async fn follow(context: &JanitorContext, writer: &mut BackupWriter<ServedPlace>) -> Result<(), BackupError> {
     match writer.follow(context).await {
         Err(BackupError::Source(_)) => Ok(()),
         followed => followed,

@@ -8,21 +8,21 @@ use eggs_client::upkeep::ServedPlace;
 use eggs_proto::{BlockServiceId, GroupId, Time, pb};
 use tokio::time::Instant;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// An idle place is listed this often, to notice that files are gone.
-const IDLE_LOOK: Duration = Duration::from_secs(600);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Waits until the place is out of date. `known_index` is the registry's log index from before the last
 /// round.
 pub(super) async fn until_behind(
-    context: &Context,
+    context: &JanitorContext,
     id: BlockServiceId,
     writer: &BackupWriter<ServedPlace>,
     mut known_index: u64,
 ) {
     let mut maps = context.map.receiver();
-    let mut look_at = Instant::now() + IDLE_LOOK;
+    let mut look_at = Instant::now() + IDLE_CHECK_INTERVAL;
     loop {
         let map = maps.borrow_and_update().clone();
         if writer.is_behind(&map) || writer.is_stale(context) {
@@ -40,7 +40,7 @@ pub(super) async fn until_behind(
                 if writer.check().await.is_err() {
                     return;
                 }
-                look_at += IDLE_LOOK;
+                look_at += IDLE_CHECK_INTERVAL;
             }
         }
     }

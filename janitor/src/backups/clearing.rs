@@ -6,10 +6,10 @@ use eggs_proto::{BlockServiceId, Time, pb};
 use eggs_rules::doubt::DestructiveWork;
 
 use super::{INTERVAL, note_if_ahead};
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Periodically removes obsolete backups. Never returns.
-pub(super) async fn run(context: &Context) {
+pub(super) async fn run(context: &JanitorContext) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let map = context.map.get();
@@ -23,7 +23,7 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
-async fn in_the_way(context: &Context, map: &pb::ClusterMapReply) -> Vec<BlockServiceId> {
+async fn in_the_way(context: &JanitorContext, map: &pb::ClusterMapReply) -> Vec<BlockServiceId> {
     if !map.stores.iter().any(|store| store.full) {
         return Vec::new();
     }
@@ -31,7 +31,7 @@ async fn in_the_way(context: &Context, map: &pb::ClusterMapReply) -> Vec<BlockSe
     choose::blocking_purge(map, context.now().since(Time(pins.purge_fence)))
 }
 
-async fn clear(context: &Context, id: BlockServiceId, may_go: impl Fn() -> bool) {
+async fn clear(context: &JanitorContext, id: BlockServiceId, may_go: impl Fn() -> bool) {
     if let Err(error) = try_clear(context, id, may_go).await {
         tracing::debug!(disk = %id, %error, "an old backup is not removed yet");
         note_if_ahead(context, id, &error).await;
@@ -39,7 +39,7 @@ async fn clear(context: &Context, id: BlockServiceId, may_go: impl Fn() -> bool)
 }
 
 async fn try_clear(
-    context: &Context,
+    context: &JanitorContext,
     id: BlockServiceId,
     may_go: impl Fn() -> bool,
 ) -> Result<(), BackupError> {

@@ -10,7 +10,7 @@ use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::repair::scan::present;
 
 /// Concurrency limits for shards, files per shard, and spans per file. The repair memory budget bounds the
@@ -23,8 +23,8 @@ const FAILURES_MAX: u64 = 256;
 /// Total number of attempts for a span that repair changes while it is being copied.
 const TRIES_MAX: usize = 3;
 
-struct Pass<'a> {
-    context: &'a Context,
+struct BucketCopyPass<'a> {
+    context: &'a JanitorContext,
     /// The directory to pass to the copy. Any directory works.
     beside: Directory,
     since: Time,
@@ -45,7 +45,7 @@ struct Failures {
 /// # Errors
 /// Returns the reason for the first span that could not be copied. The other spans are still copied.
 pub(super) async fn copy(
-    context: &Context,
+    context: &JanitorContext,
     shards: Vec<ShardId>,
     since: Time,
     until: Time,
@@ -54,7 +54,7 @@ pub(super) async fn copy(
     let beside = beside.map_err(|error| error.to_string())?;
     let disks = context.disks();
     let gone = disks.iter().filter(|(_, disk)| disk.presence() == Presence::Gone).map(|(id, _)| id).collect();
-    let pass = &Pass { context, beside, since, until, gone, failures: Mutex::default() };
+    let pass = &BucketCopyPass { context, beside, since, until, gone, failures: Mutex::default() };
     let of_shard = |shard| async move { pass.note(pass.shard(shard).await) };
     stream::iter(shards).for_each_concurrent(SHARDS_IN_FLIGHT, of_shard).await;
     pass.failures.lock().first.take().map_or(Ok(()), Err)
@@ -63,7 +63,7 @@ pub(super) async fn copy(
 /// Returns whether one of the files that [`copy`] would find was created by `instant`. The file may have been
 /// published later, but no row shows that, because a rename also sets the time of the last change.
 pub(super) async fn lacks_copies(
-    context: &Context,
+    context: &JanitorContext,
     shards: Vec<ShardId>,
     since: Time,
     instant: Time,
@@ -81,7 +81,7 @@ pub(super) async fn lacks_copies(
     Ok(false)
 }
 
-impl Pass<'_> {
+impl BucketCopyPass<'_> {
     async fn shard(&self, shard: ShardId) -> Result<(), ClientError> {
         let mut after = InodeId::NULL;
         while self.failures.lock().in_a_row < FAILURES_MAX {

@@ -11,19 +11,19 @@ use tokio::time::Instant;
 
 use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
-use super::state::Begun;
+use super::state::BackupRoundStart;
 use super::{INTERVAL, check_if_asked, open, scrub};
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The time between rounds if garbage collection or a user is waiting for one.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// Runs the backup rounds and scrubs of one disk. Never returns.
-pub(super) async fn run(context: &Context, id: BlockServiceId) {
+pub(super) async fn run(context: &JanitorContext, id: BlockServiceId) {
     tokio::join!(rounds(context, id), scrub(context, id));
 }
 
-async fn rounds(context: &Context, id: BlockServiceId) {
+async fn rounds(context: &JanitorContext, id: BlockServiceId) {
     let mut writer = None;
     loop {
         let began = Instant::now();
@@ -50,11 +50,11 @@ async fn rounds(context: &Context, id: BlockServiceId) {
 }
 
 async fn round(
-    context: &Context,
+    context: &JanitorContext,
     id: BlockServiceId,
     writer: &mut Option<BackupWriter<ServedPlace>>,
     map: &pb::ClusterMapReply,
-    begun: Begun,
+    begun: BackupRoundStart,
 ) -> Result<(), BackupError> {
     check_clocks(map)?;
     let writer = match writer {

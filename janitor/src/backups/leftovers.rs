@@ -15,7 +15,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockId, BlockServiceId, ShardId, flags, pb};
 use eggs_rules::doubt::DestructiveWork;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::unknown_blocks::{erase, next_page};
 
 /// The initial pause between sweeps. It doubles while work remains, because a bucket keeps the old backups
@@ -24,7 +24,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Sweeps each disk and bucket once. Never returns.
-pub(super) async fn run(context: &Context) {
+pub(super) async fn run(context: &JanitorContext) {
     let mut swept = BTreeSet::new();
     let mut pause = PAUSE_MIN;
     loop {
@@ -54,7 +54,7 @@ fn is_usable(info: &pb::BlockServiceInfo) -> bool {
     flags::readable(info.flags) && !info.read_only && info.last_seen != 0
 }
 
-async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), BackupError> {
+async fn sweep_all(context: &JanitorContext, swept: &mut BTreeSet<u64>) -> Result<(), BackupError> {
     let map = context.registry.map(true).await.map_err(|error| BackupError::Source(error.to_string()))?;
     let rows = context.read_registry(pb::ReadRegistry::default()).await.map_err(BackupError::Source)?;
     let (buckets, disks): (Vec<_>, Vec<_>) =
@@ -71,7 +71,7 @@ async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), B
         for service in services {
             sweep(context, service, &rows.skipped_blocks).await.map_err(BackupError::Place)?;
             if has_rival_blocks && !flags::is_bucket(service.flags) {
-                sweep_rival(context, service, &rows.skipped_blocks).await.map_err(BackupError::Place)?;
+                sweep_diverged(context, service, &rows.skipped_blocks).await.map_err(BackupError::Place)?;
             }
             swept.insert(service.id);
         }
@@ -83,14 +83,14 @@ async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), B
     Ok(())
 }
 
-async fn has_other_line(context: &Context, id: BlockServiceId) -> Result<bool, BackupError> {
+async fn has_other_line(context: &JanitorContext, id: BlockServiceId) -> Result<bool, BackupError> {
     let served = context.upkeep.backup_place(id);
     let Some(&oldest) = PlaceListing::read(&served).await?.manifests().first() else { return Ok(false) };
     Ok(place::read_manifest(&served, oldest).await?.cluster_id[..] != context.registry.cluster().0[..])
 }
 
 async fn sweep(
-    context: &Context,
+    context: &JanitorContext,
     service: &pb::BlockServiceInfo,
     skipped: &[pb::BlockIdRange],
 ) -> Result<(), String> {
@@ -101,8 +101,8 @@ async fn sweep(
     Ok(())
 }
 
-async fn sweep_rival(
-    context: &Context,
+async fn sweep_diverged(
+    context: &JanitorContext,
     disk: &pb::BlockServiceInfo,
     skipped: &[pb::BlockIdRange],
 ) -> Result<(), String> {

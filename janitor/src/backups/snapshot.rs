@@ -5,12 +5,12 @@ use eggs_backup_core::BackupError;
 use eggs_client::ClientError;
 use eggs_proto::{InodeId, Time, pb};
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 const MADE_BY: &str = "backup";
 
 /// Takes the snapshot, and returns its instant.
-pub(super) async fn make(context: &Context, not_before: Time) -> Result<Time, BackupError> {
+pub(super) async fn make(context: &JanitorContext, not_before: Time) -> Result<Time, BackupError> {
     let instant = context.now().max(not_before);
     let pin = pb::Pin {
         name: format!("{MADE_BY}-{}", instant.0),
@@ -24,7 +24,7 @@ pub(super) async fn make(context: &Context, not_before: Time) -> Result<Time, Ba
     Ok(Time(made.instant))
 }
 
-pub(super) async fn remove_all_but(context: &Context, kept: &[Time]) -> Result<(), BackupError> {
+pub(super) async fn remove_all_but(context: &JanitorContext, kept: &[Time]) -> Result<(), BackupError> {
     let pins = context.upkeep.pins().await.map_err(|error| failed(&error))?.pins;
     let unreviewed = context.map.get().backup_settings.as_ref().and_then(|settings| settings.unreviewed);
     // After a restore, users may still go back to the snapshot of the old cluster.

@@ -9,9 +9,9 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{GroupId, Time, pb};
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
-impl BackupSource for Context {
+impl BackupSource for JanitorContext {
     async fn read_log(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply, String> {
         self.upkeep.read_log(group, op).await.map_err(|error| error.to_string())
     }

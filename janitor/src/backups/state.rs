@@ -17,24 +17,24 @@ use super::bucket::bucket_id;
 pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub(crate) struct Backups {
-    state: watch::Sender<State>,
+pub(crate) struct BackupTracker {
+    state: watch::Sender<BackupTrackerState>,
     /// A restripe drops the copies of spans, so it takes this lock for reading. That keeps it from running
     /// between the copying and the cut (BK-6).
     pub restripes: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    disks: BTreeMap<BlockServiceId, Progress>,
-    bucket: Option<Progress>,
-    hold: Option<Hold>,
+struct BackupTrackerState {
+    disks: BTreeMap<BlockServiceId, BackupPlaceProgress>,
+    bucket: Option<BackupPlaceProgress>,
+    hold: Option<ActiveDrillHold>,
     /// Number of requests for an early round.
     hurries: u64,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct BackupPlaceProgress {
     report: pb::BackupPlace,
     promise: BackupPromise,
     /// Whether the place has every change that the map shows.
@@ -42,13 +42,13 @@ struct Progress {
     /// Whether the last finished round failed because of the place itself. Unlike
     /// [`BackupPromise::is_failing`], this stays set while the next round runs.
     has_failed: bool,
-    /// The value of [`State::hurries`] when the place's last finished round began.
+    /// The value of [`BackupTrackerState::hurries`] when the place's last finished round began.
     hurries: u64,
 }
 
 /// The promises that were in force when a drill began. They stay in force while the drill reads a backup.
 #[derive(Debug)]
-struct Hold {
+struct ActiveDrillHold {
     until: Time,
     disks: Vec<BackupPromise>,
     bucket: Option<BackupPromise>,
@@ -56,12 +56,12 @@ struct Hold {
 
 /// The state at the start of a round.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Begun {
+pub(super) struct BackupRoundStart {
     hurries: u64,
     pub is_held: bool,
 }
 
-impl Backups {
+impl BackupTracker {
     /// Returns what the places currently need to be kept, or `None` if the cluster's level has no backups.
     pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<BackupPromises> {
         map.backup_settings.as_ref()?;
@@ -82,7 +82,7 @@ impl Backups {
     pub async fn catch_up(&self) {
         let hurries = self.hurry();
         let mut states = self.state.subscribe();
-        let have_ended = |state: &State| {
+        let have_ended = |state: &BackupTrackerState| {
             !state.disks.is_empty() && state.disks.values().all(|progress| progress.hurries >= hurries)
         };
         let ended = async { _ = states.wait_for(have_ended).await };
@@ -92,7 +92,7 @@ impl Backups {
 
     pub fn report(&self, now: Time) -> pb::BackupReport {
         let state = self.state.borrow();
-        let place = |progress: &Progress| {
+        let place = |progress: &BackupPlaceProgress| {
             let current_at = if progress.is_idle { now.0 } else { progress.report.current_at };
             pb::BackupPlace { current_at, ..progress.report.clone() }
         };
@@ -114,17 +114,17 @@ impl Backups {
         hurries
     }
 
-    /// Waits for a call to [`Backups::hurry`] made after the start of the round `last`.
-    pub(super) async fn hurried(&self, last: Begun) {
+    /// Waits for a call to [`BackupTracker::hurry`] made after the start of the round `last`.
+    pub(super) async fn hurried(&self, last: BackupRoundStart) {
         let _ = self.state.subscribe().wait_for(|state| state.hurries > last.hurries).await;
     }
 
     pub(super) fn add_disk(&self, id: BlockServiceId, now: Time) {
-        self.state.send_modify(|state| _ = state.disks.insert(id, Progress::new(id, now)));
+        self.state.send_modify(|state| _ = state.disks.insert(id, BackupPlaceProgress::new(id, now)));
     }
 
     pub(super) fn add_bucket(&self, id: BlockServiceId, now: Time) {
-        self.state.send_modify(|state| state.bucket = Some(Progress::new(id, now)));
+        self.state.send_modify(|state| state.bucket = Some(BackupPlaceProgress::new(id, now)));
     }
 
     pub(super) fn forget(&self, id: BlockServiceId) {
@@ -135,7 +135,7 @@ impl Backups {
     }
 
     pub(super) fn forget_all(&self) {
-        self.state.send_modify(|state| *state = State { hurries: state.hurries, ..State::default() });
+        self.state.send_modify(|state| *state = BackupTrackerState { hurries: state.hurries, ..BackupTrackerState::default() });
     }
 
     pub(super) fn is_held(&self) -> bool {
@@ -155,7 +155,7 @@ impl Backups {
     pub(super) fn complete_disks(&self) -> Option<BTreeSet<BlockServiceId>> {
         let state = self.state.borrow();
         let is_complete =
-            |progress: &Progress| progress.report.current_at != 0 && progress.report.problem.is_empty();
+            |progress: &BackupPlaceProgress| progress.report.current_at != 0 && progress.report.problem.is_empty();
         let are_complete = !state.disks.is_empty() && state.disks.values().all(is_complete);
         (are_complete && state.hold.is_none()).then(|| state.disks.keys().copied().collect())
     }
@@ -164,17 +164,17 @@ impl Backups {
     pub(super) fn follow_hold(&self, map: &pb::ClusterMapReply, now: Time) {
         let until = Time(map.backup_settings.as_ref().map_or(0, |settings| settings.held_until));
         self.state.send_if_modified(|state| {
-            let hold = state.hold.take().unwrap_or_else(|| Hold::of(state));
-            state.hold = (until > now).then_some(Hold { until, ..hold });
+            let hold = state.hold.take().unwrap_or_else(|| ActiveDrillHold::of(state));
+            state.hold = (until > now).then_some(ActiveDrillHold { until, ..hold });
             false
         });
     }
 
-    pub(super) fn begin_round(&self, id: BlockServiceId, now: Time) -> Begun {
+    pub(super) fn begin_round(&self, id: BlockServiceId, now: Time) -> BackupRoundStart {
         self.wake(id, now);
         self.change(id, |progress| progress.promise.is_failing = false);
         let state = self.state.borrow();
-        Begun { hurries: state.hurries, is_held: state.hold.is_some() }
+        BackupRoundStart { hurries: state.hurries, is_held: state.hold.is_some() }
     }
 
     /// Records the backup that a writer continues, so that its age is known during a long first round.
@@ -189,7 +189,7 @@ impl Backups {
     pub(super) fn end_round(
         &self,
         id: BlockServiceId,
-        begun: Begun,
+        begun: BackupRoundStart,
         writer: &BackupWriter<impl BackupStorage>,
         cut: Time,
     ) {
@@ -210,7 +210,7 @@ impl Backups {
         });
     }
 
-    pub(super) fn fail_round(&self, id: BlockServiceId, begun: Begun, error: &BackupError) {
+    pub(super) fn fail_round(&self, id: BlockServiceId, begun: BackupRoundStart, error: &BackupError) {
         let problem = error.to_string();
         self.change(id, |progress| {
             if progress.report.problem != problem {
@@ -242,7 +242,7 @@ impl Backups {
         });
     }
 
-    fn change(&self, id: BlockServiceId, change: impl FnOnce(&mut Progress)) {
+    fn change(&self, id: BlockServiceId, change: impl FnOnce(&mut BackupPlaceProgress)) {
         self.state.send_modify(|state| {
             let bucket = state.bucket.as_mut().filter(|bucket| bucket.is_of(id));
             if let Some(progress) = state.disks.get_mut(&id).or(bucket) {
@@ -252,11 +252,11 @@ impl Backups {
     }
 }
 
-impl Progress {
+impl BackupPlaceProgress {
     /// Creates the progress of a new place, which needs all blocks until its first cut.
-    fn new(id: BlockServiceId, now: Time) -> Progress {
+    fn new(id: BlockServiceId, now: Time) -> BackupPlaceProgress {
         let report = pb::BackupPlace { block_service: id.0, since: now.0, ..Default::default() };
-        Progress { report, ..Progress::default() }
+        BackupPlaceProgress { report, ..BackupPlaceProgress::default() }
     }
 
     fn is_of(&self, id: BlockServiceId) -> bool {
@@ -264,15 +264,15 @@ impl Progress {
     }
 }
 
-impl Hold {
-    fn of(state: &State) -> Hold {
+impl ActiveDrillHold {
+    fn of(state: &BackupTrackerState) -> ActiveDrillHold {
         let mut disks = state.disks.values().map(|progress| progress.promise.clone()).collect::<Vec<_>>();
         if disks.is_empty() {
             // This janitor has just taken over, and does not know what the drill reads.
             disks.push(BackupPromise::default());
         }
         let bucket = state.bucket.as_ref().map(|progress| progress.promise.clone());
-        Hold { until: Time::ZERO, disks, bucket }
+        ActiveDrillHold { until: Time::ZERO, disks, bucket }
     }
 }
 
@@ -291,7 +291,7 @@ mod tests {
             pb::BlockServiceInfo { id: DISK.0, capacity_bytes: 100, used_bytes: 100, ..Default::default() };
         let backup_settings = Some(pb::BackupSettings::default());
         let map = pb::ClusterMapReply { block_services: vec![full], backup_settings, ..Default::default() };
-        let backups = Backups::default();
+        let backups = BackupTracker::default();
         let horizon = || backups.promises(&map).unwrap().horizon(GroupId(0), Time(7)).disks;
         assert_eq!(horizon(), 0, "no place is chosen yet");
         backups.add_disk(DISK, Time(1));

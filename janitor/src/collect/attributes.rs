@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use eggs_proto::{ShardId, pb};
 
-use super::round::Round;
+use super::round::CollectionRound;
 
 /// Removes all that was due when the round began. A shard that fails is left to the next round.
-pub(super) async fn collect(round: &Round<'_>, shards: Vec<u32>) {
+pub(super) async fn collect(round: &CollectionRound<'_>, shards: Vec<u32>) {
     let pinned = round.pinned.clone();
     let removal = pb::Removal { pinned, pins_read_at: round.now.0, ..pb::Removal::default() };
     for shard in shards.into_iter().filter_map(|shard| u8::try_from(shard).ok()).map(ShardId) {

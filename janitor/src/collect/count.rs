@@ -13,15 +13,15 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::pace::{effort, rest};
-use super::round::{Known, PLACES_TOGETHER, Round};
-use super::{HOSTS_IN_FLIGHT, LOOK, first_due, goes_on};
-use crate::context::Context;
+use super::round::{PlacesCache, PLACES_TOGETHER, CollectionRound};
+use super::{HOSTS_IN_FLIGHT, JOB_POLL_INTERVAL, first_due, goes_on};
+use crate::context::JanitorContext;
 use crate::jobs;
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut newest_job = 0;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(JOB_POLL_INTERVAL).await;
         context.until_next_round(|map| Share::of_upkeep(map, context.boot) != Share::NONE).await;
         let jobs = jobs::open(context, Collect);
         if let Some(newer) = jobs.iter().map(|job| job.id).max().filter(|&id| id > newest_job) {
@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &Context) {
             continue;
         }
         let counted = all(context, &jobs).await;
-        if let Err(Ended::Failed(error)) = &counted {
+        if let Err(BacklogCountError::Failed(error)) = &counted {
             tracing::debug!(%error, "what is due was not counted");
         }
         context.backlog.lock().end_count(counted.is_ok(), context.now());
@@ -41,16 +41,16 @@ pub(crate) async fn run(context: &Context) {
 
 /// The reason why a count is incomplete.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum BacklogCountError {
     #[error("the collector has stopped")]
     Stopped,
     #[error(transparent)]
     Failed(#[from] ClientError),
 }
 
-async fn all(context: &Context, jobs: &[pb::Job]) -> Result<(), Ended> {
-    let round = Round::read(context, context.upkeep_share()).await?;
-    let counter = || Counter { round: &round, jobs, known: Known::new() };
+async fn all(context: &JanitorContext, jobs: &[pb::Job]) -> Result<(), BacklogCountError> {
+    let round = CollectionRound::read(context, context.maintenance_share()).await?;
+    let counter = || BacklogCounter { round: &round, jobs, known: PlacesCache::new() };
     if !jobs.is_empty() {
         counter().of_jobs().await?;
     }
@@ -58,15 +58,15 @@ async fn all(context: &Context, jobs: &[pb::Job]) -> Result<(), Ended> {
     hosts.buffer_unordered(HOSTS_IN_FLIGHT).try_collect().await
 }
 
-struct Counter<'a> {
-    round: &'a Round<'a>,
+struct BacklogCounter<'a> {
+    round: &'a CollectionRound<'a>,
     jobs: &'a [pb::Job],
-    known: Known,
+    known: PlacesCache,
 }
 
-impl Counter<'_> {
+impl BacklogCounter<'_> {
     /// Counts in all directories that are or were below the directory of a job.
-    async fn of_jobs(mut self) -> Result<(), Ended> {
+    async fn of_jobs(mut self) -> Result<(), BacklogCountError> {
         let share = self.round.share;
         for shard in ShardId::all().filter(|&shard| share.owns(shard)) {
             let mut after = InodeId::NULL;
@@ -89,7 +89,7 @@ impl Counter<'_> {
     }
 
     /// Counts in the other directories of a host that are due.
-    async fn of_host(mut self, host: ShardId) -> Result<(), Ended> {
+    async fn of_host(mut self, host: ShardId) -> Result<(), BacklogCountError> {
         let share = self.round.share;
         let mut op = first_due(self.round.context, share);
         loop {
@@ -108,10 +108,10 @@ impl Counter<'_> {
     }
 
     /// Returns the current time, or an error if the count should stop.
-    fn begin_request(&self) -> Result<Instant, Ended> {
+    fn begin_request(&self) -> Result<Instant, BacklogCountError> {
         let context = self.round.context;
         let counts = goes_on(context, self.round.share, None) && context.backlog.lock().is_counting();
-        counts.then(Instant::now).ok_or(Ended::Stopped)
+        counts.then(Instant::now).ok_or(BacklogCountError::Stopped)
     }
 
     fn effort(&self) -> Effort {
@@ -120,7 +120,7 @@ impl Counter<'_> {
 
     /// Counts in the directories that are or were below a job's directory if `of_jobs` is set, and in the
     /// other directories otherwise.
-    async fn count_all(&mut self, directories: Vec<InodeId>, of_jobs: bool) -> Result<(), Ended> {
+    async fn count_all(&mut self, directories: Vec<InodeId>, of_jobs: bool) -> Result<(), BacklogCountError> {
         for together in directories.chunks(PLACES_TOGETHER) {
             self.begin_request()?;
             let mut rules = Vec::new();
@@ -138,8 +138,8 @@ impl Counter<'_> {
     }
 
     /// Counts in one directory. `directories` is the number of directories that are read concurrently.
-    async fn count(&self, directory: InodeId, rule: Rule, directories: usize) -> Result<(), Ended> {
-        let Round { context, now, .. } = self.round;
+    async fn count(&self, directory: InodeId, rule: Rule, directories: usize) -> Result<(), BacklogCountError> {
+        let CollectionRound { context, now, .. } = self.round;
         if rule.keeps_all(*now) {
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl Counter<'_> {
 
 /// Counts the entries that will be removed. Entries that are, or may be, on the path to a snapshot are kept
 /// (GC-9).
-async fn add(Round { context, keepers, .. }: &Round<'_>, judged: Vec<(pb::Entry, Verdict)>) {
+async fn add(CollectionRound { context, keepers, .. }: &CollectionRound<'_>, judged: Vec<(pb::Entry, Verdict)>) {
     for (entry, verdict) in judged {
         if verdict == Verdict::Goes
             && matches!(keepers.pin_behind(&context.upkeep, &entry).await, Ok(None))

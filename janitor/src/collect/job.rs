@@ -11,13 +11,13 @@ use eggs_proto::{InodeId, ShardId, pb};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::WAITS;
-use super::round::{Known, PLACES_TOGETHER, Round};
-use crate::context::{Context, others};
+use super::round::{PlacesCache, PLACES_TOGETHER, CollectionRound};
+use crate::context::{JanitorContext, others};
 use crate::jobs;
 
 /// Returns the first job for which this janitor has not finished its part.
-pub(super) fn next(context: &Context) -> Option<pb::Job> {
-    let share = context.upkeep_share();
+pub(super) fn next(context: &JanitorContext) -> Option<pb::Job> {
+    let share = context.maintenance_share();
     let open = jobs::open(context, Collect);
     let mut parts = context.parts.lock();
     parts.retain(&open);
@@ -25,7 +25,7 @@ pub(super) fn next(context: &Context) -> Option<pb::Job> {
 }
 
 /// Ends the jobs whose parts are all done. Only the chosen janitor does this.
-pub(super) fn end_whole(context: &Context) {
+pub(super) fn end_whole(context: &JanitorContext) {
     if !context.works() {
         return;
     }
@@ -47,15 +47,15 @@ fn progress(job: &pb::Job, gone: Sum) -> pb::JobProgress {
     progress
 }
 
-fn end(context: &Context, job: &pb::Job, gone: Sum) {
+fn end(context: &JanitorContext, job: &pb::Job, gone: Sum) {
     let progress = pb::JobProgress { done: true, cursor: Bytes::new(), ..progress(job, gone) };
-    jobs::tell(context, job, &progress, "done");
+    jobs::report_progress(context, job, &progress, "done");
     tracing::info!(path = job.path, entries = progress.files_done, bytes = progress.bytes_done, "collected");
 }
 
 /// One attempt at this janitor's part of a job.
-pub(super) struct Part<'a> {
-    context: &'a Context,
+pub(super) struct JobAttempt<'a> {
+    context: &'a JanitorContext,
     job: &'a pb::Job,
     share: Share,
     /// Whether this janitor's progress is the progress of the whole job.
@@ -67,22 +67,22 @@ pub(super) struct Part<'a> {
 
 /// The position at which an unfinished attempt stopped.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct JobResumePoint {
     job: u64,
     share: Share,
     last: InodeId,
     gone: Sum,
 }
 
-impl<'a> Part<'a> {
-    pub fn new(context: &'a Context, job: &'a pb::Job, before: Option<Place>) -> Part<'a> {
-        let share = context.upkeep_share();
+impl<'a> JobAttempt<'a> {
+    pub fn new(context: &'a JanitorContext, job: &'a pb::Job, before: Option<JobResumePoint>) -> JobAttempt<'a> {
+        let share = context.maintenance_share();
         let cursor =
             job.progress.as_ref().and_then(|progress| <[u8; 8]>::try_from(&progress.cursor[..]).ok());
         // Ids of directories begin with their shard. All shares are done up to the cursor.
         let last = cursor.map_or(InodeId::NULL, |cursor| InodeId(u64::from_be_bytes(cursor)));
         let before = before.filter(|before| before.job == job.id);
-        Part {
+        JobAttempt {
             context,
             job,
             share,
@@ -94,11 +94,11 @@ impl<'a> Part<'a> {
 
     /// Runs the attempt. Returns where the next attempt should continue, unless the part is done or the
     /// registry stores the position.
-    pub async fn run(mut self) -> Option<Place> {
-        let Part { context, job, share, is_alone, .. } = self;
+    pub async fn run(mut self) -> Option<JobResumePoint> {
+        let JobAttempt { context, job, share, is_alone, .. } = self;
         if let Err(why) = self.shards().await {
             self.tell(&why);
-            return (!is_alone).then_some(Place { job: job.id, share, last: self.last, gone: self.gone });
+            return (!is_alone).then_some(JobResumePoint { job: job.id, share, last: self.last, gone: self.gone });
         }
         if is_alone {
             end(context, job, self.gone);
@@ -123,7 +123,7 @@ impl<'a> Part<'a> {
     }
 
     fn tell(&self, state: &str) {
-        let Part { context, job, gone, last, .. } = *self;
+        let JobAttempt { context, job, gone, last, .. } = *self;
         if !self.is_alone {
             return context.board.update(Collect, job.directory, context.now(), |task| {
                 (task.spans_done, task.bytes_done) = (gone.entries, gone.bytes);
@@ -132,12 +132,12 @@ impl<'a> Part<'a> {
         }
         let cursor =
             if last.is_null() { Bytes::new() } else { Bytes::copy_from_slice(&last.0.to_be_bytes()) };
-        jobs::tell(context, job, &pb::JobProgress { cursor, ..progress(job, gone) }, state);
+        jobs::report_progress(context, job, &pb::JobProgress { cursor, ..progress(job, gone) }, state);
     }
 
     /// Scans the next directories of a shard. Returns the last one, or `None` if there are no more.
     async fn page(&mut self, shard: ShardId) -> Result<Option<InodeId>, String> {
-        let Part { context, job, share, .. } = *self;
+        let JobAttempt { context, job, share, .. } = *self;
         if !super::goes_on(context, share, Some(job)) {
             return Err("stopped".to_owned());
         }
@@ -145,10 +145,10 @@ impl<'a> Part<'a> {
         let after = if self.last.shard() == shard { self.last } else { InodeId::NULL };
         let listed = context.upkeep.directories_of_shard(shard, after, true).await.map_err(why)?;
         if !listed.directories.is_empty() {
-            let round = Round::begin(context, share, Some(job)).await.map_err(why)?.ok_or(WAITS)?;
+            let round = CollectionRound::begin(context, share, Some(job)).await.map_err(why)?.ok_or(WAITS)?;
             let directories: Vec<InodeId> =
                 listed.directories.iter().map(|place| InodeId(place.directory)).collect();
-            let mut known = Known::new();
+            let mut known = PlacesCache::new();
             let mut below = Vec::new();
             for together in directories.chunks(PLACES_TOGETHER).take_while(|_| !round.is_stopped()) {
                 for &directory in together {

@@ -7,22 +7,22 @@ use std::time::Instant;
 use eggs_client::upkeep::ClaimFinder;
 use eggs_client::{Census, ClientError};
 use eggs_janitor_core::collect::{Sum, Visit};
-use eggs_janitor_core::limits::History;
-use eggs_janitor_core::needs::history_limit::Cut;
+use eggs_janitor_core::limits::HistoryTally;
+use eggs_janitor_core::needs::history_limit::RetentionCutoff;
 use eggs_proto::{InodeId, Time};
 
 use super::DIRECTORIES;
 use super::pace::{effort, rest};
-use super::round::{Known, Limit, PLACES_TOGETHER, Round};
-use crate::context::Context;
+use super::round::{PlacesCache, EnforcedHistoryLimit, PLACES_TOGETHER, CollectionRound};
+use crate::context::JanitorContext;
 
 /// Maximum number of directories in one count (JA-5). The history of further directories is neither counted
 /// nor removed.
 const COUNTED_MAX: usize = 1 << 20;
 
 /// Removes the history below `top` that exceeds `bytes`. Returns the bytes that the limit cannot remove.
-pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Result<u64, ClientError> {
-    let Count { history, oldest } = Count::of(context, top).await?;
+pub(crate) async fn enforce(context: &JanitorContext, top: InodeId, bytes: u64) -> Result<u64, ClientError> {
+    let HistoryLimitCount { history, oldest } = HistoryLimitCount::of(context, top).await?;
     let usage = context.client.census_within(Census::PATIENCE).await?.usage(top).await?;
     let Some(until) = history.cut(bytes, usage.past_bytes) else { return Ok(history.fixed_bytes()) };
     let due_until = until.min(Time(context.now().0.saturating_sub(context.grace_ns())));
@@ -30,8 +30,8 @@ pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Resu
     let due = due.map(|(directory, _)| directory).collect::<Vec<_>>();
     let mut gone = Sum::default();
     for directories in due.chunks(DIRECTORIES as usize) {
-        let Some(mut round) = Round::begin(context, context.upkeep_share(), None).await? else { break };
-        round.limit = Some(Limit { cut: Cut { top, until }, bytes });
+        let Some(mut round) = CollectionRound::begin(context, context.maintenance_share(), None).await? else { break };
+        round.limit = Some(EnforcedHistoryLimit { cut: RetentionCutoff { top, until }, bytes });
         round.look_at(directories.to_vec(), &mut gone).await?;
         if round.is_stopped() {
             break;
@@ -43,20 +43,20 @@ pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Resu
     Ok(history.fixed_bytes())
 }
 
-struct Count {
-    history: History,
+struct HistoryLimitCount {
+    history: HistoryTally,
     /// Each directory that was reached, with the oldest death in it that the limit may remove. This also
     /// keeps a moved directory from being counted twice.
     oldest: BTreeMap<InodeId, Time>,
 }
 
-impl Count {
+impl HistoryLimitCount {
     /// Counts the history below `top`. Enters only the live or deleted trees that have history.
-    async fn of(context: &Context, top: InodeId) -> Result<Count, ClientError> {
-        let round = Round::read(context, context.upkeep_share()).await?;
+    async fn of(context: &JanitorContext, top: InodeId) -> Result<HistoryLimitCount, ClientError> {
+        let round = CollectionRound::read(context, context.maintenance_share()).await?;
         let census = context.client.census_within(Census::PATIENCE).await?;
-        let mut known = Known::new();
-        let mut count = Count { history: History::at(round.now), oldest: BTreeMap::new() };
+        let mut known = PlacesCache::new();
+        let mut count = HistoryLimitCount { history: HistoryTally::at(round.now), oldest: BTreeMap::new() };
         let mut waiting = vec![top];
         while let Some(directory) = waiting.pop() {
             let upcoming = &waiting[waiting.len().saturating_sub(PLACES_TOGETHER - 1)..];
@@ -87,7 +87,7 @@ impl Count {
 
     async fn read(
         &mut self,
-        context: &Context,
+        context: &JanitorContext,
         directory: InodeId,
         mut visit: Visit,
         entered_at: Time,
@@ -116,7 +116,7 @@ impl Count {
 }
 
 /// Returns the subdirectories that have history, and the anchors of the directory's hard links.
-async fn below(context: &Context, census: &Census, directory: InodeId) -> Result<Vec<InodeId>, ClientError> {
+async fn below(context: &JanitorContext, census: &Census, directory: InodeId) -> Result<Vec<InodeId>, ClientError> {
     if directory.is_anchor() {
         return Ok(Vec::new());
     }

@@ -9,9 +9,9 @@ use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::collect::{Sum, Verdict, Visit, size, takes_transaction};
 use eggs_janitor_core::descent::Left;
 use eggs_janitor_core::effort::Effort;
-use eggs_janitor_core::needs::{DeadName, Reason, Version, older_name};
+use eggs_janitor_core::needs::{DeadName, SpareReason, Version, older_name};
 use eggs_janitor_core::places::{Places, Rule};
-use eggs_janitor_core::settled::{LARGE_ENTRIES, Stamp};
+use eggs_janitor_core::settled::{LARGE_ENTRIES, DirectoryChangeStamp};
 use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::{FutureExt, join, join_all};
@@ -19,10 +19,10 @@ use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::pace::{effort, rest};
-use super::round::{DECIDED_FOR, Round};
+use super::round::{DECIDED_FOR, CollectionRound};
 
 /// The outcome for an entry that is due.
-enum Fate {
+enum DueEntryOutcome {
     /// The directory's shard is asked to remove the entry.
     Local,
     /// The entry leads to the versions of a directory that `publish` has replaced.
@@ -39,8 +39,8 @@ enum Fate {
     Postponed,
 }
 
-pub(super) struct Look<'a> {
-    round: &'a Round<'a>,
+pub(super) struct CollectionScan<'a> {
+    round: &'a CollectionRound<'a>,
     directory: InodeId,
     order: pb::Removal,
     visit: Visit,
@@ -54,8 +54,8 @@ pub(super) struct Look<'a> {
     pub left: Left,
 }
 
-impl<'a> Look<'a> {
-    pub fn new(round: &'a Round<'a>, directory: InodeId, rule: Rule) -> Look<'a> {
+impl<'a> CollectionScan<'a> {
+    pub fn new(round: &'a CollectionRound<'a>, directory: InodeId, rule: Rule) -> CollectionScan<'a> {
         let order = pb::Removal {
             pinned: round.pinned.clone(),
             pins_read_at: round.now.0,
@@ -68,7 +68,7 @@ impl<'a> Look<'a> {
         let visit = Visit::new(rule, round.now);
         let gone = Sum::default();
         let left = Left::default();
-        Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
+        CollectionScan { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
     }
 
     /// Removes the due entries, and sets the time of the next scan. `looks` is the number of concurrent scans
@@ -106,7 +106,7 @@ impl<'a> Look<'a> {
     /// or the directory is in its pause between scans (GC-18). A job always reads everything, since a user
     /// has requested it.
     async fn resumes(&mut self) -> bool {
-        let Round { context, keepers, job, .. } = self.round;
+        let CollectionRound { context, keepers, job, .. } = self.round;
         if job.is_none() && context.rests.lock().put_off(self.directory, &mut self.visit) {
             return true;
         }
@@ -132,14 +132,14 @@ impl<'a> Look<'a> {
 
     /// Returns the directory's change stamp. Also returns `None` if the shard does not reply, in which case
     /// the entries are read.
-    async fn stamp(&self) -> Option<Stamp> {
-        Stamp::of(&self.round.context.upkeep.stored_totals(self.directory).await.ok()??)
+    async fn stamp(&self) -> Option<DirectoryChangeStamp> {
+        DirectoryChangeStamp::of(&self.round.context.upkeep.stored_totals(self.directory).await.ok()??)
     }
 
     /// Returns the entries to read. If the directory's index allows it, these are only the entries whose
     /// verdict may have changed since the last scan (GC-16).
     async fn entries(&mut self) -> Result<DeadEntries, ClientError> {
-        let Round { context, keepers, job, .. } = self.round;
+        let CollectionRound { context, keepers, job, .. } = self.round;
         let upkeep = &context.upkeep;
         let pins = keepers.pins();
         let last = context.last_looks.lock().begin(self.directory, pins);
@@ -236,7 +236,7 @@ impl<'a> Look<'a> {
         let mut result = Ok(());
         for (fate, entry) in fates {
             match fate {
-                Ok(Fate::Local) => local.push(entry),
+                Ok(DueEntryOutcome::Local) => local.push(entry),
                 Ok(fate) => ended.push((entry, fate)),
                 Err(error) => result = Err(error),
             }
@@ -276,17 +276,17 @@ impl<'a> Look<'a> {
 
     /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most
     /// entries need no request.
-    async fn check(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
-        let Round { context, keepers, level, .. } = self.round;
+    async fn check(&self, entry: &pb::Entry) -> Result<DueEntryOutcome, ClientError> {
+        let CollectionRound { context, keepers, level, .. } = self.round;
         let way = match keepers.pin_behind(&context.upkeep, entry).await {
             Ok(way) => way,
             Err(error) => {
                 tracing::debug!(%error, directory = %self.directory, "the ways to snapshots are not known");
-                return Ok(Fate::Postponed);
+                return Ok(DueEntryOutcome::Postponed);
             }
         };
         if keepers.leads_to_versions(&context.upkeep, entry).await? {
-            return Ok(Fate::Kept);
+            return Ok(DueEntryOutcome::Kept);
         }
         let version = Version {
             name: DeadName::expired(self.directory, entry, way),
@@ -299,10 +299,10 @@ impl<'a> Look<'a> {
             context.now(),
             Internal(&context.client).lock_date(),
         ) {
-            Some(Reason::Snapshot(pin)) => Ok(Fate::Pinned(pin)),
-            Some(_) => Ok(Fate::Postponed),
-            None if !takes_transaction(self.directory, entry, *level) => Ok(Fate::Local),
-            None if self.round.is_stopped() => Ok(Fate::Postponed),
+            Some(SpareReason::Snapshot(pin)) => Ok(DueEntryOutcome::Pinned(pin)),
+            Some(_) => Ok(DueEntryOutcome::Postponed),
+            None if !takes_transaction(self.directory, entry, *level) => Ok(DueEntryOutcome::Local),
+            None if self.round.is_stopped() => Ok(DueEntryOutcome::Postponed),
             None => self.remove_inode(&pb::Entry { attributes: version.file, ..entry.clone() }).await,
         }
     }
@@ -322,12 +322,12 @@ impl<'a> Look<'a> {
     }
 
     /// Has the coordinator remove an entry with the inode that it owns.
-    async fn remove_inode(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
+    async fn remove_inode(&self, entry: &pb::Entry) -> Result<DueEntryOutcome, ClientError> {
         let context = self.round.context;
         let target = InodeId(entry.target);
         // Checking first costs far less than a transaction that is refused.
         if target.is_directory() && has_dead_entries(&context.upkeep, target).await? {
-            return Ok(Fate::Filled);
+            return Ok(DueEntryOutcome::Filled);
         }
         let op = pb::PurgeInode {
             directory: self.directory.0,
@@ -337,38 +337,38 @@ impl<'a> Look<'a> {
             removal: Some(self.order.clone()),
         };
         match context.upkeep.collect_inode(op).await {
-            Ok(()) => Ok(Fate::Gone(size(entry))),
+            Ok(()) => Ok(DueEntryOutcome::Gone(size(entry))),
             // The entry was undeleted or is locked.
             Err(error) if error.refusal().is_some_and(|kind| kind != Refusal::PermissionDenied) => {
-                Ok(Fate::Postponed)
+                Ok(DueEntryOutcome::Postponed)
             }
             Err(error) => Err(error),
         }
     }
 
     /// Records the outcomes of entries, for the next scan and for progress reports.
-    fn note(&mut self, ended: Vec<(pb::Entry, Fate)>) {
+    fn note(&mut self, ended: Vec<(pb::Entry, DueEntryOutcome)>) {
         let context = self.round.context;
         let now = self.round.context.now();
         let mut gone = Sum::default();
         let mut has_blocks = false;
         for (entry, fate) in ended {
             match fate {
-                Fate::Gone(bytes) => {
+                DueEntryOutcome::Gone(bytes) => {
                     gone.add(bytes);
                     self.gone.add(bytes);
                     has_blocks |= bytes > u64::from(DEFAULT_INLINE_BYTES);
                     // The count does not know the sizes of files on other shards.
                     context.backlog.lock().removed(size(&entry), now);
                 }
-                Fate::Absent => self.absent += 1,
-                Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
-                Fate::Kept => self.visit.keep_for_versions(),
-                Fate::Filled => {
+                DueEntryOutcome::Absent => self.absent += 1,
+                DueEntryOutcome::Pinned(pin) => self.visit.pin(&entry, &pin),
+                DueEntryOutcome::Kept => self.visit.keep_for_versions(),
+                DueEntryOutcome::Filled => {
                     self.left.filled(InodeId(entry.target));
                     self.visit.filled(&entry);
                 }
-                Fate::Local | Fate::Postponed => self.visit.postpone_entry(&entry),
+                DueEntryOutcome::Local | DueEntryOutcome::Postponed => self.visit.postpone_entry(&entry),
             }
         }
         if gone.entries == 0 {
@@ -413,13 +413,13 @@ fn goes((entry, verdict): (pb::Entry, Verdict)) -> Option<pb::Entry> {
 
 /// Returns what the directory's shard did with an entry. The shard does not report why it left an entry in
 /// place.
-fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> Fate {
+fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> DueEntryOutcome {
     if reply.left.binary_search(&index).is_ok() {
-        if entry.owned && InodeId(entry.target).is_directory() { Fate::Filled } else { Fate::Postponed }
+        if entry.owned && InodeId(entry.target).is_directory() { DueEntryOutcome::Filled } else { DueEntryOutcome::Postponed }
     } else if reply.absent.binary_search(&index).is_ok() {
-        Fate::Absent
+        DueEntryOutcome::Absent
     } else {
-        Fate::Gone(size(entry))
+        DueEntryOutcome::Gone(size(entry))
     }
 }
 

@@ -7,14 +7,14 @@ use eggs_janitor_core::throttle::rest_after;
 use eggs_proto::limits::DISK_RESERVE_SHARE;
 use eggs_proto::{flags, pb};
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// The longest pause after a request, however long the request took.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The shortest pause that timers can provide.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-pub(super) fn effort(context: &Context) -> Effort {
+pub(super) fn effort(context: &JanitorContext) -> Effort {
     if is_nearly_full(&context.map.get()) {
         return Effort::MOST;
     }

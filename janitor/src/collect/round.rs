@@ -12,15 +12,15 @@ use eggs_janitor_core::Share;
 use eggs_janitor_core::collect::{self, Sum};
 use eggs_janitor_core::descent::{Descent, Left};
 use eggs_janitor_core::needs::Destroyer;
-use eggs_janitor_core::needs::history_limit::Cut;
+use eggs_janitor_core::needs::history_limit::RetentionCutoff;
 use eggs_janitor_core::places::{Longest, Places, Rule};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, OnceCell};
 
-use super::look::Look;
+use super::look::CollectionScan;
 use super::pace::{effort, rest};
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Policies are read again after this time, because users may have changed them.
 pub(super) const DECIDED_FOR: Duration = Duration::from_secs(10);
@@ -29,26 +29,26 @@ pub(super) const PLACES_TOGETHER: usize = 64;
 
 /// A cache of recently read directory places. Older ones are read again, because users may have changed
 /// policies.
-pub(super) struct Known {
+pub(super) struct PlacesCache {
     places: Places,
     since: Instant,
 }
 
-impl Known {
-    pub fn new() -> Known {
-        Known { places: Places::default(), since: Instant::now() }
+impl PlacesCache {
+    pub fn new() -> PlacesCache {
+        PlacesCache { places: Places::default(), since: Instant::now() }
     }
 
     /// Returns the places, including all that determine the rule of `directory`. If a request is needed, it
     /// also prefetches the `upcoming` directories.
     pub async fn of(
         &mut self,
-        round: &Round<'_>,
+        round: &CollectionRound<'_>,
         directory: InodeId,
         upcoming: &[InodeId],
     ) -> Result<&mut Places, ClientError> {
         if self.since.elapsed() > DECIDED_FOR {
-            *self = Known::new();
+            *self = PlacesCache::new();
         }
         let began = Instant::now();
         if !self.places.knows(directory) {
@@ -64,15 +64,15 @@ impl Known {
 
 /// Makes a round enforce a limit on history (GC-17).
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limit {
-    pub cut: Cut,
+pub(super) struct EnforcedHistoryLimit {
+    pub cut: RetentionCutoff,
     /// The limit in bytes from which the cut was computed.
     pub bytes: u64,
 }
 
 /// The state on which all removals of one round are based.
-pub(super) struct Round<'a> {
-    pub context: &'a Context,
+pub(super) struct CollectionRound<'a> {
+    pub context: &'a JanitorContext,
     pub keepers: Keepers,
     /// The instants of the snapshots.
     pub pinned: Vec<u64>,
@@ -83,21 +83,21 @@ pub(super) struct Round<'a> {
     pub level: u32,
     pub share: Share,
     pub job: Option<&'a pb::Job>,
-    pub limit: Option<Limit>,
+    pub limit: Option<EnforcedHistoryLimit>,
     stopped: AtomicBool,
     /// The longest retention, read when the first anchor is scanned.
     longest: OnceCell<Longest>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> CollectionRound<'a> {
     /// Reads the snapshots.
-    pub async fn read(context: &'a Context, share: Share) -> Result<Round<'a>, ClientError> {
+    pub async fn read(context: &'a JanitorContext, share: Share) -> Result<CollectionRound<'a>, ClientError> {
         let keepers = context.upkeep.keepers().await?;
         let pinned = collect::instants(keepers.pins());
         let now = keepers.read_at();
         let grace_ns = context.grace_ns();
         let level = context.map.get().level;
-        Ok(Round {
+        Ok(CollectionRound {
             context,
             keepers,
             pinned,
@@ -115,11 +115,11 @@ impl<'a> Round<'a> {
     /// Begins a round. Returns `None` if the round must wait, because a move has been in progress for so long
     /// that directories may not be where their rows say.
     pub async fn begin(
-        context: &'a Context,
+        context: &'a JanitorContext,
         share: Share,
         job: Option<&'a pb::Job>,
-    ) -> Result<Option<Round<'a>>, ClientError> {
-        let round = Round { job, ..Round::read(context, share).await? };
+    ) -> Result<Option<CollectionRound<'a>>, ClientError> {
+        let round = CollectionRound { job, ..CollectionRound::read(context, share).await? };
         let transactions = context.client.transactions().await?;
         Ok((!collect::has_to_wait(&transactions, round.now, round.grace_ns)).then_some(round))
     }
@@ -193,7 +193,7 @@ impl<'a> Round<'a> {
     /// # Errors
     /// Fails if a shard did not reply, since scans of other directories would fail too.
     pub async fn look_at(&self, directories: Vec<InodeId>, gone: &mut Sum) -> Result<bool, ClientError> {
-        let known = Mutex::new(Known::new());
+        let known = Mutex::new(PlacesCache::new());
         let under_way = AtomicUsize::new(0);
         let mut descent = Descent::new(directories);
         let mut looks = FuturesUnordered::new();
@@ -225,14 +225,14 @@ impl<'a> Round<'a> {
         &self,
         directory: InodeId,
         upcoming: Vec<InodeId>,
-        known: &Mutex<Known>,
+        known: &Mutex<PlacesCache>,
         under_way: &AtomicUsize,
     ) -> (InodeId, Sum, Result<Left, ClientError>) {
         let mut gone = Sum::default();
         let looked = async {
             let rule =
                 self.decide(known.lock().await.of(self, directory, &upcoming).await?, directory).await?;
-            let mut look = Look::new(self, directory, rule);
+            let mut look = CollectionScan::new(self, directory, rule);
             let ran = look.run(under_way).await;
             gone = look.gone;
             ran.map(|()| look.left)

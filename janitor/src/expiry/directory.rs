@@ -18,18 +18,18 @@ use eggs_proto::{InodeId, Time, pb};
 use eggs_s3_core::key::UPLOADS;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{Round, expiry_of};
-use crate::aging::{Found, Look, WHOLE_INTERVALS, is_gone};
+use super::{ExpiryRound, expiry_of};
+use crate::aging::{AgingScanResult, AgingScan, WHOLE_INTERVALS, is_gone};
 use crate::context::PAGE;
 
 /// Maximum age of a listing from which files are deleted. An unlink does not notice that its file was
 /// touched, or that its directory was moved.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
 /// Number of concurrent requests that check whether files are open.
-const STATS_AT_ONCE: usize = 32;
+const STATS_IN_FLIGHT: usize = 32;
 
 /// Whether the files of a directory may expire now.
-enum Standing {
+enum DirectoryExpiryStatus {
     Expires {
         age_ns: u64,
         /// The time since which the directory has had its current path.
@@ -41,7 +41,7 @@ enum Standing {
     Unknown,
 }
 
-impl Round<'_> {
+impl ExpiryRound<'_> {
     /// Deletes the expired files of a directory. `age_ns` is the expiry age of the tree in which the walk
     /// found the directory.
     pub(super) async fn directory(
@@ -49,9 +49,9 @@ impl Round<'_> {
         directory: InodeId,
         age_ns: u64,
         glance: Option<Glance>,
-    ) -> Result<Found, ClientError> {
+    ) -> Result<AgingScanResult, ClientError> {
         let context = self.context;
-        let (mut look, mut agenda) = Look::begin(context, directory, glance).await?;
+        let (mut look, mut agenda) = AgingScan::begin(context, directory, glance).await?;
         let options = ListOptions { page: PAGE, attributes: true, ..ListOptions::default() };
         let mut listing = context.client.list_inode(directory, options).with_links().only(look.only.clone());
         let deleted_before = self.deleted;
@@ -68,8 +68,8 @@ impl Round<'_> {
                 continue;
             }
             match self.standing(directory).await? {
-                Standing::Spared => return Ok(Found::default()),
-                Standing::Expires { age_ns, placed_at } if asked.elapsed() < LISTING_AGE_MAX => {
+                DirectoryExpiryStatus::Spared => return Ok(AgingScanResult::default()),
+                DirectoryExpiryStatus::Expires { age_ns, placed_at } if asked.elapsed() < LISTING_AGE_MAX => {
                     let candidates = candidates.into_iter().map(|(entry, _)| entry).collect();
                     let due = self.due_among(candidates, placed_at, age_ns, &mut agenda);
                     self.unlink(directory, due, &mut agenda).await;
@@ -116,7 +116,7 @@ impl Round<'_> {
     ) -> Result<Vec<(pb::Entry, InodeId)>, ClientError> {
         let context = self.context;
         let stats = due.iter().map(|&(_, inode)| self.is_used(inode)).collect::<Vec<_>>();
-        let used: Vec<_> = stream::iter(stats).buffered(STATS_AT_ONCE).try_collect().await?;
+        let used: Vec<_> = stream::iter(stats).buffered(STATS_IN_FLIGHT).try_collect().await?;
         let now = context.now();
         let mut closed = Vec::new();
         for ((entry, expected), is_used) in due.into_iter().zip(used) {
@@ -134,34 +134,34 @@ impl Round<'_> {
 
     /// Determines whether files in a directory may expire. The policy is read before the path, so a directory
     /// that moves in between counts as just placed.
-    async fn standing(&self, directory: InodeId) -> Result<Standing, ClientError> {
+    async fn standing(&self, directory: InodeId) -> Result<DirectoryExpiryStatus, ClientError> {
         // A pause must be seen during a long round.
         self.context.map.refresh();
         let age_ns = expiry_of(self.context, &mut Places::default(), directory).await?.age_ns;
         if age_ns == ALL_TIME {
-            return Ok(Standing::Spared);
+            return Ok(DirectoryExpiryStatus::Spared);
         }
         let mut placed_at = Time::ZERO;
         let mut here = directory;
         let mut passed = BTreeSet::new();
         while passed.insert(here) {
             if self.is_followers_copy(here).await? {
-                return Ok(Standing::Spared);
+                return Ok(DirectoryExpiryStatus::Spared);
             }
             if here == InodeId::ROOT {
-                return Ok(Standing::Expires { age_ns, placed_at });
+                return Ok(DirectoryExpiryStatus::Expires { age_ns, placed_at });
             }
             let entry = self.context.upkeep.entry_of_directory(here).await?;
             let Some(DirectoryEntry { parent, name, since, .. }) = entry else { break };
             // An upload must expire as a whole, or its object would lack parts. A move removes its source, so
             // its copy must stay complete.
             if name == UPLOADS || name.starts_with(MOVING.as_bytes()) {
-                return Ok(Standing::Spared);
+                return Ok(DirectoryExpiryStatus::Spared);
             }
             placed_at = placed_at.max(since);
             here = parent;
         }
-        Ok(Standing::Unknown)
+        Ok(DirectoryExpiryStatus::Unknown)
     }
 
     /// Returns whether a directory is a follower's copy, whose contents only the source determines. A

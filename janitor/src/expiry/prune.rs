@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, InodeType};
 use eggs_s3_core::record::{self, IMPLIED, RECORD};
 use eggs_s3_core::{key, permissions};
 
-use super::Round;
+use super::ExpiryRound;
 use crate::aging::is_gone;
 
 fn is_object(directory: &Metadata) -> bool {
@@ -27,7 +27,7 @@ fn has_own_permissions(directory: &Metadata, parent: &Metadata) -> bool {
     permissions::would_be_lost(&directory.permissions(), &parent, &parent.of_new(directory.uid, new))
 }
 
-impl Round<'_> {
+impl ExpiryRound<'_> {
     /// Removes this directory and its ancestors while they are empty. A failure only leaves them in place.
     pub(super) async fn prune(&self, mut directory: InodeId) {
         loop {

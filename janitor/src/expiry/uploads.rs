@@ -9,11 +9,11 @@ use eggs_s3_core::lifecycle::Configuration;
 use eggs_s3_core::parts::UploadId;
 use eggs_s3_core::record::Record;
 
-use super::Round;
+use super::ExpiryRound;
 use crate::aging::is_gone;
 use crate::context::PAGE;
 
-impl Round<'_> {
+impl ExpiryRound<'_> {
     pub(super) async fn uploads(&mut self, uploads: &DirectoryEntry, age_ns: u64) -> Result<(), ClientError> {
         let context = self.context;
         let own = context.client.stat_inode(uploads.directory).await?.policies.unwrap_or_default();

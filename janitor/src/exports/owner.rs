@@ -8,7 +8,7 @@ use eggs_cloud::{Bucket, ErrorKind, Metadata};
 use eggs_proto::names::EXPORT_OWNER;
 use eggs_proto::{pb, reigns};
 
-use super::Unfinished;
+use super::ExportRoundError;
 
 const REIGN: &str = "reign";
 
@@ -18,13 +18,13 @@ pub(super) async fn mark(
     bucket: &Bucket,
     export: &pb::Export,
     known: &[pb::Reign],
-) -> Result<(), Unfinished> {
+) -> Result<(), ExportRoundError> {
     let Some(&last) = known.last() else { return Ok(()) };
     let key = format!("{EXPORT_OWNER}/");
     let found = unless_refused(bucket.head(&key).await)?;
     let noted = found.and_then(|found| reigns::parse(found.metadata.get(REIGN)?));
     if !export.owner.is_empty() && noted.is_some_and(|noted| !reigns::is_known(noted, known)) {
-        return Err(Unfinished::Foreign);
+        return Err(ExportRoundError::Foreign);
     }
     let metadata = Metadata::from([(REIGN.to_owned(), reigns::text(last))]);
     unless_refused(bucket.put(&key, Vec::new(), &metadata).await)
@@ -32,12 +32,12 @@ pub(super) async fn mark(
 
 /// Ignores a refusal. If the server does not support markers, or the credentials do not cover this one, the
 /// export runs without it.
-fn unless_refused<T: Default>(answer: eggs_cloud::Result<T>) -> Result<T, Unfinished> {
+fn unless_refused<T: Default>(answer: eggs_cloud::Result<T>) -> Result<T, ExportRoundError> {
     match answer {
         Err(error) if error.may_concern_one_key() && error.kind() != ErrorKind::Away => {
             tracing::warn!(%error, "an export cannot mark its bucket, so an image of the cluster could write there");
             Ok(T::default())
         }
-        answer => answer.map_err(|error| Unfinished::Other(error.to_string())),
+        answer => answer.map_err(|error| ExportRoundError::Other(error.to_string())),
     }
 }

@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
-use eggs_janitor_core::exports::{HANDOVER, TENURE, has_company, is_assigned};
+use eggs_janitor_core::exports::{HANDOVER, TENURE, has_several_janitors, is_assigned};
 use eggs_proto::pb;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// Interval between confirmations, short enough that several attempts fit into one [`TENURE`].
 const CONFIRM_EVERY: Duration = Duration::from_secs(2);
@@ -31,16 +31,16 @@ struct Confirmed {
 }
 
 pub(super) struct Tenures<'a> {
-    context: &'a Context,
+    context: &'a JanitorContext,
     confirmed: watch::Sender<Confirmed>,
     wanted: Notify,
-    has_had_company: AtomicBool,
+    has_seen_other_janitors: AtomicBool,
 }
 
 impl<'a> Tenures<'a> {
-    pub fn new(context: &'a Context) -> Tenures<'a> {
+    pub fn new(context: &'a JanitorContext) -> Tenures<'a> {
         let confirmed = watch::Sender::new(Confirmed { map: Arc::default(), asked_at: steady_time() });
-        Tenures { context, confirmed, wanted: Notify::new(), has_had_company: AtomicBool::new(false) }
+        Tenures { context, confirmed, wanted: Notify::new(), has_seen_other_janitors: AtomicBool::new(false) }
     }
 
     /// Regularly confirms the map with the registry while this janitor has exports. Never returns.
@@ -76,7 +76,7 @@ impl<'a> Tenures<'a> {
             if !is_assigned(&first.borrow().map, self.context.boot, id) {
                 return;
             }
-            if self.has_had_company.load(Relaxed) {
+            if self.has_seen_other_janitors.load(Relaxed) {
                 sleep(HANDOVER).await;
             }
             work.await;
@@ -113,7 +113,7 @@ impl<'a> Tenures<'a> {
     }
 
     fn note(&self, map: &pb::ClusterMapReply) {
-        self.has_had_company.fetch_or(has_company(map), Relaxed);
+        self.has_seen_other_janitors.fetch_or(has_several_janitors(map), Relaxed);
     }
 }
 

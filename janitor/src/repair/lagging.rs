@@ -3,29 +3,29 @@
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
-use eggs_janitor_core::lap::{Flight, Lap, Standings};
+use eggs_janitor_core::lap::{InFlightLimits, Lap, Standings};
 
-use super::{LOOK, Round};
-use crate::context::Context;
+use super::{POLL_INTERVAL, RepairRound};
+use crate::context::JanitorContext;
 
 /// Returns whether another janitor is working normally. If all others are failing, a slow janitor is better
 /// than none.
-pub(super) fn can_others_take_over(context: &Context) -> bool {
+pub(super) fn can_others_take_over(context: &JanitorContext) -> bool {
     let map = context.map.get();
     let mut members = map.janitor.iter().flat_map(|janitor| &janitor.members);
     members.any(|member| member.boot != context.boot && !member.stuck)
 }
 
-impl Round {
+impl RepairRound {
     /// Compares this janitor's speed with the others until the future is dropped.
     pub(super) async fn watch_for_lag(&self) -> Infallible {
         let mut start = self.standings();
         let mut failures = 0;
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let now = self.standings();
             let spans = self.context.settings.repairs_in_flight;
-            let flight = Flight { spans, block_bytes_max: self.progress.lock().block_bytes_max };
+            let flight = InFlightLimits { spans, block_bytes_max: self.progress.lock().block_bytes_max };
             let failures_before = std::mem::replace(&mut failures, self.progress.lock().failed);
             let is_comparable = failures == failures_before && self.works_flat_out();
             let lap = if is_comparable { now.since(&start, flight) } else { Lap::KeptUp };

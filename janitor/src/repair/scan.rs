@@ -12,8 +12,8 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
-use crate::context::{Context, PAGE};
-use crate::repair::span::Bad;
+use crate::context::{JanitorContext, PAGE};
+use crate::repair::span::BadBlockSet;
 
 /// Number of files whose spans are fetched concurrently.
 pub(crate) const FILES_IN_FLIGHT: usize = 16;
@@ -31,14 +31,14 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(150);
 /// The failed requests of a round. The round continues without their results, and reports the first failure
 /// at the end.
 #[derive(Debug, Default)]
-pub(crate) struct Unanswered {
+pub(crate) struct ShardFailures {
     /// Shards that did not reply. They are not queried again in this round, since every request would take a
     /// whole deadline.
     silent: BTreeSet<ShardId>,
     first: Option<ClientError>,
 }
 
-impl Unanswered {
+impl ShardFailures {
     fn is_silent(&self, shard: ShardId) -> bool {
         self.silent.contains(&shard)
     }
@@ -68,10 +68,10 @@ impl Unanswered {
 /// Goes through the files that have blocks on a disk, and calls `found` with each span of the janitor's
 /// share. Returns how many files have a span in progress there that must be awaited.
 pub(crate) async fn on_disk(
-    context: &Context,
+    context: &JanitorContext,
     service: BlockServiceId,
     search: &mut Search,
-    unanswered: &mut Unanswered,
+    unanswered: &mut ShardFailures,
     mut found: impl FnMut(SpanKey, &Span),
 ) -> u64 {
     let mut waiting = 0;
@@ -98,7 +98,7 @@ pub(crate) async fn on_disk(
 }
 
 async fn on_disk_of_shard(
-    context: &Context,
+    context: &JanitorContext,
     shard: ShardId,
     service: BlockServiceId,
     mut page: pb::ListServiceFilesReply,
@@ -143,7 +143,7 @@ async fn on_disk_of_shard(
 
 /// Returns whether a disk's garbage must be erased before the disk counts as empty, because a backup may
 /// reference it until then (BK-2).
-fn awaits_erasure(context: &Context, service: BlockServiceId) -> bool {
+fn awaits_erasure(context: &JanitorContext, service: BlockServiceId) -> bool {
     let erases = |disk: &Disk| disk.presence() == Presence::Here && !disk.read_only;
     context.map.get().backup_settings.is_some() && context.disks().get(service).is_some_and(erases)
 }
@@ -152,7 +152,7 @@ fn awaits_erasure(context: &Context, service: BlockServiceId) -> bool {
 /// spans of published files, without the writer noticing. Returns true if a span is in progress and must be
 /// waited for.
 async fn is_waited_for(
-    context: &Context,
+    context: &JanitorContext,
     file: &pb::ServiceFile,
     service: BlockServiceId,
     mut found: impl FnMut(&Span),
@@ -188,7 +188,7 @@ async fn is_waited_for(
 }
 
 /// Asks the disks whether a span [`is_written`].
-async fn check_written(context: &Context, span: &Span) -> Option<bool> {
+async fn check_written(context: &JanitorContext, span: &Span) -> Option<bool> {
     let Some(blocks) = &span.blocks else { return Some(false) };
     let expect = blocks.blocks.iter().map(|block| expected(span, block)).collect();
     is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize)
@@ -205,7 +205,7 @@ fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
 
 /// Returns the spans of a file. For a file that is being written, the last span is omitted until enough of
 /// its blocks are written.
-pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Vec<Span>, ClientError> {
+pub(crate) async fn written_spans(context: &JanitorContext, file: InodeId) -> Result<Vec<Span>, ClientError> {
     let mut spans = match context.client.spans(file).await {
         Err(error) if error.is_not_found() => present(context.upkeep.spans_in_writing(file).await)?,
         published => return published,
@@ -232,9 +232,9 @@ pub(crate) fn has_block_on(span: &Span, service: BlockServiceId) -> bool {
 
 /// The result of checking reported blocks.
 #[derive(Debug, Default)]
-pub(crate) struct Reported {
+pub(crate) struct CheckedBlockReports {
     /// The blocks that were confirmed as bad.
-    pub bad: Bad,
+    pub bad: BadBlockSet,
     /// The spans that contain bad blocks, with their reports.
     pub spans: BTreeMap<SpanKey, (Span, Vec<pb::BadBlock>)>,
     /// Reports of blocks that are intact, or no longer belong to a file.
@@ -243,15 +243,15 @@ pub(crate) struct Reported {
 
 /// Checks reported blocks, as far as they can be reached now.
 pub(crate) async fn reported(
-    context: &Context,
+    context: &JanitorContext,
     disks: &Disks,
     reports: Vec<pb::BadBlock>,
-    unanswered: &mut Unanswered,
-) -> Reported {
-    let mut result = Reported::default();
+    unanswered: &mut ShardFailures,
+) -> CheckedBlockReports {
+    let mut result = CheckedBlockReports::default();
     let mut suspects = Vec::new();
     let mut expect = Vec::new();
-    for (file, reports) in to_look_at(disks, &context.empty(), reports, &mut result.forget) {
+    for (file, reports) in reports_to_check(disks, &context.empty(), reports, &mut result.forget) {
         if unanswered.is_silent(file.shard()) {
             continue;
         }
@@ -292,7 +292,7 @@ pub(crate) async fn reported(
 
 /// Reads a reported object. An object that stays corrupt is reread only occasionally, since cloud providers
 /// charge for reads.
-async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64) -> BlockVerdict {
+async fn read_object(context: &JanitorContext, file: InodeId, span: &Span, object: u64) -> BlockVerdict {
     const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_hours(6);
     context.corrupt_objects.lock().retain(|_, read_at| read_at.elapsed() < AGAIN_AFTER);
     if context.corrupt_objects.lock().contains_key(&object) {
@@ -311,7 +311,7 @@ async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64)
 /// If a disk is gone and in `empty`, all of its blocks are repaired, and its reports are added to `forget`.
 /// Until then they are kept, because the disk may return. Reports for a disk that is offline or not yet known
 /// here are kept too. Reports about a forgotten disk were removed with it.
-fn to_look_at(
+fn reports_to_check(
     disks: &Disks,
     empty: &BTreeSet<BlockServiceId>,
     reports: Vec<pb::BadBlock>,
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_shard_that_is_silent_is_asked_once_and_the_others_all_the_same() {
-        let mut unanswered = Unanswered::default();
+        let mut unanswered = ShardFailures::default();
         let silent = || ClientError::Unreachable { tried: "s:1".to_owned(), after: Duration::ZERO };
         let mut asked = Vec::new();
         for _disk in 0..2 {
@@ -388,7 +388,7 @@ mod tests {
         let report = |service| pb::BadBlock { block_service: service, block: 7, file: 9, kind: 1 };
         let mut forget = Vec::new();
         let files =
-            to_look_at(&disks, &[BlockServiceId(3)].into(), [1, 2, 3, 4].map(report).to_vec(), &mut forget);
+            reports_to_check(&disks, &[BlockServiceId(3)].into(), [1, 2, 3, 4].map(report).to_vec(), &mut forget);
         assert_eq!(files, BTreeMap::from([(InodeId(9), vec![report(1)])]));
         assert_eq!(forget, [report(3)]);
     }

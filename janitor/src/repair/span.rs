@@ -15,7 +15,7 @@ use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, LEVEL_NEEDS};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
 use crate::claims::RecentClaims;
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::refit;
 
 /// Maximum number of attempts to place and write a block. After that the span waits for the next round.
@@ -29,16 +29,16 @@ const LOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// from which that block was rebuilt.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How often a long repair checks that it is still needed.
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Appended to the error when there is no place for the span of an unpublished file.
 const UNFINISHED: &str = "; the file is unfinished, and is removed an hour after its writer has stopped";
 
 /// Blocks that are missing or damaged, although their disk works.
-pub(crate) type Bad = BTreeSet<(BlockServiceId, BlockId)>;
+pub(crate) type BadBlockSet = BTreeSet<(BlockServiceId, BlockId)>;
 
 /// The result of repairing a span.
 #[derive(Debug, Default)]
-pub(crate) struct Fixed {
+pub(crate) struct SpanRepairResult {
     /// The replaced blocks, each with its former block service.
     pub replaced: Vec<(BlockServiceId, BlockId)>,
     /// The size of one block.
@@ -47,7 +47,7 @@ pub(crate) struct Fixed {
     pub lost: bool,
 }
 
-impl Fixed {
+impl SpanRepairResult {
     pub fn bytes(&self) -> u64 {
         self.block_bytes * self.replaced.len() as u64
     }
@@ -56,11 +56,11 @@ impl Fixed {
 /// Rebuilds lost blocks, and copies those that should move. Reads the span again, because it may have changed
 /// since it was found.
 pub(crate) async fn fix(
-    context: &Context,
+    context: &JanitorContext,
     key: SpanKey,
-    bad: &Bad,
+    bad: &BadBlockSet,
     claims: &RecentClaims,
-) -> Result<Fixed, ClientError> {
+) -> Result<SpanRepairResult, ClientError> {
     let disks = context.disks();
     let may_return = context.map.get().level >= LEVEL_NEEDS;
     let mut returning = None;
@@ -68,9 +68,9 @@ pub(crate) async fn fix(
         let need = Need::of(span, &disks, bad);
         if may_return && !need.copy.is_empty() && returns_to_disks(span, &disks) {
             returning = Some((span.clone(), need.block_bytes));
-            return Wanted::default();
+            return BlockReplacementPlan::default();
         }
-        Wanted { need, only: Vec::new() }
+        BlockReplacementPlan { need, only: Vec::new() }
     };
     let fixed = match replace(context, key, wanted).await {
         Err(ClientError::Refused { kind: kind @ Refusal::NoSpace, mut reason, path }) => {
@@ -87,19 +87,19 @@ pub(crate) async fn fix(
     };
     let Some((span, block_bytes)) = returning else { return Ok(fixed) };
     match return_to_disks(context, key.file, &span, claims).await {
-        Ok(()) => Ok(Fixed {
+        Ok(()) => Ok(SpanRepairResult {
             replaced: [fixed.replaced, blocks_of(&span, &[0])].concat(),
             block_bytes,
             lost: false,
         }),
-        Err(ClientError::DataLost { .. }) => Ok(Fixed { lost: true, ..fixed }),
+        Err(ClientError::DataLost { .. }) => Ok(SpanRepairResult { lost: true, ..fixed }),
         Err(error) => Err(error),
     }
 }
 
 /// Moves a span from the last bucket to the disks.
 async fn return_to_disks(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     claims: &RecentClaims,
@@ -124,11 +124,11 @@ async fn return_to_disks(
 
 /// Moves the span's blocks off a disk, to some of the disks in `only`.
 pub(crate) async fn relieve(
-    context: &Context,
+    context: &JanitorContext,
     key: SpanKey,
     from: BlockServiceId,
     only: &[u64],
-) -> Result<Fixed, ClientError> {
+) -> Result<SpanRepairResult, ClientError> {
     let disks = context.disks();
     let wanted = |span: &Span| {
         let only = only
@@ -137,9 +137,9 @@ pub(crate) async fn relieve(
             .filter(|&to| can_move(span, &disks, from, &[BlockServiceId(to)]))
             .collect::<Vec<_>>();
         if only.is_empty() {
-            Wanted::default()
+            BlockReplacementPlan::default()
         } else {
-            Wanted { need: Need::to_leave(span, &disks, from), only }
+            BlockReplacementPlan { need: Need::to_leave(span, &disks, from), only }
         }
     };
     replace(context, key, wanted).await
@@ -147,15 +147,15 @@ pub(crate) async fn relieve(
 
 /// Moves blocks of the span to failure domains that have fewer of them, one after the other, until no move
 /// helps (JA-8). Also returns the span as it is then.
-pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result<(Fixed, Span), ClientError> {
-    let mut all = Fixed::default();
+pub(crate) async fn spread(context: &JanitorContext, key: SpanKey, bad: &BadBlockSet) -> Result<(SpanRepairResult, Span), ClientError> {
+    let mut all = SpanRepairResult::default();
     let mut last = Span::default();
     for _ in 0..=BLOCKS_PER_SPAN_MAX {
         let disks = context.disks();
         let wanted = |span: &Span| {
             last.clone_from(span);
             let step = step(span, &disks, bad);
-            step.map(|step| Wanted { need: step.need, only: step.to.iter().map(|id| id.0).collect() })
+            step.map(|step| BlockReplacementPlan { need: step.need, only: step.to.iter().map(|id| id.0).collect() })
                 .unwrap_or_default()
         };
         let fixed = replace(context, key, wanted).await?;
@@ -170,30 +170,30 @@ pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result
 
 /// The blocks of a span to replace, and where they may go.
 #[derive(Default)]
-struct Wanted {
+struct BlockReplacementPlan {
     need: Need,
     /// The disks that blocks may move to. If empty, the shard chooses.
     only: Vec<u64>,
 }
 
 async fn replace(
-    context: &Context,
+    context: &JanitorContext,
     key: SpanKey,
-    mut wanted: impl FnMut(&Span) -> Wanted,
-) -> Result<Fixed, ClientError> {
+    mut wanted: impl FnMut(&Span) -> BlockReplacementPlan,
+) -> Result<SpanRepairResult, ClientError> {
     // Services to which a write has failed. The shard knows which other services to avoid.
     let mut avoid: BTreeSet<u64> = BTreeSet::new();
     let mut cannot_be_read = false;
     let mut replaced = Vec::new();
     for attempt in 1.. {
         let Some(span) = context.upkeep.span_of(key.file, key.offset).await? else {
-            return Ok(Fixed::default());
+            return Ok(SpanRepairResult::default());
         };
-        let Wanted { need, only } = wanted(&span);
+        let BlockReplacementPlan { need, only } = wanted(&span);
         let lost = need.lost();
         // Cloud providers charge for every attempt, and an object cannot be rebuilt.
         if span.is_object() && !need.rebuild.is_empty() {
-            return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: true });
+            return Ok(SpanRepairResult { replaced, block_bytes: need.block_bytes, lost: true });
         }
         if let Some(changed) = change_copy(context, key.file, &span, &need, cannot_be_read).await? {
             context.made_garbage();
@@ -205,7 +205,7 @@ async fn replace(
         // return its blocks. Blocks that can be read are moved even if the others cannot be rebuilt.
         let steps = need.steps(cannot_be_read);
         let Some(most) = steps.first().map(Vec::len) else {
-            return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
+            return Ok(SpanRepairResult { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
         };
         let charge = context.share().charge(need.block_bytes);
         context.repair.take(charge.saturating_mul(most as u64)).await;
@@ -228,14 +228,14 @@ async fn replace(
         let may_leave = hurries && attempt == 1 && !needs_slow;
         let written = tokio::select! {
             written = write_all(context, key.file, &span, &placement, &need, may_leave) => written,
-            () = until_changed(context, key, &span), if attempt < TRIES => Err(Failed::Left),
-            () = until_relieved(context) => Err(Failed::Relieved),
+            () = until_changed(context, key, &span), if attempt < TRIES => Err(BlockReplacementFailure::Left),
+            () = until_relieved(context) => Err(BlockReplacementFailure::Relieved),
         };
         let swapped = match written {
             Ok(proofs) => {
                 let swap = pb::SwapBlocks { eden: placement.file, cookie: placement.cookie, proofs };
                 let swapped = context.upkeep.swap_blocks(key.file.shard(), vec![swap]).await?;
-                swapped.into_iter().next().unwrap_or(Ok(())).map_err(Failed::Span)
+                swapped.into_iter().next().unwrap_or(Ok(())).map_err(BlockReplacementFailure::Span)
             }
             Err(failed) => Err(failed),
         };
@@ -247,53 +247,53 @@ async fn replace(
                 // If some blocks had no space, loop to try them again. If there is still no space, that error
                 // is the result for the span.
                 if all {
-                    return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
+                    return Ok(SpanRepairResult { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
                 }
             }
             Err(failed) => {
                 abandon(context, &placement, key.file).await;
                 match failed {
-                    Failed::Left => {}
-                    Failed::Relieved => {
+                    BlockReplacementFailure::Left => {}
+                    BlockReplacementFailure::Relieved => {
                         return Err(ClientError::Invalid("other janitors take over".to_owned()));
                     }
-                    Failed::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
-                    Failed::Block(service, why) if attempt < TRIES => {
+                    BlockReplacementFailure::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
+                    BlockReplacementFailure::Block(service, why) if attempt < TRIES => {
                         tracing::warn!(file = %key.file, block_service = %BlockServiceId(service), why, "copy not written; placing it elsewhere");
                         avoid.insert(service);
                         context.upkeep.note_slow(&span, BlockServiceId(service));
                     }
-                    Failed::Block(service, why) => {
+                    BlockReplacementFailure::Block(service, why) => {
                         let what = format!("{}: {why}", BlockServiceId(service));
                         return Err(ClientError::WriteFailed { path: format!("inode {}", key.file), what });
                     }
-                    Failed::Span(error) if !cannot_be_read && is_unreadable(&error, lost) => {
+                    BlockReplacementFailure::Span(error) if !cannot_be_read && is_unreadable(&error, lost) => {
                         cannot_be_read = true;
                     }
-                    Failed::Span(error) => return Err(error),
+                    BlockReplacementFailure::Span(error) => return Err(error),
                 }
             }
         }
     }
-    Ok(Fixed::default())
+    Ok(SpanRepairResult::default())
 }
 
-async fn until_changed(context: &Context, key: SpanKey, span: &Span) {
+async fn until_changed(context: &JanitorContext, key: SpanKey, span: &Span) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(RECHECK_INTERVAL).await;
         if has_changed(context, key, span).await {
             return;
         }
     }
 }
 
-async fn until_relieved(context: &Context) {
+async fn until_relieved(context: &JanitorContext) {
     let is_slow = || context.headway.lock().is_slow(context.now());
     context.until(|map| Share::of(map, context.boot) == Share::NONE && is_slow()).await;
 }
 
 /// Returns whether the span has changed, for example because another janitor repaired it first.
-async fn has_changed(context: &Context, key: SpanKey, span: &Span) -> bool {
+async fn has_changed(context: &JanitorContext, key: SpanKey, span: &Span) -> bool {
     let now = context.upkeep.span_of(key.file, key.offset).await;
     now.is_ok_and(|now| now.is_none_or(|now| now.blocks != span.blocks))
 }
@@ -301,7 +301,7 @@ async fn has_changed(context: &Context, key: SpanKey, span: &Span) -> bool {
 /// Switches a span that is lost on the disks to its copy in a bucket, or drops a bad copy. Returns the blocks
 /// that were removed from the span.
 async fn change_copy(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     need: &Need,
@@ -324,7 +324,7 @@ async fn change_copy(
     Ok(None)
 }
 
-enum Failed {
+enum BlockReplacementFailure {
     /// The copies were abandoned, because their host is slow or the span has changed.
     Left,
     /// This janitor is too slow, and has no share any more.
@@ -348,7 +348,7 @@ fn is_unreadable(error: &ClientError, lost: bool) -> bool {
 /// Places copies for the first of `steps` for which there is space. Also returns the blocks that the copies
 /// replace.
 async fn place(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     steps: Vec<Vec<u32>>,
@@ -379,7 +379,7 @@ async fn place(
 /// Places copies away from the disks of a slow host. Returns `None` if there is no slow host, or if the span
 /// is only safe with that host.
 async fn place_around(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     indexes: &[u32],
@@ -398,7 +398,7 @@ async fn place_around(
     Some((replaced, placement))
 }
 
-async fn abandon(context: &Context, placement: &Placement, file: InodeId) {
+async fn abandon(context: &JanitorContext, placement: &Placement, file: InodeId) {
     let ours = [(placement.file, placement.cookie)];
     if let Err(error) = context.upkeep.abandon_placements(file.shard(), &ours).await {
         tracing::debug!(%error, "copies not abandoned; their deadline will");
@@ -418,13 +418,13 @@ fn blocks_of(span: &Span, indexes: &[u32]) -> Vec<(BlockServiceId, BlockId)> {
 /// Writes the blocks one at a time, so that a span never has more than one in memory, however many it has
 /// lost. If `may_leave` is set, the write is abandoned when a host is slow.
 async fn write_all(
-    context: &Context,
+    context: &JanitorContext,
     file: InodeId,
     span: &Span,
     placement: &Placement,
     need: &Need,
     may_leave: bool,
-) -> Result<Vec<bytes::Bytes>, Failed> {
+) -> Result<Vec<bytes::Bytes>, BlockReplacementFailure> {
     let block_bytes = need.block_bytes;
     let patience = if need.lost() { Duration::ZERO } else { TIMEOUT };
     let mut proofs = Vec::with_capacity(placement.blocks.len());
@@ -433,7 +433,7 @@ async fn write_all(
         let began = Instant::now();
         let reading = context.upkeep.read_block(file, span, placed.index as usize, patience);
         let pieces = if need.lost() { within(LOST_TIMEOUT, reading).await } else { reading.await };
-        let pieces = pieces.map_err(Failed::Span)?;
+        let pieces = pieces.map_err(BlockReplacementFailure::Span)?;
         let read = began.elapsed();
         let is_slow = async {
             tokio::time::sleep(read.max(SLOW_AFTER)).await;
@@ -441,9 +441,9 @@ async fn write_all(
         };
         let written = tokio::select! {
             written = context.upkeep.write_placed(placed, pieces) => written,
-            true = is_slow, if may_leave => return Err(Failed::Left),
+            true = is_slow, if may_leave => return Err(BlockReplacementFailure::Left),
         };
-        proofs.push(written.map_err(|why| Failed::Block(placed.block_service, why))?);
+        proofs.push(written.map_err(|why| BlockReplacementFailure::Block(placed.block_service, why))?);
         context.bytes_moved.fetch_add(block_bytes, Ordering::Relaxed);
         record(block_bytes, read, began.elapsed());
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// The progress of a disk.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Tally {
+pub(super) struct DiskRepairTally {
     pub done: u64,
     pub bytes_done: u64,
     /// Spans that this round has found and not repaired yet.
@@ -26,15 +26,15 @@ pub(super) struct Tally {
     pub was_counted: bool,
 }
 
-impl Tally {
+impl DiskRepairTally {
     /// The tally at the beginning of a new round.
-    pub fn for_next_round(&self) -> Tally {
-        Tally {
+    pub fn for_next_round(&self) -> DiskRepairTally {
+        DiskRepairTally {
             done: self.done,
             bytes_done: self.bytes_done,
             bytes_expected: self.bytes_total(),
             was_counted: self.was_counted,
-            ..Tally::default()
+            ..DiskRepairTally::default()
         }
     }
 
@@ -49,28 +49,28 @@ impl Tally {
     }
 
     /// Counts a span that was tried and still has this many bytes on the disk.
-    pub fn not_done(&mut self, bytes: u64, why: &Left) {
+    pub fn not_done(&mut self, bytes: u64, why: &UnrepairedReason) {
         match why {
-            Left::Lost => {
+            UnrepairedReason::Lost => {
                 (self.left, self.lost) = (self.left.saturating_sub(1), self.lost + 1);
                 self.bytes_stuck += bytes;
             }
-            Left::NoRoom(trouble) => {
+            UnrepairedReason::NoRoom(trouble) => {
                 self.bytes_stuck += bytes;
                 (self.failed, self.trouble) = (self.failed + 1, trouble.clone());
             }
-            Left::Failed(trouble) => (self.failed, self.trouble) = (self.failed + 1, trouble.clone()),
+            UnrepairedReason::Failed(trouble) => (self.failed, self.trouble) = (self.failed + 1, trouble.clone()),
         }
     }
 
     /// Returns whether none of the remaining work can be done now.
-    pub fn stands_still(&self) -> bool {
+    pub fn is_stalled(&self) -> bool {
         self.bytes_stuck > 0 && self.bytes_left <= self.bytes_stuck
     }
 }
 
 /// The reason why a span was not repaired.
-pub(super) enum Left {
+pub(super) enum UnrepairedReason {
     Lost,
     NoRoom(String),
     Failed(String),
@@ -82,21 +82,21 @@ mod tests {
 
     #[test]
     fn a_disk_stands_still_when_only_what_is_lost_or_has_no_room_is_left() {
-        let mut tally = Tally { left: 4, bytes_left: 400, done: 7, ..Tally::default() };
-        tally.not_done(100, &Left::Lost);
-        tally.not_done(100, &Left::NoRoom("too few disks".to_owned()));
-        tally.not_done(100, &Left::Failed("no answer".to_owned()));
-        assert!(!tally.stands_still(), "one can be tried again, one was not tried yet");
+        let mut tally = DiskRepairTally { left: 4, bytes_left: 400, done: 7, ..DiskRepairTally::default() };
+        tally.not_done(100, &UnrepairedReason::Lost);
+        tally.not_done(100, &UnrepairedReason::NoRoom("too few disks".to_owned()));
+        tally.not_done(100, &UnrepairedReason::Failed("no answer".to_owned()));
+        assert!(!tally.is_stalled(), "one can be tried again, one was not tried yet");
         assert_eq!((tally.left, tally.lost, tally.failed, &tally.trouble[..]), (3, 1, 2, "no answer"));
         tally.bytes_left -= 200;
-        assert!(tally.stands_still());
+        assert!(tally.is_stalled());
         let next = tally.for_next_round();
         assert_eq!((next.done, next.failed, next.bytes_left), (7, 0, 0));
     }
 
     #[test]
     fn the_total_stays_while_a_new_round_counts_again() {
-        let mut first = Tally { bytes_done: 100, bytes_left: 900, ..Tally::default() };
+        let mut first = DiskRepairTally { bytes_done: 100, bytes_left: 900, ..DiskRepairTally::default() };
         assert!(!first.for_next_round().was_counted, "its search was cut short");
         first.end_count();
         let mut second = first.for_next_round().for_next_round();

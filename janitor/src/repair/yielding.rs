@@ -11,7 +11,7 @@ use eggs_janitor_core::throttle::are_users_busy;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use crate::context::Context;
+use crate::context::JanitorContext;
 
 /// A host's load is measured over this time.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub(super) struct Yielding {
 
 impl Yielding {
     /// Samples the load of one host after another, until the future is dropped.
-    pub async fn watch(&self, context: &Context) -> Infallible {
+    pub async fn watch(&self, context: &JanitorContext) -> Infallible {
         let mut busy_for = 0_u32;
         loop {
             let (is_busy, ()) = tokio::join!(sample(context), sleep(SAMPLE));
@@ -44,12 +44,12 @@ impl Yielding {
     }
 
     /// Waits until a non-urgent repair may begin. The caller keeps the returned guard until the repair ends.
-    pub async fn turn(&self) -> Option<Turn<'_>> {
+    pub async fn turn(&self) -> Option<RepairTurn<'_>> {
         let mut are_busy = self.are_users_busy.subscribe();
         let rested = async {
             let rests_until = self.turn.lock().await;
             sleep(rests_until.map_or(Duration::ZERO, |until| until - Instant::now())).await;
-            Turn { rests_until, began: Instant::now() }
+            RepairTurn { rests_until, began: Instant::now() }
         };
         tokio::select! {
             biased;
@@ -59,19 +59,19 @@ impl Yielding {
     }
 }
 
-pub(super) struct Turn<'a> {
+pub(super) struct RepairTurn<'a> {
     rests_until: tokio::sync::MutexGuard<'a, Option<Instant>>,
     began: Instant,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for RepairTurn<'_> {
     fn drop(&mut self) {
         *self.rests_until = Some(Instant::now() + self.began.elapsed().min(REST_MAX));
     }
 }
 
 /// Whether users are busy on some host.
-async fn sample(context: &Context) -> Option<bool> {
+async fn sample(context: &JanitorContext) -> Option<bool> {
     let disks = context.disks();
     let here = disks
         .iter()

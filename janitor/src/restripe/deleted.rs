@@ -9,13 +9,13 @@ use eggs_proto::{InodeId, pb};
 use super::version::set_fits;
 use super::{PAGE, gone};
 use crate::claims::RecentClaims;
-use crate::context::Context;
+use crate::context::JanitorContext;
 use crate::jobs;
 
 /// Makes the spans fitted for everything that was deleted in a directory, and in its deleted subdirectories.
 /// Returns `Break` if the job must stop.
 pub(super) async fn let_follow(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     job: &pb::Job,
@@ -41,7 +41,7 @@ pub(super) async fn let_follow(
 }
 
 async fn make_fitted(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     file: InodeId,

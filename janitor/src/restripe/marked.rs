@@ -9,13 +9,13 @@ use eggs_janitor_core::marked::{Mark, worth_restriping};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::version::{Outcome, store_again};
+use super::version::{RestripeOutcome, store_again};
 use crate::areas::check;
 use crate::claims::RecentClaims;
-use crate::context::{Context, PAGE};
+use crate::context::{JanitorContext, PAGE};
 use crate::repair::scan::FILES_IN_FLIGHT;
 
-pub(crate) async fn run(context: &Context) {
+pub(crate) async fn run(context: &JanitorContext) {
     let mut found = context.marked.subscribe();
     while found.changed().await.is_ok() {
         let shards = found.borrow_and_update().clone();
@@ -27,7 +27,7 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> {
+async fn of_shard(context: &JanitorContext, shard: ShardId) -> Result<(), ClientError> {
     let mut after = InodeId::NULL;
     loop {
         let mut page = context.upkeep.marked_of_shard(shard, after, PAGE).await?;
@@ -59,7 +59,7 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
     }
 }
 
-async fn mark(context: &Context, marked: &pb::MarkedFile) -> Result<Mark, ClientError> {
+async fn mark(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<Mark, ClientError> {
     let file = InodeId(marked.file);
     let Some(attributes) = context.upkeep.attributes_of(file).await? else {
         return Ok(Mark { file, identity: file.0, is_dead: true, is_lent: false });
@@ -72,12 +72,12 @@ async fn mark(context: &Context, marked: &pb::MarkedFile) -> Result<Mark, Client
 }
 
 /// Restripes a version. The mark stays only if another try may succeed.
-async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), ClientError> {
+async fn settle(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<(), ClientError> {
     let file = InodeId(marked.file);
     let error = match restripe(context, marked).await {
-        Ok(Outcome::Written(_)) => return Ok(()),
+        Ok(RestripeOutcome::Written(_)) => return Ok(()),
         // The file's writer will mark a later version.
-        Ok(Outcome::Spared(_)) => return context.upkeep.unmark(file.shard(), vec![file.0]).await,
+        Ok(RestripeOutcome::Spared(_)) => return context.upkeep.unmark(file.shard(), vec![file.0]).await,
         Err(error) => error,
     };
     if !error.is_not_found() {
@@ -89,7 +89,7 @@ async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), Client
 }
 
 /// Restripes a version, starting from the policies that it was written with.
-async fn restripe(context: &Context, marked: &pb::MarkedFile) -> Result<Outcome, ClientError> {
+async fn restripe(context: &JanitorContext, marked: &pb::MarkedFile) -> Result<RestripeOutcome, ClientError> {
     let directory = context.upkeep.directory_of_mark(marked).await?;
     store_again(context, &RecentClaims::default(), &directory, InodeId(marked.file)).await
 }

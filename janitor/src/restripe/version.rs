@@ -6,9 +6,9 @@ use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, pb, policy};
 
 use crate::claims::RecentClaims;
-use crate::context::Context;
+use crate::context::JanitorContext;
 
-pub(crate) enum Outcome {
+pub(crate) enum RestripeOutcome {
     /// The version was rewritten with this many bytes, or 0 if it is already stored as it should be.
     Written(u64),
     Spared(Need),
@@ -16,12 +16,12 @@ pub(crate) enum Outcome {
 
 /// Gives a file plain spans according to the directory's policies, or stronger ones if a need requires them.
 pub(super) async fn store_again(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     file: InodeId,
-) -> Result<Outcome, ClientError> {
-    if let written @ Outcome::Written(_) = rewrite(context, claims, directory, file, None).await? {
+) -> Result<RestripeOutcome, ClientError> {
+    if let written @ RestripeOutcome::Written(_) = rewrite(context, claims, directory, file, None).await? {
         return Ok(written);
     }
     let policies = strongest(directory.policies(), &claims.on(context, file, None).await?);
@@ -32,14 +32,14 @@ pub(super) async fn store_again(
 /// Works like [`store_again`], for a file that must not stay as it is. A locked snapshot specifies no
 /// policies, so its file keeps its current parity.
 pub(crate) async fn make_plain(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     file: InodeId,
-) -> Result<Outcome, ClientError> {
+) -> Result<RestripeOutcome, ClientError> {
     let spared = match store_again(context, claims, directory, file).await? {
-        written @ Outcome::Written(_) => return Ok(written),
-        spared @ Outcome::Spared(_) => spared,
+        written @ RestripeOutcome::Written(_) => return Ok(written),
+        spared @ RestripeOutcome::Spared(_) => spared,
     };
     let parity = context.upkeep.redundancy_of(file).await?.parity.unwrap_or(0);
     let mut policies = strongest(directory.policies(), &claims.on(context, file, None).await?);
@@ -57,12 +57,12 @@ pub(crate) async fn make_plain(
 /// Gives a file plain spans according to the directory's policies. `entry` is the file's entry in that
 /// directory.
 pub(super) async fn rewrite(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     file: InodeId,
     entry: Option<&Entry>,
-) -> Result<Outcome, ClientError> {
+) -> Result<RestripeOutcome, ClientError> {
     let size = context.client.stat_inode(file).await?.size;
     let has = context.upkeep.redundancy_of(file).await?;
     let restripe = RestripeProposal { size, has, to: directory.policies() };
@@ -75,7 +75,7 @@ pub(super) async fn rewrite(
         }
     };
     if let Some(need) = spared_for().await? {
-        return Ok(Outcome::Spared(need));
+        return Ok(RestripeOutcome::Spared(need));
     }
     let spans_max = if context.has_loans() { SWAP_SPANS_MAX } else { SWAP_SPANS_BEFORE_LOANS };
     let mut rewrite = context.upkeep.rewrite(file, directory, spans_max).await?;
@@ -86,20 +86,20 @@ pub(super) async fn rewrite(
     }
     // Check again, because the file may have been linked, copied or moved in the meantime.
     if let Some(need) = spared_for().await? {
-        return Ok(Outcome::Spared(need));
+        return Ok(RestripeOutcome::Spared(need));
     }
     let no_cut = context.backups.restripes.read().await;
     let written = rewrite.finish().await?;
     drop(no_cut);
     context.made_garbage();
     metrics::counter!("eggs_janitor_restriped_bytes_total").increment(written);
-    Ok(Outcome::Written(written))
+    Ok(RestripeOutcome::Written(written))
 }
 
 /// Makes the spans of a file that already has its directory's layout fitted or exact, as the directory
 /// requires. The spans stay exact if another directory requires that.
 pub(super) async fn follow_fit(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     directory: &Directory,
     entry: &Entry,
@@ -109,7 +109,7 @@ pub(super) async fn follow_fit(
 }
 
 pub(super) async fn set_fits(
-    context: &Context,
+    context: &JanitorContext,
     claims: &RecentClaims,
     file: InodeId,
     listed: Option<(InodeId, &Entry)>,

@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use eggs_client::{ClientError, Directory, Entry, ListOptions};
-use eggs_janitor_core::glance::{Glance, Sight, UNFINISHED_MAX};
+use eggs_janitor_core::glance::{Glance, GlanceDecision, UNFINISHED_MAX};
 use eggs_janitor_core::tiers::full_classes;
 use eggs_proto::{InodeId, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::{FILES_IN_FLIGHT, Round};
-use crate::aging::{Found, Look, is_gone};
+use super::{FILES_IN_FLIGHT, TieringRound};
+use crate::aging::{AgingScanResult, AgingScan, is_gone};
 use crate::context::PAGE;
 
-impl Round<'_> {
+impl TieringRound<'_> {
     /// Does what is due for the files of a directory.
     pub(super) async fn directory(
         &self,
         directory: InodeId,
         policies: &Directory,
         glance: Option<Glance>,
-    ) -> Result<Found, ClientError> {
+    ) -> Result<AgingScanResult, ClientError> {
         let tiers = pb::Tiers::of(policies.policies());
-        let (mut look, agenda) = Look::begin(self.context, directory, glance).await?;
+        let (mut look, agenda) = AgingScan::begin(self.context, directory, glance).await?;
         *self.agenda.lock() = agenda;
         self.unfinished.lock().clear();
         for dead in [false, true] {
@@ -71,10 +71,10 @@ impl Round<'_> {
         let named_at = entry.died_at.unwrap_or(entry.created_at);
         let now = self.context.now();
         let sight = glance.at(entry.target, file.created_at, named_at, tiers, now);
-        if let Sight::Later(at) = sight {
+        if let GlanceDecision::Later(at) = sight {
             self.again_in(entry, at.since(now));
         }
-        sight == Sight::Examine
+        sight == GlanceDecision::Examine
     }
 
     /// Schedules a listed file to be examined again after `time`, regardless of its age.

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     const CLUSTER: ClusterId = ClusterId([1; 16]);
-    const BELIEVED: Time = Time(1000);
+    const LATEST_ACCEPTED: Time = Time(1000);
 
     fn ask(op: Op, caller: &Caller, secret: &'static [u8]) -> Result<bool, pb::Error> {
         let header = pb::RequestHeader {
@@ -78,7 +78,7 @@ mod tests {
         };
         let request = pb::ShardRequest { header: Some(header), shard: 1, op: Some(op), share: None };
         let admitted =
-            admit(request, Some(CLUSTER), |time| time <= BELIEVED, caller, |shown| shown == "secret");
+            admit(request, Some(CLUSTER), |time| time <= LATEST_ACCEPTED, caller, |shown| shown == "secret");
         admitted.map(|admitted| admitted.authorized)
     }
 
@@ -94,11 +94,11 @@ mod tests {
         };
         let daemon = Caller::known("ann", Role::Daemon);
         let admin = Caller::known("ann", Role::Admin);
-        assert_eq!(ask(read(&[1, 2], BELIEVED.0), &daemon, b""), Ok(true));
+        assert_eq!(ask(read(&[1, 2], LATEST_ACCEPTED.0), &daemon, b""), Ok(true));
         for (op, caller, error) in [
             (read(&[1], 0), &admin, ShardError::Unauthorized),
             (read(&[1], 0), &Caller::Anybody, ShardError::Unauthorized),
-            (read(&[1], BELIEVED.next().0), &daemon, ShardError::ClockAhead),
+            (read(&[1], LATEST_ACCEPTED.next().0), &daemon, ShardError::ClockAhead),
             (read(&[2, 1], 0), &daemon, ShardError::Malformed),
             (read(&[], 0), &daemon, ShardError::Malformed),
             (read(&[1; 257], 0), &daemon, ShardError::Malformed),

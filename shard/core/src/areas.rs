@@ -6,7 +6,7 @@
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ShardError, pb};
 
-use crate::context::Stop;
+use crate::context::OpError;
 use crate::schema;
 
 /// Returns the area list of an inode, or `None` if this shard has no row for it.
@@ -20,6 +20,6 @@ pub(crate) fn of(view: &dyn Table, inode: InodeId) -> Result<Option<Vec<u64>>, T
 
 /// Fails if the two area lists differ. Transaction steps use this to compare their directory's list with the
 /// one that the coordinator read.
-pub(crate) fn check_same(from: &[u64], to: &[u64]) -> Result<(), Stop> {
+pub(crate) fn check_same(from: &[u64], to: &[u64]) -> Result<(), OpError> {
     if from == to { Ok(()) } else { Err(ShardError::OtherArea.into()) }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use eggs_machine::TableError;
 use eggs_proto::{BlockServiceId, InodeId, pb};
 
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::schema;
 
 /// Returns the blocks of a span, excluding the block of its copy.
@@ -25,7 +25,7 @@ pub(crate) fn count<'a>(blocks: impl IntoIterator<Item = &'a pb::Block>) -> BTre
     counts
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Updates the index after blocks were removed from and added to the file's spans.
     pub fn recount<'a>(
         &mut self,

@@ -82,7 +82,7 @@ struct Checker<'a> {
 
 /// The blocks that a span is expected to have.
 #[derive(Debug, Clone, Copy)]
-enum Expected {
+enum ExpectedBlocks {
     All,
     /// The blocks of an expired file that have not been erased yet.
     Some,
@@ -138,7 +138,7 @@ impl<'a> Checker<'a> {
 
     /// Returns another row if it exists and decodes. Decoding errors are reported when that row itself is
     /// checked.
-    fn look<R: Message>(&self, key: &[u8]) -> Result<Option<R>, TableError> {
+    fn try_get_row<R: Message>(&self, key: &[u8]) -> Result<Option<R>, TableError> {
         Ok(self.view.get(key)?.and_then(|value| R::decode(value).ok()))
     }
 
@@ -178,7 +178,7 @@ impl<'a> Checker<'a> {
             Some(Key::Visit(at, directory)) => self.visit(at, directory)?,
             Some(Key::Kept(directory)) => self.kept(directory, value)?,
             Some(Key::Policy(directory)) => {
-                let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
+                let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
                 if row.is_none_or(|row| row.policies.is_none()) {
                     self.find(24, format_args!("directory {directory} is listed, and has no policy"));
                 }
@@ -280,7 +280,7 @@ impl<'a> Checker<'a> {
         }
         let mut remembered = false;
         for &step in steps {
-            remembered |= self.remembers(transaction, step)?;
+            remembered |= self.has_completed_step(transaction, step)?;
         }
         if !remembered {
             self.find(10, format_args!("{what} is locked by the unknown transaction {transaction}"));
@@ -290,9 +290,9 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns whether the given step of the transaction completed.
-    fn remembers(&self, transaction: u64, step: Step) -> Result<bool, TableError> {
+    fn has_completed_step(&self, transaction: u64, step: Step) -> Result<bool, TableError> {
         let key = schema::transaction_key(TransactionId(transaction), step);
-        let row = self.look::<pb::TransactionRow>(&key)?;
+        let row = self.try_get_row::<pb::TransactionRow>(&key)?;
         let outcome = row.and_then(|row| row.outcome).and_then(|outcome| outcome.result);
         Ok(matches!(outcome, Some(pb::write_result::Result::Done(_))))
     }
@@ -332,7 +332,7 @@ impl<'a> Checker<'a> {
         self.name(directory, name);
         self.instant(&what, row.created_at);
         self.has_birth(directory, Time(row.created_at), name)?;
-        match self.look::<pb::DirectoryRow>(&schema::directory_key(directory))? {
+        match self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))? {
             None => self.find(2, format_args!("{what}: the directory does not exist")),
             Some(parent) if parent.owner == 0 => {
                 self.find(4, format_args!("{what} lives in a removed directory"));
@@ -346,7 +346,7 @@ impl<'a> Checker<'a> {
         }
         self.living_version(&what, &row);
         if row.placeholder && row.transaction == 0 {
-            let file = self.look::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
+            let file = self.try_get_row::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
             if row.thinned || file.is_none() {
                 self.find(23, format_args!("{what} is a placeholder, but thinned or without a file here"));
             }
@@ -394,7 +394,7 @@ impl<'a> Checker<'a> {
         let next = match next {
             Some((_, value)) => pb::DeadEdgeRow::decode(value).ok().map(|next| next.created_at),
             None => {
-                let living = self.look::<pb::EdgeRow>(&schema::living_key(directory, name))?;
+                let living = self.try_get_row::<pb::EdgeRow>(&schema::living_key(directory, name))?;
                 living.map(|living| living.created_at)
             }
         };
@@ -452,7 +452,7 @@ impl<'a> Checker<'a> {
             if pending.offset != at {
                 self.find(7, format_args!("{what} has its pending span at {}, not at {at}", pending.offset));
             }
-            self.shape(&what, pending, copied.map_or(Expected::All, Expected::Copies));
+            self.shape(&what, pending, copied.map_or(ExpectedBlocks::All, ExpectedBlocks::Copies));
         }
         if row.replacement.is_some() && (row.pending.is_none() || row.size != 0) {
             self.find(7, format_args!("{what} holds copies of blocks, and not only those"));
@@ -492,7 +492,7 @@ impl<'a> Checker<'a> {
             _ => {}
         }
         for (service, count) in counts {
-            let row = self.look::<pb::BlockCountRow>(&schema::blocks_key(service, file))?;
+            let row = self.try_get_row::<pb::BlockCountRow>(&schema::blocks_key(service, file))?;
             let counted = row.map_or(0, |row| row.blocks);
             if counted != count {
                 let what = format_args!("{count} blocks of file {file} on {service}, counted {counted}");
@@ -507,7 +507,7 @@ impl<'a> Checker<'a> {
         if !is_deferred(file) {
             return Ok(BTreeMap::new());
         }
-        let row = self.look::<pb::EdenRow>(&schema::eden_key(file))?;
+        let row = self.try_get_row::<pb::EdenRow>(&schema::eden_key(file))?;
         Ok(block_index::count(&row.unwrap_or_default().garbage))
     }
 
@@ -520,11 +520,11 @@ impl<'a> Checker<'a> {
             let size = span.size;
             self.find(7, format_args!("{what} is {size} bytes at {offset}"));
         }
-        let mut expected = Expected::All;
+        let mut expected = ExpectedBlocks::All;
         if !self.exists(&schema::file_key(file))? {
-            match self.look::<pb::EdenRow>(&schema::eden_key(file))? {
+            match self.try_get_row::<pb::EdenRow>(&schema::eden_key(file))? {
                 None => self.find(6, format_args!("{what}: no such file")),
-                Some(row) if row.expired => expected = Expected::Some,
+                Some(row) if row.expired => expected = ExpectedBlocks::Some,
                 Some(_) => {}
             }
         }
@@ -533,13 +533,13 @@ impl<'a> Checker<'a> {
             if span.is_object() || !copy.is_object() || copy.copy().is_some() {
                 self.find(7, format_args!("{what}: its copy is not the one object of a span on disks"));
             }
-            self.shape(&what, &copy, Expected::All);
+            self.shape(&what, &copy, ExpectedBlocks::All);
         }
         Ok(())
     }
 
     /// Checks SH-7 and SH-19 within a span, and SH-9 for its blocks.
-    fn shape(&mut self, what: &str, span: &pb::Span, expected: Expected) {
+    fn shape(&mut self, what: &str, span: &pb::Span, expected: ExpectedBlocks) {
         let Some(blocks) = &span.blocks else {
             let good = if span.storage_class == u32::from(CLASS_EMPTY) {
                 span.inline.is_empty() && span.crc == span::crc_of_zeros(span.size)
@@ -560,9 +560,9 @@ impl<'a> Checker<'a> {
         let all = (blocks.data + blocks.parity) as usize;
         let there = blocks.blocks.len();
         let good = match expected {
-            Expected::All => there == all,
-            Expected::Some => (1..=all).contains(&there),
-            Expected::Copies(copies) => there == copies,
+            ExpectedBlocks::All => there == all,
+            ExpectedBlocks::Some => (1..=all).contains(&there),
+            ExpectedBlocks::Copies(copies) => there == copies,
         };
         let cells = |block: &pb::Block| block.cell_crcs.len() == blocks.stripes as usize;
         if !good || !blocks.blocks.iter().all(cells) || span.storage_class < 2 {
@@ -611,7 +611,7 @@ impl<'a> Checker<'a> {
 
     /// Checks SH-22, starting from the visit row.
     fn visit(&mut self, at: Time, directory: InodeId) -> Result<(), TableError> {
-        let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
+        let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         if row.is_none_or(|row| row.visit != at.0) {
             self.find(22, format_args!("directory {directory} does not say that it is visited at {}", at.0));
         }
@@ -622,7 +622,7 @@ impl<'a> Checker<'a> {
     fn kept(&mut self, directory: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("instants of {directory}");
         let Some(kept) = self.decode::<pb::KeptRow>(&what, value) else { return Ok(()) };
-        let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
+        let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         let removed_until = row.map_or(0, |row| row.removed_until);
         let is_sound = kept.instants.is_sorted() && kept.instants.last() < Some(&removed_until);
         if kept.instants.is_empty() || !is_sound {

@@ -10,12 +10,12 @@ use eggs_proto::{BlockServiceId, ServiceError as _, ShardError, backups, balance
 use eggs_rules::hardware::{DiskPool, Hardware};
 
 /// The free space that placement assumes for every bucket.
-const BUCKET_ROOM: u64 = 1 << 50;
+const BUCKET_FREE_BYTES: u64 = 1 << 50;
 
 /// The parts of the cluster map that placement and signing need.
 #[derive(Clone, Default)]
 pub struct Cluster {
-    pub(crate) services: BTreeMap<u64, Service>,
+    pub(crate) services: BTreeMap<u64, BlockServiceEntry>,
     /// The block services that accept new blocks, by storage class.
     pub(crate) writable: BTreeMap<u32, Vec<Candidate>>,
     pub(crate) hardware: Hardware,
@@ -40,7 +40,7 @@ pub struct Cluster {
 }
 
 #[derive(Clone)]
-pub(crate) struct Service {
+pub(crate) struct BlockServiceEntry {
     pub key: Option<mac::Key>,
     pub domain: Domain,
     /// Whether the service is lost or decommissioned, along with its blocks.
@@ -102,7 +102,7 @@ impl Cluster {
             let domain = *domains.entry(&info.failure_domain).or_insert(next);
             let gone = info.flags & (flags::DECOMMISSIONED | flags::LOST) != 0;
             let is_bucket = flags::is_bucket(info.flags);
-            if cluster.services.insert(info.id, Service { key, domain, gone, is_bucket }).is_some() {
+            if cluster.services.insert(info.id, BlockServiceEntry { key, domain, gone, is_bucket }).is_some() {
                 continue;
             }
             if key.is_some() && flags::writable(info.flags) && !info.read_only {
@@ -112,7 +112,7 @@ impl Cluster {
                     drive: info.drive(),
                     is_slow: info.is_slow,
                     capacity_bytes: info.capacity_bytes,
-                    available_bytes: if is_bucket { BUCKET_ROOM } else { info.available_bytes },
+                    available_bytes: if is_bucket { BUCKET_FREE_BYTES } else { info.available_bytes },
                 });
             }
         }

@@ -14,32 +14,32 @@ use crate::{holds, level, schema};
 
 /// The reason why an operation did not complete.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum OpError {
     /// An error reply. An operation may be refused only before its first write (SH-11).
     Refused(pb::Error),
     /// A storage error, which stops the replica.
     Failed(TableError),
 }
 
-impl From<ShardError> for Stop {
+impl From<ShardError> for OpError {
     fn from(error: ShardError) -> Self {
-        Stop::Refused(error.bare())
+        OpError::Refused(error.bare())
     }
 }
 
-impl From<pb::Error> for Stop {
+impl From<pb::Error> for OpError {
     fn from(error: pb::Error) -> Self {
-        Stop::Refused(error)
+        OpError::Refused(error)
     }
 }
 
-impl From<TableError> for Stop {
+impl From<TableError> for OpError {
     fn from(error: TableError) -> Self {
-        Stop::Failed(error)
+        OpError::Failed(error)
     }
 }
 
-pub(crate) type Answer = Result<pb::write_result::Result, Stop>;
+pub(crate) type Answer = Result<pb::write_result::Result, OpError>;
 
 pub(crate) fn done() -> Answer {
     Ok(pb::write_result::Result::Done(pb::Done {}))
@@ -50,7 +50,7 @@ pub(crate) fn linked(inode: u64, replaced: u64, created_at: u64) -> Answer {
 }
 
 /// One operation being applied at its own instant.
-pub(crate) struct Context<'c, 't> {
+pub(crate) struct ApplyContext<'c, 't> {
     pub shard: ShardId,
     pub time: Time,
     /// See [`pb::ShardCommand`].
@@ -82,7 +82,7 @@ pub(crate) struct Context<'c, 't> {
     pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
 
-impl<'c, 't> Context<'c, 't> {
+impl<'c, 't> ApplyContext<'c, 't> {
     /// Begins a command.
     ///
     /// # Errors
@@ -90,7 +90,7 @@ impl<'c, 't> Context<'c, 't> {
     pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t>) -> Result<Self, TableError> {
         let meta = read_meta(&*tx)?;
         level::known(meta.level)?;
-        Ok(Context {
+        Ok(ApplyContext {
             shard,
             time,
             date: None,
@@ -163,7 +163,7 @@ impl<'c, 't> Context<'c, 't> {
 
     /// Allocates the next inode id of a kind. This consumes the id, so call it only once the operation can no
     /// longer be refused.
-    pub fn new_inode(&mut self, kind: InodeType) -> Result<InodeId, Stop> {
+    pub fn new_inode(&mut self, kind: InodeType) -> Result<InodeId, OpError> {
         if let Some(reserved) = self.reserved_inode(kind)? {
             return Ok(reserved);
         }
@@ -177,7 +177,7 @@ impl<'c, 't> Context<'c, 't> {
         Ok(id)
     }
 
-    pub fn new_block(&mut self) -> Result<BlockId, Stop> {
+    pub fn new_block(&mut self) -> Result<BlockId, OpError> {
         let shard = self.shard;
         let meta = self.change_meta();
         if meta.next_block >= 1 << 56 {
@@ -189,22 +189,22 @@ impl<'c, 't> Context<'c, 't> {
     }
 
     /// Checks that `id` is an inode of this shard.
-    pub fn local(&self, id: u64) -> Result<InodeId, Stop> {
+    pub fn local(&self, id: u64) -> Result<InodeId, OpError> {
         Ok(local(self.shard, id)?)
     }
 
     /// Loads a directory of this shard. Fails if it is removed, being removed, or delegated to another
     /// client.
-    pub fn directory(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+    pub fn directory(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), OpError> {
         self.directory_for(id, TransactionId(0))
     }
 
-    /// Like [`Context::directory`], but allows `transaction` to hold the directory's lock.
+    /// Like [`ApplyContext::directory`], but allows `transaction` to hold the directory's lock.
     pub fn directory_for(
         &self,
         id: u64,
         transaction: TransactionId,
-    ) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+    ) -> Result<(InodeId, pb::DirectoryRow), OpError> {
         let id = local_directory(self.shard, id)?;
         let row: Option<pb::DirectoryRow> = schema::get(&*self.tx, &schema::directory_key(id))?;
         match row {
@@ -246,7 +246,7 @@ impl<'c, 't> Context<'c, 't> {
         self.put(schema::directory_key(id), &row)
     }
 
-    /// Like [`Context::touch`], for when `file` has taken over the name of `replaced`. If `replaced` was the
+    /// Like [`ApplyContext::touch`], for when `file` has taken over the name of `replaced`. If `replaced` was the
     /// file's previous version, users see an in-place save, so the directory's times do not change.
     pub fn touch_for(
         &mut self,

@@ -4,67 +4,67 @@
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Context, Stop, check_name};
+use crate::context::{ApplyContext, OpError, check_name};
 use crate::edges::quoted;
 use crate::schema;
-use crate::tally::Owner;
+use crate::tally::OwningEntry;
 
 /// Identifies a dead edge by its directory, name and time of death.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Death<'a> {
+pub(crate) struct DeadEdgeRef<'a> {
     pub directory: InodeId,
     pub name: &'a [u8],
     pub died_at: Time,
 }
 
-impl Death<'_> {
+impl DeadEdgeRef<'_> {
     pub fn key(&self) -> Vec<u8> {
         schema::dead_key(self.directory, self.name, self.died_at)
     }
 
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         format!("{} that died at {}", quoted(self.name), self.died_at.0)
     }
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Loads a dead edge. The edge must point to `target`, and be unlocked or locked by `transaction` (0
     /// requires it to be unlocked).
     pub fn dead_edge(
         &self,
-        death: Death<'_>,
+        death: DeadEdgeRef<'_>,
         target: u64,
         transaction: TransactionId,
-    ) -> Result<pb::DeadEdgeRow, Stop> {
+    ) -> Result<pb::DeadEdgeRow, OpError> {
         check_name(death.name)?;
         let row: Option<pb::DeadEdgeRow> = schema::get(&*self.tx, &death.key())?;
-        let row = row.ok_or_else(|| ShardError::NotFound.with(death.words()))?;
+        let row = row.ok_or_else(|| ShardError::NotFound.with(death.describe()))?;
         if row.transaction != 0 && row.transaction != transaction.0 {
-            return Err(ShardError::Locked.with(death.words()).into());
+            return Err(ShardError::Locked.with(death.describe()).into());
         }
         if row.target != target {
-            return Err(ShardError::Changed.with(death.words()).into());
+            return Err(ShardError::Changed.with(death.describe()).into());
         }
         Ok(row)
     }
 
-    /// Like [`Context::dead_edge`], but also requires the edge to own its target (SH-16).
+    /// Like [`ApplyContext::dead_edge`], but also requires the edge to own its target (SH-16).
     pub fn owning_edge(
         &self,
-        death: Death<'_>,
+        death: DeadEdgeRef<'_>,
         target: u64,
         transaction: TransactionId,
-    ) -> Result<pb::DeadEdgeRow, Stop> {
+    ) -> Result<pb::DeadEdgeRow, OpError> {
         let row = self.dead_edge(death, target, transaction)?;
         if !row.owned {
-            return Err(ShardError::NotOwned.with(death.words()).into());
+            return Err(ShardError::NotOwned.with(death.describe()).into());
         }
         Ok(row)
     }
 
     /// Removes a dead edge's ownership of its target, which now lives elsewhere. The edge stays in history.
-    pub fn disown(&mut self, death: Death<'_>, row: &pb::DeadEdgeRow) -> Result<(), TableError> {
-        self.uncount_entry(Owner::dead(death.directory, death.name, row))?;
+    pub fn disown(&mut self, death: DeadEdgeRef<'_>, row: &pb::DeadEdgeRow) -> Result<(), TableError> {
+        self.uncount_entry(OwningEntry::dead(death.directory, death.name, row))?;
         if death.directory.is_anchor() {
             // The edge is a stub, which is not visible at any instant.
             self.tx.delete(death.key())?;
@@ -78,7 +78,7 @@ impl Context<'_, '_> {
     /// Locks a dead edge for `transaction`, or unlocks it if `transaction` is 0.
     pub fn lock_dead_edge(
         &mut self,
-        death: Death<'_>,
+        death: DeadEdgeRef<'_>,
         row: &pb::DeadEdgeRow,
         transaction: TransactionId,
     ) -> Result<(), TableError> {

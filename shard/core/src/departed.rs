@@ -15,7 +15,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
 use crate::cluster::Cluster;
-use crate::context::{Stop, read_meta};
+use crate::context::{OpError, read_meta};
 use crate::read_mode::instant;
 use crate::rights::Rights;
 use crate::schema::{self, Key};
@@ -25,7 +25,7 @@ use crate::{areas, list, walk};
 const PASSED_MAX: usize = 1 << 16;
 
 /// Returns whether a read looks at dead entries.
-pub(crate) fn may_meet(op: &Op) -> bool {
+pub(crate) fn reads_dead_entries(op: &Op) -> bool {
     match op {
         Op::Walk(op) => op.at != 0,
         Op::List(op) => op.at != 0 || op.dead,
@@ -33,7 +33,7 @@ pub(crate) fn may_meet(op: &Op) -> bool {
     }
 }
 
-/// Answers a read for which [`may_meet`] returns true. `view` is the view of `shard`.
+/// Answers a read for which [`reads_dead_entries`] returns true. `view` is the view of `shard`.
 pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
     views: &dyn Fn(ShardId) -> Option<&'a T>,
     (shard, view): (ShardId, &'a T),
@@ -41,7 +41,7 @@ pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
     reach: &pb::Reach,
     cluster: &Cluster,
 ) -> Result<Reply, TableError> {
-    let reader = Reader {
+    let reader = FilteredReadState {
         rights: Rights { reach, role: Role::Reader },
         at: if matches!(op, Op::List(op) if op.dead) { Time::ZERO } else { instant(op) },
         passed: Cell::new(0),
@@ -57,8 +57,8 @@ pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
         }
         Op::List(op) => match list::list(shard, &Filtered { view: ByRef(view), reader: &reader }, op) {
             Ok(listed) => Reply::List(listed),
-            Err(Stop::Refused(error)) => Reply::Error(error),
-            Err(Stop::Failed(error)) => return Err(error),
+            Err(OpError::Refused(error)) => Reply::Error(error),
+            Err(OpError::Failed(error)) => return Err(error),
         },
         _ => Reply::Error(ShardError::Malformed.with("not a read of names")),
     };
@@ -76,7 +76,7 @@ pub(crate) fn is_doubtful(edge: &pb::DeadEdgeRow, died_at: Time, directory: &pb:
     !edge.owned && died_at.0 <= directory.marked_at
 }
 
-struct Reader<'r> {
+struct FilteredReadState<'r> {
     rights: Rights<'r>,
     /// The reply contains no entry that was dead at this instant.
     at: Time,
@@ -88,7 +88,7 @@ struct Reader<'r> {
 
 struct Filtered<'a, T: ?Sized> {
     view: ByRef<'a, T>,
-    reader: &'a Reader<'a>,
+    reader: &'a FilteredReadState<'a>,
 }
 
 impl<T: Table + ?Sized> Filtered<'_, T> {
@@ -116,9 +116,9 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
         Ok(is_hidden.then_some(died_at))
     }
 
-    fn passes_over(&self, row: &Row) -> Result<bool, TableError> {
+    fn should_skip(&self, row: &Row) -> Result<bool, TableError> {
         let Some(died_at) = self.hidden(row)? else { return Ok(false) };
-        let Reader { at, passed, has_seen, .. } = self.reader;
+        let FilteredReadState { at, passed, has_seen, .. } = self.reader;
         if passed.get() < PASSED_MAX {
             passed.set(passed.get() + 1);
             return Ok(true);
@@ -141,7 +141,7 @@ impl<T: Table + ?Sized> Table for Filtered<'_, T> {
             let rows = self.view.page(&from, to, limit)?;
             let next = rows.last().filter(|_| rows.len() == limit).map(|(key, _)| after(key));
             for row in rows {
-                if shown.len() < limit && !self.passes_over(&row)? {
+                if shown.len() < limit && !self.should_skip(&row)? {
                     shown.push(row);
                 }
             }

@@ -6,7 +6,7 @@ use eggs_proto::limits::{CLASS_EMPTY, EDEN_DEADLINE, LEVEL_NEEDS, LEVEL_PLACEHOL
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::block_index;
-use crate::context::{Context, Stop};
+use crate::context::{ApplyContext, OpError};
 use crate::garbage::is_listed_in;
 use crate::ops::purge_file::purge_unlent;
 use crate::schema::{self, ShardTable};
@@ -15,16 +15,16 @@ use crate::span;
 /// Maximum number of replaced blocks that one pending file may leave behind.
 pub(crate) const GARBAGE_BLOCKS_MAX: usize = 256;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Loads a pending file. Fails unless `cookie` identifies its writer and its deadline has not passed.
-    pub fn eden(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
+    pub fn eden(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), OpError> {
         let file = self.local(file)?;
         Ok((file, of_writer(&*self.tx, file, cookie, self.time)?))
     }
 
-    /// Like [`Context::eden`], but also requires that the file can be published: it must hold neither block
+    /// Like [`ApplyContext::eden`], but also requires that the file can be published: it must hold neither block
     /// copies nor reserved block placements.
-    pub fn writing(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
+    pub fn writing(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), OpError> {
         let (file, row) = self.eden(file, cookie)?;
         if row.replacement.is_some() {
             return Err(ShardError::BadSpan.with(format_args!("{file} holds copies of blocks")).into());
@@ -60,7 +60,7 @@ impl Context<'_, '_> {
         row: &mut pb::EdenRow,
         new: Option<pb::NewSpan>,
         services: &[u64],
-    ) -> Result<Vec<pb::PlacedBlock>, Stop> {
+    ) -> Result<Vec<pb::PlacedBlock>, OpError> {
         let Some(new) = new else { return Ok(Vec::new()) };
         let mut span = span::stored(new);
         let Some(blocks) = &mut span.blocks else {
@@ -102,7 +102,7 @@ impl Context<'_, '_> {
         row: &mut pb::EdenRow,
         certify: Option<&pb::CertifySpan>,
         proven: &[u64],
-    ) -> Result<Option<pb::Span>, Stop> {
+    ) -> Result<Option<pb::Span>, OpError> {
         let Some(certify) = certify else { return Ok(None) };
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
@@ -143,7 +143,7 @@ impl Context<'_, '_> {
 }
 
 /// Rejects a new span that does not start at the end of the file, or for which the leader chose no block
-/// services. All checks happen here so that [`Context::place`] cannot refuse the span.
+/// services. All checks happen here so that [`ApplyContext::place`] cannot refuse the span.
 pub(crate) fn check_place(new: &pb::NewSpan, size: u64, services: &[u64]) -> Result<(), pb::Error> {
     span::validate(new)?;
     if new.offset != size {
@@ -203,7 +203,7 @@ pub(crate) fn placed_blocks(
 }
 
 /// Truncates a note to the maximum stored length.
-pub(crate) fn cut_note(mut note: String) -> String {
+pub(crate) fn truncate_note(mut note: String) -> String {
     note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
     note
 }
@@ -225,7 +225,7 @@ pub(crate) fn of_writer(
     file: InodeId,
     cookie: u64,
     now: Time,
-) -> Result<pb::EdenRow, Stop> {
+) -> Result<pb::EdenRow, OpError> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
     let row = row.filter(|row| cookie != 0 && row.cookie == cookie);
     let row = row.ok_or_else(|| ShardError::NotWriter.with(format_args!("file {file}")))?;

@@ -8,23 +8,23 @@ use bytes::Bytes;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Context, Stop, check_name};
-use crate::dead_edges::Death;
+use crate::context::{ApplyContext, OpError, check_name};
+use crate::dead_edges::DeadEdgeRef;
 use crate::ops::purge_file;
 use crate::schema::{self, Key};
-use crate::tally::Owner;
+use crate::tally::OwningEntry;
 
 /// How a living edge dies.
-struct End {
+struct EdgeEnd {
     owned: bool,
     went_to: Option<pb::OtherName>,
     /// The inode that has the name afterwards, or null if the name becomes free.
     next: InodeId,
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Validates `name` and returns the living edge with that name.
-    pub fn edge(&self, directory: InodeId, name: &[u8]) -> Result<Option<pb::EdgeRow>, Stop> {
+    pub fn edge(&self, directory: InodeId, name: &[u8]) -> Result<Option<pb::EdgeRow>, OpError> {
         check_name(name)?;
         Ok(schema::get(&*self.tx, &schema::living_key(directory, name))?)
     }
@@ -36,7 +36,7 @@ impl Context<'_, '_> {
         directory: InodeId,
         name: &[u8],
         transaction: TransactionId,
-    ) -> Result<pb::EdgeRow, Stop> {
+    ) -> Result<pb::EdgeRow, OpError> {
         let edge = self.edge(directory, name)?.ok_or_else(|| ShardError::NotFound.with(quoted(name)))?;
         not_locked(&edge, name, transaction)?;
         Ok(edge)
@@ -50,7 +50,7 @@ impl Context<'_, '_> {
         target: InodeId,
         replace: i32,
         transaction: TransactionId,
-    ) -> Result<Option<pb::EdgeRow>, Stop> {
+    ) -> Result<Option<pb::EdgeRow>, OpError> {
         let replace = pb::Replace::try_from(replace)
             .map_err(|_| ShardError::Malformed.with(format_args!("replace {replace}")))?;
         let Some(old) = self.edge(directory, name)? else { return Ok(None) };
@@ -86,7 +86,7 @@ impl Context<'_, '_> {
         self.link_as(directory, name, new, old)
     }
 
-    /// Like [`Context::link`], but takes the row of the new edge and stamps it with the current instant.
+    /// Like [`ApplyContext::link`], but takes the row of the new edge and stamps it with the current instant.
     pub fn link_as(
         &mut self,
         directory: InodeId,
@@ -95,18 +95,18 @@ impl Context<'_, '_> {
         old: Option<&pb::EdgeRow>,
     ) -> Result<pb::write_result::Result, TableError> {
         if let Some(old) = old {
-            let end = End { owned: true, went_to: None, next: InodeId(new.target) };
-            self.add_dead_edge(Death { directory, name, died_at: self.time }, old, end)?;
+            let end = EdgeEnd { owned: true, went_to: None, next: InodeId(new.target) };
+            self.add_dead_edge(DeadEdgeRef { directory, name, died_at: self.time }, old, end)?;
         }
         let inode = new.target;
         let created_at = self.time.0;
-        self.give(directory, name, pb::EdgeRow { created_at, ..new })?;
+        self.put_living_edge(directory, name, pb::EdgeRow { created_at, ..new })?;
         let replaced = old.map_or(0, |old| old.target);
         Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
     }
 
     /// Writes a new living edge. For a new file, `row` already carries the file's `size`.
-    fn give(&mut self, directory: InodeId, name: &[u8], mut row: pb::EdgeRow) -> Result<(), TableError> {
+    fn put_living_edge(&mut self, directory: InodeId, name: &[u8], mut row: pb::EdgeRow) -> Result<(), TableError> {
         if InodeId(row.target).is_link() {
             self.mark_link(InodeId(row.target), true, Time(row.created_at))?;
         } else if row.came_from.is_some() {
@@ -115,7 +115,7 @@ impl Context<'_, '_> {
         self.note_change(directory, false)?;
         self.index_birth(directory, name, Time(row.created_at))?;
         row.key_state = self.key_state_at_birth(directory, &row);
-        row.size = self.count_entry(Owner::living(directory, name, &row))?;
+        row.size = self.count_entry(OwningEntry::living(directory, name, &row))?;
         self.put(schema::living_key(directory, name), &row)
     }
 
@@ -155,8 +155,8 @@ impl Context<'_, '_> {
         at: Time,
         other: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
-        let end = End { owned: false, went_to: other.clone(), next: target };
-        self.add_dead_edge(Death { directory, name, died_at: at }, old, end)?;
+        let end = EdgeEnd { owned: false, went_to: other.clone(), next: target };
+        self.add_dead_edge(DeadEdgeRef { directory, name, died_at: at }, old, end)?;
         // The new edge is backdated, and the target may have changed since then.
         if old.transaction != 0 {
             self.index_unlock(directory)?;
@@ -169,7 +169,7 @@ impl Context<'_, '_> {
             key_state,
             ..Default::default()
         };
-        self.give(directory, name, row)
+        self.put_living_edge(directory, name, row)
     }
 
     /// Locks a living edge for `transaction`, or unlocks it if `transaction` is 0. A locked entry is not
@@ -181,7 +181,7 @@ impl Context<'_, '_> {
         row: pb::EdgeRow,
         transaction: u64,
     ) -> Result<(), TableError> {
-        let owner = Owner::living(directory, name, &row);
+        let owner = OwningEntry::living(directory, name, &row);
         self.note_change(directory, false)?;
         if transaction == 0 {
             self.index_unlock(directory)?;
@@ -194,17 +194,17 @@ impl Context<'_, '_> {
     /// Records the death of `old`. The caller removes or overwrites the living edge.
     fn add_dead_edge(
         &mut self,
-        Death { directory, name, died_at }: Death<'_>,
+        DeadEdgeRef { directory, name, died_at }: DeadEdgeRef<'_>,
         old: &pb::EdgeRow,
-        End { owned, went_to, next }: End,
+        EdgeEnd { owned, went_to, next }: EdgeEnd,
     ) -> Result<(), TableError> {
         let is_kept = owned && !old.placeholder;
         self.note_change(directory, is_kept)?;
-        self.index_death(Death { directory, name, died_at }, old)?;
+        self.index_death(DeadEdgeRef { directory, name, died_at }, old)?;
         let size = if is_kept {
-            self.count_death(Owner::living(directory, name, old))?
+            self.count_death(OwningEntry::living(directory, name, old))?
         } else {
-            self.uncount_entry(Owner::living(directory, name, old)).map(|()| None)?
+            self.uncount_entry(OwningEntry::living(directory, name, old)).map(|()| None)?
         };
         if old.placeholder {
             // No dead edge will own the placeholder's file, so purge it now unless it lives on under another
@@ -249,8 +249,8 @@ impl Context<'_, '_> {
         let version = Some(pb::VersionState { is_marker: true, ..Default::default() });
         let row = pb::EdgeRow { target: file.0, created_at: self.time.0, version, ..Default::default() };
         self.close_gap(directory, name)?;
-        let end = End { owned: true, went_to: None, next: InodeId::NULL };
-        self.add_dead_edge(Death { directory, name, died_at: self.time }, &row, end)
+        let end = EdgeEnd { owned: true, went_to: None, next: InodeId::NULL };
+        self.add_dead_edge(DeadEdgeRef { directory, name, died_at: self.time }, &row, end)
     }
 
     /// Moves a living edge to the dead map. `died_at` is either now, or an earlier instant since which no
@@ -265,15 +265,15 @@ impl Context<'_, '_> {
         went_to: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
         self.add_dead_edge(
-            Death { directory, name, died_at },
+            DeadEdgeRef { directory, name, died_at },
             old,
-            End { owned, went_to, next: InodeId::NULL },
+            EdgeEnd { owned, went_to, next: InodeId::NULL },
         )?;
         self.tx.delete(schema::living_key(directory, name))
     }
 }
 
-pub(crate) fn not_locked(edge: &pb::EdgeRow, name: &[u8], transaction: TransactionId) -> Result<(), Stop> {
+pub(crate) fn not_locked(edge: &pb::EdgeRow, name: &[u8], transaction: TransactionId) -> Result<(), OpError> {
     if edge.transaction != 0 && edge.transaction != transaction.0 {
         return Err(ShardError::Locked.with(quoted(name)).into());
     }
@@ -291,12 +291,12 @@ pub(crate) enum Lookup {
     Nothing,
     /// No edge was found, but old versions of the name have been collected.
     Thinned,
-    Edge(Seen),
+    Edge(VisibleEdge),
 }
 
 /// An edge that was visible at an instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct VisibleEdge {
     pub target: InodeId,
     pub created_at: u64,
     /// When the edge died. Unset if it is still living, as far as this shard knows.
@@ -325,7 +325,7 @@ pub(crate) fn resolve(
     let missing = |thinned: bool| if thinned { Lookup::Thinned } else { Lookup::Nothing };
     if at.is_unset() || living.as_ref().is_some_and(|edge| edge.created_at <= at.0) {
         return Ok(living.map_or(Lookup::Nothing, |edge| {
-            Lookup::Edge(Seen {
+            Lookup::Edge(VisibleEdge {
                 target: InodeId(edge.target),
                 created_at: edge.created_at,
                 died_at: Time::ZERO,
@@ -351,6 +351,6 @@ pub(crate) fn resolve(
     let target = InodeId(edge.target);
     let created_at = edge.created_at;
     let seen =
-        Seen { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None, key_state: None };
+        VisibleEdge { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None, key_state: None };
     Ok(if created_at <= at.0 { Lookup::Edge(seen) } else { missing(edge.thinned) })
 }

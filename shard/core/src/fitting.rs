@@ -5,10 +5,10 @@ use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::text::count;
 use eggs_proto::{ServiceError, ShardError, pb};
-use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SHARE, Shortage};
+use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SHARE, LayoutShortage};
 
 use crate::cluster::Cluster;
-use crate::placement::{self, Wanted};
+use crate::placement::{self, PlacementRequest};
 
 /// Builds the fit request for a span. The CRC replaces a random number, so that a resent span gets the same
 /// result.
@@ -31,11 +31,11 @@ pub(crate) fn request(
 pub(crate) fn fit(cluster: &Cluster, request: &FitRequest<'_>) -> Result<Fitted, pb::Error> {
     let why = match cluster.hardware.fit(request) {
         Ok(fitted) => return Ok(fitted),
-        Err(Shortage::Drives { needed, alive }) => {
+        Err(LayoutShortage::Drives { needed, alive }) => {
             let drives = count(needed.into(), "drive that takes", "drives that take");
             format!("its redundancy needs {drives} blocks, and the cluster has {alive}")
         }
-        Err(Shortage::Room(FaultTolerance { parity, survives_domain })) => {
+        Err(LayoutShortage::Room(FaultTolerance { parity, survives_domain })) => {
             let drives = count(u64::from(parity) + 1, "drive", "drives");
             let hosts = if survives_domain { " that do not fail together" } else { "" };
             let longest = FitRequest { size: DEFAULT_SPAN_BYTES, avoid: &[], ..*request };
@@ -48,18 +48,18 @@ pub(crate) fn fit(cluster: &Cluster, request: &FitRequest<'_>) -> Result<Fitted,
     Err(ShardError::NoBlockServices.with(why))
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> PlacementRequest<'a> {
     /// Returns the placement request for all blocks of a new span.
-    pub fn fitted(&self, fitted: &Fitted) -> Wanted<'a> {
+    pub fn fitted(&self, fitted: &Fitted) -> PlacementRequest<'a> {
         let &Fitted { pool, protection, spares_slow, .. } = fitted;
-        Wanted { pool, per_domain: protection.per_domain(), is_fitted: true, spares_slow, ..*self }
+        PlacementRequest { pool, per_domain: protection.per_domain(), is_fitted: true, spares_slow, ..*self }
     }
 
     /// Returns the placement request for some of the blocks of an existing span. The blocks leave the span's
     /// storage class only if they cannot be placed in it.
-    pub fn beside(&self, cluster: &Cluster, storage_class: u32, blocks: &pb::Blocks) -> Wanted<'a> {
+    pub fn beside(&self, cluster: &Cluster, storage_class: u32, blocks: &pb::Blocks) -> PlacementRequest<'a> {
         if blocks.fit() == pb::Fit::Exact {
-            return Wanted { ..*self };
+            return PlacementRequest { ..*self };
         }
         let pool = DiskPool::of(blocks.fit(), storage_class);
         let survives_domain =
@@ -69,10 +69,10 @@ impl<'a> Wanted<'a> {
             [] => FaultTolerance { parity: blocks.parity, survives_domain }.per_domain(),
             _ => self.per_domain,
         };
-        let in_class = Wanted { per_domain, is_fitted: true, ..*self };
+        let in_class = PlacementRequest { per_domain, is_fitted: true, ..*self };
         match placement::choose(cluster, &in_class, &mut || 0) {
             Some(_) => in_class,
-            None => Wanted { pool, ..in_class },
+            None => PlacementRequest { pool, ..in_class },
         }
     }
 }

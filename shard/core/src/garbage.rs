@@ -19,8 +19,8 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::{BlockServiceId, InodeId, pb};
 
 use crate::cluster::Cluster;
-use crate::context::{Context, read_meta};
-use crate::horizon::{NO_SERVICE, Waiting, is_deferred};
+use crate::context::{ApplyContext, read_meta};
+use crate::horizon::{NO_SERVICE, GarbageWait, is_deferred};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 use crate::{block_index, eden, loans};
@@ -34,7 +34,7 @@ const ROWS_MAX: usize = 4096;
 
 /// The garbage of one file that the janitor has dealt with.
 #[derive(Debug, Default)]
-pub(crate) struct Cleared {
+pub(crate) struct ClearedGarbage {
     /// Pairs of block service and block. [`NO_SERVICE`] marks a deferred block.
     pub erased: BTreeSet<(u64, u64)>,
     /// Pairs of lender and borrower.
@@ -67,8 +67,8 @@ pub(crate) fn list(
             return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
-        let waiting = Waiting::of(&row, &meta, op.horizon);
-        if is_deferred(file) && waiting != Waiting::Nothing {
+        let waiting = GarbageWait::of(&row, &meta, op.horizon);
+        if is_deferred(file) && waiting != GarbageWait::Nothing {
             return Ok(false);
         }
         let listed = reply.blocks.len() + reply.loans.len();
@@ -82,11 +82,11 @@ pub(crate) fn list(
             let loan = |&lender| pb::GarbageLoan { file: file.0, lender, borrower };
             let mut loans: Vec<_> = row.lenders.iter().filter(|_| op.with_loans).map(loan).collect();
             let mut blocks = match waiting {
-                Waiting::Nothing => of_file(view, file, row, &mut spans)?,
-                Waiting::Objects => deferring_objects(of_file(view, file, row, &mut spans)?, cluster),
-                Waiting::All => Vec::new(),
+                GarbageWait::Nothing => of_file(view, file, row, &mut spans)?,
+                GarbageWait::Objects => deferring_objects(of_file(view, file, row, &mut spans)?, cluster),
+                GarbageWait::All => Vec::new(),
             };
-            reply.is_waiting |= waiting == Waiting::All;
+            reply.is_waiting |= waiting == GarbageWait::All;
             // A file that does not fit into a page of its own is listed in part. The rest is listed once that
             // part is erased.
             reply.more = listed > 0 && listed + blocks.len() + loans.len() > limit;
@@ -152,13 +152,13 @@ fn of_file(
     Ok(blocks.into_iter().map(garbage).collect())
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Removes blocks and loans from the lists of an expired file. Files that are published or still have a
     /// writer are left unchanged. Returns the blocks that were not erased and must be deferred.
     pub fn forget(
         &mut self,
         file: InodeId,
-        Cleared { erased, returned }: &Cleared,
+        ClearedGarbage { erased, returned }: &ClearedGarbage,
         spans: &mut usize,
     ) -> Result<Vec<pb::Block>, TableError> {
         let row: Option<pb::EdenRow> = schema::get(&*self.tx, &schema::eden_key(file))?;

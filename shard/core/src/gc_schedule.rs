@@ -8,12 +8,12 @@ use eggs_machine::table::{after, scan};
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::past::archive;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Schedules a collector visit for when the grace period has passed since `at`. An `at` of 0 cancels the
     /// visit. The caller must write `row`.
     pub fn plan_visit(

@@ -17,7 +17,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Answer, Context, Stop, done, local_directory, next_inode, permissions};
+use crate::context::{Answer, ApplyContext, OpError, done, local_directory, next_inode, permissions};
 use crate::leases::{Effect, living};
 use crate::publish::expect;
 use crate::{list, read, schema, trees};
@@ -35,7 +35,7 @@ pub(crate) fn check(
     view: &dyn Table,
     (directory, row): (InodeId, &pb::DirectoryRow),
     token: u64,
-) -> Result<(), Stop> {
+) -> Result<(), OpError> {
     if holder(view, row)?.is_none_or(|lease| lease.token == token) {
         return Ok(());
     }
@@ -45,7 +45,7 @@ pub(crate) fn check(
 
 /// Like `check`, but for a file's attributes, which are set by inode. They are covered by the hold on the
 /// file's directory.
-pub(crate) fn check_file(context: &Context<'_, '_>, file: &pb::FileRow) -> Result<(), Stop> {
+pub(crate) fn check_file(context: &ApplyContext<'_, '_>, file: &pb::FileRow) -> Result<(), OpError> {
     let directory = InodeId(file.counted_in);
     if !directory.is_directory() || directory.shard() != context.shard {
         return Ok(());
@@ -102,7 +102,7 @@ fn to_recall(
 /// Refuses to renew a lease whose holder is late in releasing a recalled directory (HO-6). The holder may
 /// release it and retry until the lease ends. The leader makes this decision and logs the refusal, so the
 /// rule applies at every level.
-pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(), Stop> {
+pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(), OpError> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     for directory in row.unwrap_or_default().recalled {
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId(directory)))?;
@@ -113,7 +113,7 @@ pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(
     Ok(())
 }
 
-pub(crate) fn take(context: &mut Context<'_, '_>, op: &pb::TakeHold) -> Answer {
+pub(crate) fn take(context: &mut ApplyContext<'_, '_>, op: &pb::TakeHold) -> Answer {
     context.own_lease(op.lease)?;
     let (directory, mut row) = context.directory(op.directory)?;
     let is_shared = row.recalled_at != 0 && context.time.since(Time(row.recalled_at)) < HOLD_PAUSE;
@@ -130,7 +130,7 @@ pub(crate) fn take(context: &mut Context<'_, '_>, op: &pb::TakeHold) -> Answer {
     Ok(Written::Hold(pb::HoldReply { attributes, entries, more }))
 }
 
-pub(crate) fn release(context: &mut Context<'_, '_>, op: &pb::ReleaseHolds) -> Answer {
+pub(crate) fn release(context: &mut ApplyContext<'_, '_>, op: &pb::ReleaseHolds) -> Answer {
     let mut lease = context.own_lease(op.lease)?;
     if op.directories.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("too many holds to release at once").into());
@@ -150,7 +150,7 @@ pub(crate) fn release(context: &mut Context<'_, '_>, op: &pb::ReleaseHolds) -> A
     done()
 }
 
-pub(crate) fn recall(context: &mut Context<'_, '_>, op: &pb::RecallHold) -> Answer {
+pub(crate) fn recall(context: &mut ApplyContext<'_, '_>, op: &pb::RecallHold) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let Some((mut row, mut lease)) = to_recall(&*context.tx, directory)? else { return done() };
     row.recalled_at = context.time.0;
@@ -164,7 +164,7 @@ pub(crate) fn recall(context: &mut Context<'_, '_>, op: &pb::RecallHold) -> Answ
 
 /// Reserves a range of inode ids. Reserved ids count as gone until they are used, so they do not add to the
 /// shard's weight.
-pub(crate) fn reserve(context: &mut Context<'_, '_>, op: &pb::ReserveInodes) -> Answer {
+pub(crate) fn reserve(context: &mut ApplyContext<'_, '_>, op: &pb::ReserveInodes) -> Answer {
     let mut lease = context.own_lease(op.lease)?;
     let Some(kind) = InodeId(op.like).kind().filter(|_| (1..=RESERVED_MAX).contains(&op.count)) else {
         return Err(ShardError::Malformed.with("inodes to reserve").into());
@@ -194,9 +194,9 @@ fn undoes<V: Copy + PartialEq>(new: Option<V>, seen: V, now: V) -> bool {
     now != seen && new.is_some_and(|new| new != now)
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Loads a live lease, which must belong to the client that sent this operation.
-    pub fn own_lease(&self, lease: u64) -> Result<pb::LeaseRow, Stop> {
+    pub fn own_lease(&self, lease: u64) -> Result<pb::LeaseRow, OpError> {
         let row = living(&*self.tx, lease)?;
         if row.token == 0 || row.token != self.token {
             return Err(ShardError::Malformed.with("the lease is not for the holds of this client").into());
@@ -205,7 +205,7 @@ impl Context<'_, '_> {
     }
 
     /// Refuses an operation of a holder if its lease has ended, or its condition is not met.
-    pub fn check_holder(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), Stop> {
+    pub fn check_holder(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), OpError> {
         if let Some(queued) = chosen.queued {
             self.own_lease(queued.lease)?;
         }
@@ -213,7 +213,7 @@ impl Context<'_, '_> {
     }
 
     /// Refuses a late change that would undo what another client has done since (HO-8).
-    fn check_unchanged(&self, op: &Op, seen: &pb::Unchanged) -> Result<(), Stop> {
+    fn check_unchanged(&self, op: &Op, seen: &pb::Unchanged) -> Result<(), OpError> {
         match op {
             Op::Rename(op) => {
                 self.check_name(op.directory, &op.old_name, seen.moved)?;
@@ -228,12 +228,12 @@ impl Context<'_, '_> {
         }
     }
 
-    fn check_name(&self, directory: u64, name: &[u8], target: u64) -> Result<(), Stop> {
+    fn check_name(&self, directory: u64, name: &[u8], target: u64) -> Result<(), OpError> {
         let (directory, _) = self.directory(directory)?;
         expect(target, self.edge(directory, name)?.as_ref(), name)
     }
 
-    fn check_attributes(&self, op: &pb::SetAttributes, seen: &pb::Unchanged) -> Result<(), Stop> {
+    fn check_attributes(&self, op: &pb::SetAttributes, seen: &pb::Unchanged) -> Result<(), OpError> {
         let inode = self.behind_link(self.local(op.inode)?)?;
         let now = if inode.is_directory() {
             // Skip the directory's mtime, because every name change sets it, including changes from the same
@@ -263,7 +263,7 @@ impl Context<'_, '_> {
 
     /// Consumes the id that the holder assigned to this operation's inode. Ranges only shrink, so no id is
     /// used twice.
-    pub fn reserved_inode(&mut self, kind: InodeType) -> Result<Option<InodeId>, Stop> {
+    pub fn reserved_inode(&mut self, kind: InodeType) -> Result<Option<InodeId>, OpError> {
         let Some(queued) = self.queued.as_mut().filter(|queued| queued.inode != 0) else { return Ok(None) };
         let lease = queued.lease;
         let inode = InodeId(std::mem::take(&mut queued.inode));

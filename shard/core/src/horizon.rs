@@ -12,7 +12,7 @@ use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::ops::purge_file::NO_WRITER;
 use crate::{eden, schema};
 
@@ -21,23 +21,23 @@ pub(crate) const NO_SERVICE: u64 = 0;
 
 /// The blocks of an expired file that must not be erased yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Waiting {
+pub(crate) enum GarbageWait {
     Nothing,
     Objects,
     All,
 }
 
-impl Waiting {
+impl GarbageWait {
     /// Determines which blocks of `row` must wait. A file that expired below level 4 has no expiry time.
     /// Backups start when the cluster reaches that level, which a shard reaches later, so such a file waits
     /// for a backup that includes the shard's level change.
-    pub fn of(row: &pb::EdenRow, meta: &pb::ShardMetaRow, horizon: Option<pb::GarbageHorizon>) -> Waiting {
+    pub fn of(row: &pb::EdenRow, meta: &pb::ShardMetaRow, horizon: Option<pb::GarbageHorizon>) -> GarbageWait {
         let expired_by =
             if meta.level < LEVEL_NEEDS { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
         match horizon {
-            Some(horizon) if expired_by > horizon.disks => Waiting::All,
-            Some(horizon) if expired_by > horizon.buckets => Waiting::Objects,
-            _ => Waiting::Nothing,
+            Some(horizon) if expired_by > horizon.disks => GarbageWait::All,
+            Some(horizon) if expired_by > horizon.buckets => GarbageWait::Objects,
+            _ => GarbageWait::Nothing,
         }
     }
 }
@@ -52,7 +52,7 @@ pub(crate) fn first_deferred_key() -> Vec<u8> {
     schema::eden_key(InodeId::new(InodeType::Symlink, ShardId(0), 0))
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns whether garbage has expiry times and can be deferred.
     pub fn has_horizon(&self) -> bool {
         self.meta().level >= LEVEL_NEEDS

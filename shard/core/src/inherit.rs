@@ -9,10 +9,10 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::properties::{self, Permissions, Xattrs};
 use eggs_proto::{InodeId, pb, xattrs};
 
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::schema;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Corrects the attributes that a writer has given.
     pub fn inherit(
         &self,

@@ -5,15 +5,15 @@ use eggs_machine::{Table as _, TableError};
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
 use eggs_proto::{InodeId, ServiceError as _, ShardError, Time, pb};
 
-use crate::context::Context;
-use crate::dead_edges::Death;
+use crate::context::ApplyContext;
+use crate::dead_edges::DeadEdgeRef;
 use crate::{schema, versions};
 
 /// Maximum number of dropped intervals, which bounds the size of a row. Adjacent versions are merged, so only
 /// a hard link with scattered drops gets near the limit.
 const DROPPED_MAX: usize = 1024;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     fn has_key_state(&self, directory: InodeId, target: u64) -> bool {
         let target = InodeId(target);
         self.meta().level >= LEVEL_DRIVES
@@ -77,7 +77,7 @@ impl Context<'_, '_> {
 
     /// Moves the version state from `death` to the living edge `name`. Used when an inode continues as the
     /// same version under the same key.
-    pub fn continue_version(&mut self, death: Death<'_>, name: &[u8]) -> Result<(), TableError> {
+    pub fn continue_version(&mut self, death: DeadEdgeRef<'_>, name: &[u8]) -> Result<(), TableError> {
         let key = schema::living_key(death.directory, name);
         let dead: Option<pb::DeadEdgeRow> = schema::get(&*self.tx, &death.key())?;
         let living: Option<pb::EdgeRow> = schema::get(&*self.tx, &key)?;

@@ -18,7 +18,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 pub use timers::Timers;
 
-use crate::context::{Answer, Context, Stop, done};
+use crate::context::{Answer, ApplyContext, OpError, done};
 use crate::{rights, schema};
 
 /// Maximum number of lock operations in one command, because each may rewrite the locks of a heavily
@@ -70,7 +70,7 @@ pub(crate) fn changes(
     shard: ShardId,
     view: &dyn Table,
     op: &pb::AwaitChange,
-) -> Result<pb::AwaitChangeReply, Stop> {
+) -> Result<pb::AwaitChangeReply, OpError> {
     if op.lease != 0 {
         return locks::news(view, op.lease, op.seen);
     }
@@ -78,7 +78,7 @@ pub(crate) fn changes(
     Ok(pb::AwaitChangeReply { version, ..Default::default() })
 }
 
-pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeLease) -> Answer {
+pub(crate) fn take(context: &mut ApplyContext<'_, '_>, op: pb::TakeLease) -> Answer {
     let pb::TakeLease { lifetime_ms, holder, lingers, token } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
@@ -86,12 +86,12 @@ pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeLease) -> Answer {
     context.begin_lease(pb::LeaseRow { lifetime_ms, holder, lingers, token, ..Default::default() })
 }
 
-pub(crate) fn renew(context: &mut Context<'_, '_>, op: &pb::RenewLease) -> Answer {
+pub(crate) fn renew(context: &mut ApplyContext<'_, '_>, op: &pb::RenewLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     context.extend_lease(op.lease, pb::LeaseRow { renewals: row.renewals + 1, ..row })
 }
 
-pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndLease) -> Answer {
+pub(crate) fn end(context: &mut ApplyContext<'_, '_>, op: &pb::EndLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.directory != 0 {
         context.store_key(InodeId(row.directory), &row.name, None)?;
@@ -104,7 +104,7 @@ pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndLease) -> Answer {
 /// Ends a lease whose timer has run out, unless a renewal has been logged since (LE-1). The lease must also
 /// be past its end time, because the next grant must be later than the `not_after` of every publication under
 /// this lease (LE-2).
-pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireLease) -> Answer {
+pub(crate) fn expire(context: &mut ApplyContext<'_, '_>, op: &pb::ExpireLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.renewals != op.renewals || context.time.0 <= row.ends_at {
         return Err(ShardError::Changed.into());
@@ -113,7 +113,7 @@ pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireLease) -> Ans
 }
 
 /// Loads the row of a lease that is not a reader lease.
-pub(crate) fn living(view: &dyn Table, lease: u64) -> Result<pb::LeaseRow, Stop> {
+pub(crate) fn living(view: &dyn Table, lease: u64) -> Result<pb::LeaseRow, OpError> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     row.filter(|row| row.reader_token == 0).ok_or_else(|| ShardError::LeaseEnded.into())
 }
@@ -135,7 +135,7 @@ fn bounded(count: u32, most: u32, what: &str) -> Result<(), pb::Error> {
     Ok(())
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Refuses a publication whose lease may have ended (LE-2). The lease may be on any shard.
     pub fn check_fence(&self, not_after: u64) -> Result<(), ShardError> {
         if not_after != 0 && self.time.0 > not_after { Err(ShardError::Fenced) } else { Ok(()) }

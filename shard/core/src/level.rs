@@ -58,7 +58,7 @@ pub(crate) fn known(level: u32) -> Result<(), TableError> {
 /// Returns the operation as a group at `level` understands it, or `None` if the operation does not exist at
 /// that level.
 pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
-    let is_known = above(level).all(|take| matches!(take(&mut op), Addition::Parts(_)));
+    let is_known = above(level).all(|take| matches!(take(&mut op), LevelAddition::Parts(_)));
     is_known.then_some(op)
 }
 
@@ -66,17 +66,17 @@ pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
 pub(crate) fn missing(level: u32, op: &Op) -> Option<&'static str> {
     // For a group at the current level there are no steps, so the operation is never cloned.
     above(level).find_map(|take| match take(&mut op.clone()) {
-        Addition::Parts(what) => what,
-        Addition::All(what) => Some(what),
+        LevelAddition::Parts(what) => what,
+        LevelAddition::All(what) => Some(what),
     })
 }
 
 /// A function that strips from an operation everything that one level added.
-type Take = fn(&mut Op) -> Addition;
+type StripFn = fn(&mut Op) -> LevelAddition;
 
 /// Returns the steps for the levels that a group at `level` does not have yet.
-fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 22] = [
+fn above(level: u32) -> impl Iterator<Item = StripFn> {
+    const STEPS: [(u32, StripFn); 22] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -104,7 +104,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
 }
 
 /// The part of an operation that a level added.
-enum Addition {
+enum LevelAddition {
     /// Zero or more fields. Carries the feature's name if the fields must not be ignored.
     Parts(Option<&'static str>),
     /// The operation itself.
@@ -112,15 +112,15 @@ enum Addition {
 }
 
 /// Strips level 5 support for several spans in progress per writer.
-fn take_spans_aside(op: &mut Op) -> Addition {
-    let Op::ExtendEden(op) = op else { return Addition::Parts(None) };
+fn take_spans_aside(op: &mut Op) -> LevelAddition {
+    let Op::ExtendEden(op) = op else { return LevelAddition::Parts(None) };
     let is_aside = take(&mut op.is_aside) | op.joins.take().is_some();
-    Addition::Parts(is_aside.then_some("several spans in progress"))
+    LevelAddition::Parts(is_aside.then_some("several spans in progress"))
 }
 
 /// Strips level 5 support for keeping versions at their keys.
-fn take_key_states(op: &mut Op) -> Addition {
-    Addition::Parts(match op {
+fn take_key_states(op: &mut Op) -> LevelAddition {
+    LevelAddition::Parts(match op {
         Op::PutSmall(pb::PutSmall { new_version, .. }) | Op::LinkEden(pb::LinkEden { new_version, .. }) => {
             new_version.take().map(|_| "publishing a version with its state")
         }
@@ -138,7 +138,7 @@ fn take_key_states(op: &mut Op) -> Addition {
 }
 
 /// Strips level 5 support for layouts that adapt to the drives.
-fn take_fitting(op: &mut Op) -> Addition {
+fn take_fitting(op: &mut Op) -> LevelAddition {
     use pb::swap_span::Change::{Refit, SetFit};
     let take_from = |span: &mut Option<pb::NewSpan>| match span.as_mut().and_then(|span| span.body.as_mut()) {
         Some(pb::new_span::Body::Blocks(blocks)) => blocks.fitting.take().is_some(),
@@ -153,50 +153,50 @@ fn take_fitting(op: &mut Op) -> Addition {
         Op::SwapSpan(op) => op.change.take_if(|change| matches!(change, Refit(_) | SetFit(_))).is_some(),
         _ => false,
     };
-    Addition::Parts(is_fitted.then_some("layouts that follow the drives"))
+    LevelAddition::Parts(is_fitted.then_some("layouts that follow the drives"))
 }
 
 /// Strips level 4 support for S3 versions.
-fn take_versions(op: &mut Op) -> Addition {
+fn take_versions(op: &mut Op) -> LevelAddition {
     match op {
-        Op::AddMarker(_) | Op::DropVersion(_) => Addition::All("versioning"),
-        Op::LockVersion(_) => Addition::All("locking versions"),
-        _ => Addition::Parts(None),
+        Op::AddMarker(_) | Op::DropVersion(_) => LevelAddition::All("versioning"),
+        Op::LockVersion(_) => LevelAddition::All("locking versions"),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips level 4 support for checking what reaches outside an area.
-fn take_checks(op: &mut Op) -> Addition {
+fn take_checks(op: &mut Op) -> LevelAddition {
     let checks = match op {
         Op::MarkArea(op) => take(&mut op.checks),
         Op::Unmark(op) => take(&mut op.checked_area) != 0,
         _ => false,
     };
-    Addition::Parts(checks.then_some("checking areas"))
+    LevelAddition::Parts(checks.then_some("checking areas"))
 }
 
 /// Strips level 4 support for reserved block placements.
-fn take_reserved_places(op: &mut Op) -> Addition {
+fn take_reserved_places(op: &mut Op) -> LevelAddition {
     let is_about_them = match op {
         Op::StartEden(op) => op.reserve.take().is_some(),
         Op::LinkEden(op) => op.contents.take().is_some(),
         _ => false,
     };
-    Addition::Parts(is_about_them.then_some("reserving places"))
+    LevelAddition::Parts(is_about_them.then_some("reserving places"))
 }
 
 /// Strips level 4 support for limits on history and redundancy.
-fn take_further_limits(op: &mut Op) -> Addition {
+fn take_further_limits(op: &mut Op) -> LevelAddition {
     let Op::SetQuota(pb::SetQuota { quota: Some(quota), sets_all }) = op else {
-        return Addition::Parts(None);
+        return LevelAddition::Parts(None);
     };
     *sets_all = false;
     let has_them = quota.history_bytes.take().is_some() | quota.parity_min.take().is_some();
-    Addition::Parts(has_them.then_some("limits on history and redundancy"))
+    LevelAddition::Parts(has_them.then_some("limits on history and redundancy"))
 }
 
 /// Strips level 4 support for version and expiry policies.
-fn take_lifetimes(op: &mut Op) -> Addition {
+fn take_lifetimes(op: &mut Op) -> LevelAddition {
     const WHAT: &str = "a policy on versions or expiry";
     let take_from = |kept: &mut pb::Kept| {
         let before = *kept;
@@ -206,107 +206,107 @@ fn take_lifetimes(op: &mut Op) -> Addition {
     match op {
         // Earlier releases refuse a number that they do not know.
         Op::SetRetention(op) if op.unset.iter().any(|&number| Lifetime::from_number(number).is_some()) => {
-            Addition::All(WHAT)
+            LevelAddition::All(WHAT)
         }
         Op::SetRetention(op) => {
             let has_words = op.set.as_mut().is_some_and(take_from);
             let has_versioning = take(&mut op.versioning) != 0;
-            Addition::Parts((has_words || has_versioning).then_some(WHAT))
+            LevelAddition::Parts((has_words || has_versioning).then_some(WHAT))
         }
         // A group below this level stores none of these values, but would refuse invalid ones.
         Op::SetPolicy(pb::SetPolicy { value: Some(value), .. }) => {
             if let Some(kept) = value.retention.as_mut().and_then(|retention| retention.kept.as_mut()) {
                 take_from(kept);
             }
-            Addition::Parts(None)
+            LevelAddition::Parts(None)
         }
-        _ => Addition::Parts(None),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips level 4 support for locked snapshots.
-fn take_locked(op: &mut Op) -> Addition {
+fn take_locked(op: &mut Op) -> LevelAddition {
     const WHAT: &str = "the policy locked";
     match op {
         // Earlier releases refuse a number that they do not know.
-        Op::SetRetention(op) if op.unset.contains(&eggs_proto::retention::LOCKED) => Addition::All(WHAT),
+        Op::SetRetention(op) if op.unset.contains(&eggs_proto::retention::LOCKED) => LevelAddition::All(WHAT),
         Op::SetRetention(pb::SetRetention { set: Some(set), .. }) => {
-            Addition::Parts(set.locked.take().map(|_| WHAT))
+            LevelAddition::Parts(set.locked.take().map(|_| WHAT))
         }
-        _ => Addition::Parts(None),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips level 4 support for the attributes of snapshots.
-fn take_archive(op: &mut Op) -> Addition {
+fn take_archive(op: &mut Op) -> LevelAddition {
     match op {
-        Op::CollectAttributes(_) => Addition::All("collecting attributes"),
-        _ => Addition::Parts(None),
+        Op::CollectAttributes(_) => LevelAddition::All("collecting attributes"),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips level 4 support for files that mounts have not published yet.
-fn take_unpublished(op: &mut Op) -> Addition {
+fn take_unpublished(op: &mut Op) -> LevelAddition {
     match op {
-        Op::LinkEden(op) => return Addition::Parts(take(&mut op.parks).then_some("parking a file")),
+        Op::LinkEden(op) => return LevelAddition::Parts(take(&mut op.parks).then_some("parking a file")),
         Op::Unlink(op) => op.spares_placeholder = false,
         _ => {}
     }
-    Addition::Parts(None)
+    LevelAddition::Parts(None)
 }
 
 /// Strips level 4 support for draining the last bucket.
-fn take_return_to_disks(op: &mut Op) -> Addition {
-    let Op::SwapSpan(op) = op else { return Addition::Parts(None) };
+fn take_return_to_disks(op: &mut Op) -> LevelAddition {
+    let Op::SwapSpan(op) = op else { return LevelAddition::Parts(None) };
     let taken = op.change.take_if(|change| matches!(change, pb::swap_span::Change::ToDisks(_)));
-    Addition::Parts(taken.map(|_| "moving spans back to the disks"))
+    LevelAddition::Parts(taken.map(|_| "moving spans back to the disks"))
 }
 
 /// Strips level 4 support for inheritance by new versions. Only the row of an eden file stores the field.
-fn take_inheritance(op: &mut Op) -> Addition {
+fn take_inheritance(op: &mut Op) -> LevelAddition {
     if let Op::StartEden(pb::StartEden { more: Some(more), .. }) = op {
         more.inheritance = 0;
     }
-    Addition::Parts(None)
+    LevelAddition::Parts(None)
 }
 
 /// Strips level 4 support for open files and read delegations (shared holds).
-fn take_uses(op: &mut Op) -> Addition {
+fn take_uses(op: &mut Op) -> LevelAddition {
     if let Op::TakeReaderLease(_) | Op::EndReaderLease(_) | Op::ExpireReaderLease(_) = op {
-        return Addition::All("shared holds");
+        return LevelAddition::All("shared holds");
     }
-    let Op::HoldFiles(op) = op else { return Addition::Parts(None) };
+    let Op::HoldFiles(op) = op else { return LevelAddition::Parts(None) };
     op.release = false;
-    Addition::Parts((take(&mut op.holder) != 0).then_some("reporting open files"))
+    LevelAddition::Parts((take(&mut op.holder) != 0).then_some("reporting open files"))
 }
 
 /// Strips level 4 support for handing over directory settings.
-fn take_handovers(op: &mut Op) -> Addition {
+fn take_handovers(op: &mut Op) -> LevelAddition {
     match op {
-        Op::SetSuccessor(_) => Addition::All("handing over settings"),
-        _ => Addition::Parts(None),
+        Op::SetSuccessor(_) => LevelAddition::All("handing over settings"),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips the fields that 0.2.0 did not know from an operation.
-fn take_level_3(op: &mut Op) -> Addition {
+fn take_level_3(op: &mut Op) -> LevelAddition {
     match op {
         Op::PutSmall(op) => op.placeholder = false,
         Op::LinkEdge(op) => {
-            return Addition::Parts(
+            return LevelAddition::Parts(
                 (take(&mut op.replaced_directory) != 0).then_some("replacing a directory"),
             );
         }
-        Op::CountSpans(_) => return Addition::All("counting spans"),
-        Op::HardLink(_) | Op::MarkLink(_) => return Addition::All("hard links"),
-        Op::CertifyEarly(_) => return Addition::All("certifying early"),
+        Op::CountSpans(_) => return LevelAddition::All("counting spans"),
+        Op::HardLink(_) | Op::MarkLink(_) => return LevelAddition::All("hard links"),
+        Op::CertifyEarly(_) => return LevelAddition::All("certifying early"),
         _ => {}
     }
-    Addition::Parts(None)
+    LevelAddition::Parts(None)
 }
 
 /// Strips level 3 support for pieces and loans.
-fn take_loans(op: &mut Op) -> Addition {
+fn take_loans(op: &mut Op) -> LevelAddition {
     const WHAT: &str = "sharing contents";
     let shares = match op {
         Op::PutSmall(pb::PutSmall { pieces, appends, .. })
@@ -318,16 +318,16 @@ fn take_loans(op: &mut Op) -> Addition {
         Op::ExtendEden(op) => op.pieces.take().is_some() | !take(&mut op.lenders).is_empty(),
         Op::ForgetGarbage(op) => !take(&mut op.loans).is_empty(),
         Op::SetSharing(_) | Op::Lend(_) | Op::ReturnLoans(_) | Op::TrustLoans(_) | Op::Unmark(_) => {
-            return Addition::All(WHAT);
+            return LevelAddition::All(WHAT);
         }
         _ => false,
     };
-    Addition::Parts(shares.then_some(WHAT))
+    LevelAddition::Parts(shares.then_some(WHAT))
 }
 
 /// Strips level 3 support for leases, locks and keys.
-fn take_leases(op: &mut Op) -> Addition {
-    Addition::Parts(match op {
+fn take_leases(op: &mut Op) -> LevelAddition {
+    LevelAddition::Parts(match op {
         Op::PutSmall(pb::PutSmall { not_after, .. }) | Op::LinkEden(pb::LinkEden { not_after, .. }) => {
             (take(not_after) != 0).then_some("writing under a lock")
         }
@@ -337,40 +337,40 @@ fn take_leases(op: &mut Op) -> Addition {
         | Op::ExpireLease(_)
         | Op::SetLock(_)
         | Op::PutKey(_)
-        | Op::RemoveKey(_) => return Addition::All("locks and keys"),
+        | Op::RemoveKey(_) => return LevelAddition::All("locks and keys"),
         Op::TakeHold(_) | Op::ReleaseHolds(_) | Op::RecallHold(_) | Op::ReserveInodes(_) => {
-            return Addition::All("holds");
+            return LevelAddition::All("holds");
         }
         _ => None,
     })
 }
 
 /// Strips level 3 support for buckets.
-fn take_tiers(op: &mut Op) -> Addition {
+fn take_tiers(op: &mut Op) -> LevelAddition {
     const WHAT: &str = "using buckets";
     match op {
-        Op::ExtendEden(op) => Addition::Parts(take(&mut op.instead).then_some(WHAT)),
-        Op::SetTiers(_) | Op::SwapSpan(_) => Addition::All(WHAT),
-        _ => Addition::Parts(None),
+        Op::ExtendEden(op) => LevelAddition::Parts(take(&mut op.instead).then_some(WHAT)),
+        Op::SetTiers(_) | Op::SwapSpan(_) => LevelAddition::All(WHAT),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips level 3 support for totals. The fields that totals added to older operations have no effect below
 /// that level.
-fn take_totals(op: &mut Op) -> Addition {
+fn take_totals(op: &mut Op) -> LevelAddition {
     match op {
-        Op::SetQuota(_) => Addition::All("quotas"),
-        Op::CountIn(_) | Op::CountEntries(_) | Op::TellTotals(_) | Op::Told(_) => Addition::All("totals"),
-        _ => Addition::Parts(None),
+        Op::SetQuota(_) => LevelAddition::All("quotas"),
+        Op::CountIn(_) | Op::CountEntries(_) | Op::TellTotals(_) | Op::Told(_) => LevelAddition::All("totals"),
+        _ => LevelAddition::Parts(None),
     }
 }
 
 /// Strips level 3 support for areas and S3. No row lists an area below that level.
-fn take_areas(op: &mut Op) -> Addition {
+fn take_areas(op: &mut Op) -> LevelAddition {
     match op {
-        Op::MarkArea(_) => return Addition::All("areas"),
+        Op::MarkArea(_) => return LevelAddition::All("areas"),
         Op::LinkEden(op) => {
-            return Addition::Parts((!take(&mut op.xattrs).is_empty()).then_some("late extended attributes"));
+            return LevelAddition::Parts((!take(&mut op.xattrs).is_empty()).then_some("late extended attributes"));
         }
         Op::LocalMkdir(pb::LocalMkdir { more: Some(more), .. })
         | Op::CreateDirectory(pb::CreateDirectory { more: Some(more), .. }) => more.scratch = false,
@@ -380,12 +380,12 @@ fn take_areas(op: &mut Op) -> Addition {
         }
         _ => {}
     }
-    Addition::Parts(None)
+    LevelAddition::Parts(None)
 }
 
 /// Strips the fields that were added between 0.1.0 and 0.2.0 from an operation.
-fn take_level_2(op: &mut Op) -> Addition {
-    Addition::Parts(match op {
+fn take_level_2(op: &mut Op) -> LevelAddition {
+    LevelAddition::Parts(match op {
         Op::StartEden(op) => take_xattrs(&mut op.more),
         Op::CreateDirectory(op) => take_xattrs(&mut op.more),
         Op::PutSmall(op) => {
@@ -412,12 +412,12 @@ fn take_level_2(op: &mut Op) -> Addition {
         Op::ExchangeEdge(op) => ignore(&mut op.other),
         Op::SettleEdge(op) => ignore(&mut op.other),
         Op::SetPolicy(op) => op.value.as_mut().and_then(|value| ignore(&mut value.retention)),
-        Op::TakeNumbers(_) => return Addition::All("taking numbers"),
-        Op::SetRetention(_) => return Addition::All("a retention policy"),
-        Op::HoldFiles(_) => return Addition::All("holding files"),
-        Op::Collect(_) | Op::Visited(_) => return Addition::All("garbage collection"),
+        Op::TakeNumbers(_) => return LevelAddition::All("taking numbers"),
+        Op::SetRetention(_) => return LevelAddition::All("a retention policy"),
+        Op::HoldFiles(_) => return LevelAddition::All("holding files"),
+        Op::Collect(_) | Op::Visited(_) => return LevelAddition::All("garbage collection"),
         Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_) => {
-            return Addition::All("changing two directories without the coordinator");
+            return LevelAddition::All("changing two directories without the coordinator");
         }
         // Level 2 did not change these operations. SetLevel is valid at every level.
         Op::ExtendEden(_)

@@ -7,7 +7,7 @@ use eggs_machine::Table;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardError, pb};
 
-use crate::context::Stop;
+use crate::context::OpError;
 use crate::removal::still_needed;
 use crate::rights::Rights;
 use crate::schema::{self, Key, ShardTable};
@@ -30,7 +30,7 @@ fn entry(op: &pb::Purge) -> pb::DeadEntry {
 
 /// Refuses to purge an entry that is still needed. Otherwise, adjusts the purge so that the instants of all
 /// snapshots stay readable, regardless of which ones the user named.
-pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), Stop> {
+pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), OpError> {
     // Below level 4, commands do not carry the registry's answer.
     let Some(checked) = &rights.reach.purges else { return Ok(()) };
     unless_spared(op, checked)?;
@@ -54,7 +54,7 @@ pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<
 
 /// Returns whether the file has a link outside the user's areas, which is possible if it was linked before
 /// the grant. Only the shard of the anchor knows all links.
-fn has_foreign_link(view: &dyn Table, rights: Rights<'_>, anchor: u64) -> Result<bool, Stop> {
+fn has_foreign_link(view: &dyn Table, rights: Rights<'_>, anchor: u64) -> Result<bool, OpError> {
     let links = view.first_rows(schema::CHILD, anchor, LINKS_MAX + 1)?;
     for (key, _) in &links {
         if let Some(Key::Child(_, link)) = Key::parse(key)

@@ -12,16 +12,16 @@ use eggs_machine::{Row, Table, TableError};
 use eggs_proto::names::{ANCHORED, STUB};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Context, Stop};
+use crate::context::{ApplyContext, OpError};
 use crate::edges::{Lookup, resolve};
 use crate::ops::{hold_files, purge_file};
 use crate::read;
 use crate::rights::Rights;
 use crate::schema::{self, ShardTable};
-use crate::tally::Owner;
+use crate::tally::OwningEntry;
 
 /// Maximum number of an anchor's entries that one operation removes. The collector removes the rest.
-const ENTRIES_AT_ONCE: usize = 128;
+const ENTRIES_PER_OP_MAX: usize = 128;
 /// A link that still has no name after this time was abandoned by a client that has exited.
 const STUB_LIFETIME_NS: u64 = 600 * 1_000_000_000;
 /// Maximum number of links that a publication examines to find the areas of a version. If there are more, the
@@ -68,7 +68,7 @@ pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
     Err(pb::Error { message, ..ShardError::Malformed.bare() })
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns the row of a link or version on this shard, if it has an anchor.
     pub fn anchored(&self, inode: InodeId) -> Result<Option<pb::FileRow>, TableError> {
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(inode))?;
@@ -79,8 +79,8 @@ impl Context<'_, '_> {
         if anchor.is_anchor() { schema::get(&*self.tx, &schema::directory_key(anchor)) } else { Ok(None) }
     }
 
-    /// Like [`Context::directory`], but also accepts anchors. Used by the operations that write files.
-    pub fn directory_or_anchor(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+    /// Like [`ApplyContext::directory`], but also accepts anchors. Used by the operations that write files.
+    pub fn directory_or_anchor(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), OpError> {
         match self.anchor_row(InodeId(id))? {
             Some(row) if row.links > 0 => Ok((InodeId(id), row)),
             _ => self.directory(id),
@@ -94,7 +94,7 @@ impl Context<'_, '_> {
         (directory, name): (u64, &Bytes),
         expected: u64,
         more: Option<&pb::MoreAttributes>,
-    ) -> Result<(InodeId, pb::DirectoryRow, Bytes), Stop> {
+    ) -> Result<(InodeId, pb::DirectoryRow, Bytes), OpError> {
         let is_version = expected != 0 && more.is_some_and(|more| more.identity != 0);
         let before = if is_version { self.anchored(InodeId(expected))? } else { None };
         let (directory, name) = match before {
@@ -133,7 +133,7 @@ impl Context<'_, '_> {
     }
 
     /// Refuses a new version or link of a file whose names in the caller's areas are all deleted.
-    pub fn check_named(&self, rights: Rights<'_>, anchor: u64) -> Result<(), Stop> {
+    pub fn check_named(&self, rights: Rights<'_>, anchor: u64) -> Result<(), OpError> {
         let Some(row) = self.anchor_row(InodeId(anchor))?.filter(|_| self.checks_areas()) else {
             return Ok(());
         };
@@ -211,7 +211,7 @@ impl Context<'_, '_> {
 
     fn stubs(&self, anchor: InodeId) -> Result<Vec<Row>, TableError> {
         let prefix = [&schema::id_key(schema::DEAD, anchor.0), STUB.as_bytes()].concat();
-        self.tx.page(&prefix, &prefix_end(&prefix), ENTRIES_AT_ONCE)
+        self.tx.page(&prefix, &prefix_end(&prefix), ENTRIES_PER_OP_MAX)
     }
 
     /// Removes as much as currently possible of an anchor that has no links, and schedules the next collector
@@ -237,16 +237,16 @@ impl Context<'_, '_> {
 
     fn empty_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
         let has_buried = self.has_buried;
-        for (key, value) in self.tx.first_rows(schema::LIVING, anchor.0, ENTRIES_AT_ONCE)? {
+        for (key, value) in self.tx.first_rows(schema::LIVING, anchor.0, ENTRIES_PER_OP_MAX)? {
             if let Some(schema::Key::Living(_, name)) = schema::Key::parse(&key) {
                 self.unlink(anchor, name, &schema::decode(value)?, true, self.time, None)?;
             }
         }
         self.has_buried = has_buried;
-        for (key, value) in self.tx.first_rows(schema::DEAD, anchor.0, ENTRIES_AT_ONCE)? {
+        for (key, value) in self.tx.first_rows(schema::DEAD, anchor.0, ENTRIES_PER_OP_MAX)? {
             let edge = schema::decode(value)?;
             if self.release_version(&edge)? {
-                self.uncount_entry(Owner::dead(anchor, &[], &edge))?;
+                self.uncount_entry(OwningEntry::dead(anchor, &[], &edge))?;
                 self.tx.delete(key)?;
             }
         }
@@ -267,7 +267,7 @@ impl Context<'_, '_> {
             let key = schema::dead_key(InodeId(before.directory), &before.name, Time(edge.created_at));
             if let Some(older) = schema::get::<pb::DeadEdgeRow, _>(&*self.tx, &key)? {
                 self.put(schema::file_key(version), &pb::FileRow { anchor: 0, ..row })?;
-                let size = self.count_entry(Owner::dead(InodeId(before.directory), &before.name, &older))?;
+                let size = self.count_entry(OwningEntry::dead(InodeId(before.directory), &before.name, &older))?;
                 self.put(key, &pb::DeadEdgeRow { owned: true, went_to: None, size, ..older })?;
                 return Ok(true);
             }

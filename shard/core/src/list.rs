@@ -16,7 +16,7 @@ use eggs_machine::{Row, Table, TableError};
 use eggs_proto::limits::{LEVEL_NEEDS, LISTED_NAMES_MAX, NAME_BYTES_MAX};
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 
-use crate::context::{Stop, local_directory, read_meta};
+use crate::context::{OpError, local_directory, read_meta};
 use crate::list_ahead::list_ahead;
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
 use crate::schema::{self, Key, Step};
@@ -35,17 +35,17 @@ const ROWS_PER_ENTRY: usize = 16;
 /// the limits above.
 const SEEK_ROWS: usize = 8;
 /// Maximum number of rows read in one batch.
-const ROWS_AT_ONCE: usize = 256;
+const BATCH_ROWS_MAX: usize = 256;
 /// Size of the first batch from the dead map in a historical listing, before it is known how many versions
 /// the names have.
-const ROWS_AT_FIRST: usize = 32;
+const FIRST_BATCH_ROWS: usize = 32;
 /// Size of a probe, a batch that is read to test whether names have few versions.
-const ROWS_TO_TRY: usize = 16;
+const PROBE_ROWS: usize = 16;
 /// Number of single-row reads before the first probe. Later probes back off exponentially, because they waste
 /// reads where names have very many versions.
 const SINGLE_ROWS_MIN: usize = 16;
 
-pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb::ListReply, Stop> {
+pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb::ListReply, OpError> {
     let directory = local_directory(shard, op.directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
     let now = !op.dead && op.at == 0;
@@ -73,7 +73,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
     }
     let limit = page_limit(op.limit);
     let index = name_index::of(&row);
-    let mut page = Page { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
+    let mut page = ListPageBuilder { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
     if let Some(wanted) = op.changes.as_ref().filter(|_| op.dead) {
         if let Some(index) = index {
             page.reply.changed = name_index::read::changed(view, directory, index, wanted, limit)?;
@@ -112,7 +112,7 @@ fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
 /// Returns whether some transaction has locked a name and not yet released the lock. Conservatively returns
 /// true if there are many transactions.
 pub(crate) fn may_have_locked_names(view: &dyn Table) -> Result<bool, TableError> {
-    let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
+    let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], BATCH_ROWS_MAX)?;
     let mut locked = BTreeSet::new();
     let mut ended = BTreeSet::new();
     for (key, _) in &rows {
@@ -123,10 +123,10 @@ pub(crate) fn may_have_locked_names(view: &dyn Table) -> Result<bool, TableError
             _ => continue,
         };
     }
-    Ok(rows.len() == ROWS_AT_ONCE || !locked.is_subset(&ended))
+    Ok(rows.len() == BATCH_ROWS_MAX || !locked.is_subset(&ended))
 }
 
-struct Page<'a> {
+struct ListPageBuilder<'a> {
     shard: ShardId,
     view: &'a dyn Table,
     op: &'a pb::List,
@@ -137,7 +137,7 @@ struct Page<'a> {
     reply: pb::ListReply,
 }
 
-impl<'a> Page<'a> {
+impl<'a> ListPageBuilder<'a> {
     /// Runs `list` once for all names, or for each of `List.only` until the page is full.
     fn of_wanted_names(
         &mut self,
@@ -205,8 +205,8 @@ impl<'a> Page<'a> {
     /// living edge. `is_known` means that a name without a matching edge really did not exist at that
     /// instant.
     fn at(&mut self, directory: InodeId, at: Time, is_known: bool) -> Result<(), TableError> {
-        let mut living = self.living_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
-        let mut dead = self.dead_rows(directory, ROWS_AT_FIRST.min(self.limit + 1));
+        let mut living = self.living_rows(directory, BATCH_ROWS_MAX.min(self.limit + 1));
+        let mut dead = self.dead_rows(directory, FIRST_BATCH_ROWS.min(self.limit + 1));
         let mut last = None;
         loop {
             let order = match (living.peek()?, dead.peek()?) {
@@ -282,7 +282,7 @@ impl<'a> Page<'a> {
     fn dead(&mut self, directory: InodeId) -> Result<(), TableError> {
         let since = Time(self.op.since);
         let until = Time(self.op.until);
-        let mut rows = self.dead_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
+        let mut rows = self.dead_rows(directory, BATCH_ROWS_MAX.min(self.limit + 1));
         while let Some((key, value)) = rows.next()? {
             let (name, died_at) = dead_parts(&key)?;
             let name = key.slice_ref(name);
@@ -301,7 +301,7 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// Like [`Page::add`], but for a row of the dead map. Skips delete markers unless they were requested.
+    /// Like [`ListPageBuilder::add`], but for a row of the dead map. Skips delete markers unless they were requested.
     fn add_dead(
         &mut self,
         directory: InodeId,
@@ -353,7 +353,7 @@ impl<'a> Page<'a> {
     }
 
     /// Returns the living rows of names with the prefix, starting after the previous page.
-    fn living_rows(&self, directory: InodeId, page: usize) -> Rows<'a> {
+    fn living_rows(&self, directory: InodeId, page: usize) -> RowCursor<'a> {
         let prefix = schema::living_key(directory, &self.op.prefix);
         let from = match &self.op.after_name[..] {
             [] => prefix.clone(),
@@ -362,14 +362,14 @@ impl<'a> Page<'a> {
         if let Some(name) = self.name {
             let key = schema::living_key(directory, name);
             let end = after(&key);
-            return Rows::new(self.view, from.max(key), end, page);
+            return RowCursor::new(self.view, from.max(key), end, page);
         }
-        Rows::new(self.view, from, prefix_end(&prefix), page)
+        RowCursor::new(self.view, from, prefix_end(&prefix), page)
     }
 
     /// Returns the dead rows of names with the prefix, starting after the previous page. A listing of the
     /// dead map resumes after a death, and other listings resume after a name.
-    fn dead_rows(&self, directory: InodeId, page: usize) -> Rows<'a> {
+    fn dead_rows(&self, directory: InodeId, page: usize) -> RowCursor<'a> {
         let mut prefix = schema::id_key(schema::DEAD, directory.0);
         prefix.extend_from_slice(&self.op.prefix);
         let from = match &self.op.after_name[..] {
@@ -385,9 +385,9 @@ impl<'a> Page<'a> {
         };
         if let Some(name) = self.name {
             let first = schema::dead_key(directory, name, Time::ZERO);
-            return Rows::new(self.view, from.max(first), schema::dead_name_end(directory, name), page);
+            return RowCursor::new(self.view, from.max(first), schema::dead_name_end(directory, name), page);
         }
-        Rows::new(self.view, from, prefix_end(&prefix), page)
+        RowCursor::new(self.view, from, prefix_end(&prefix), page)
     }
 }
 
@@ -440,7 +440,7 @@ fn not_a_key() -> TableError {
 /// Every batch begins with a seek. If the skipped rows cost less than a seek, reading through them is cheaper
 /// than seeking, so batches grow. Otherwise rows are read one at a time, each at the position that the reader
 /// skips to.
-struct Rows<'a> {
+struct RowCursor<'a> {
     view: &'a dyn Table,
     from: Vec<u8>,
     to: Vec<u8>,
@@ -459,15 +459,15 @@ struct Rows<'a> {
     looked_at: usize,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> RowCursor<'a> {
     /// Creates a cursor whose first batch has `page` rows.
     fn new(view: &'a dyn Table, from: Vec<u8>, to: Vec<u8>, page: usize) -> Self {
         let rows = Vec::new().into_iter().peekable();
-        let page_max = page.max(ROWS_AT_ONCE);
+        let page_max = page.max(BATCH_ROWS_MAX);
         let read = 0;
         let skipped = 0;
         let singles = 0;
-        Rows { view, from, to, page, page_max, rows, read, skipped, singles, ended: false, looked_at: 0 }
+        RowCursor { view, from, to, page, page_max, rows, read, skipped, singles, ended: false, looked_at: 0 }
     }
 
     fn fill(&mut self) -> Result<(), TableError> {
@@ -493,7 +493,7 @@ impl<'a> Rows<'a> {
         let needed = self.read - self.skipped;
         if self.read > needed * SEEK_ROWS {
             // A single name with many versions does not end sequential reading.
-            return if self.page > ROWS_TO_TRY { ROWS_TO_TRY } else { 1 };
+            return if self.page > PROBE_ROWS { PROBE_ROWS } else { 1 };
         }
         if self.page > 1 {
             self.singles = 0;
@@ -501,7 +501,7 @@ impl<'a> Rows<'a> {
         }
         self.singles += 1;
         let tries = self.singles >= SINGLE_ROWS_MIN && self.singles.is_power_of_two();
-        if tries { ROWS_TO_TRY } else { 1 }
+        if tries { PROBE_ROWS } else { 1 }
     }
 
     fn peek(&mut self) -> Result<Option<&Row>, TableError> {
@@ -539,13 +539,13 @@ mod tests {
 
     /// Counts the pages and rows that are read.
     #[derive(Default)]
-    struct Counting {
+    struct CountingTable {
         table: MemoryTable,
         pages: Cell<usize>,
         rows: Cell<usize>,
     }
 
-    impl Table for Counting {
+    impl Table for CountingTable {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
             self.table.get(key)
         }
@@ -572,7 +572,7 @@ mod tests {
                 changes.push((key.into(), Some(row.encode_to_vec().into())));
             }
         }
-        let mut counting = Counting::default();
+        let mut counting = CountingTable::default();
         counting.table.apply(Batch { changes });
         let op = pb::List { directory: directory.0, at: 1, goes_on: true, ..Default::default() };
         let Ok(reply) = list(directory.shard(), &counting, &op) else { panic!("no listing") };
@@ -617,7 +617,7 @@ mod tests {
         changes.push((schema::directory_key(directory).into(), Some(row.encode_to_vec().into())));
         let meta = pb::ShardMetaRow { level: LEVEL_NEEDS, ..Default::default() };
         changes.push((Bytes::from_static(schema::META_KEY), Some(meta.encode_to_vec().into())));
-        let mut counting = Counting::default();
+        let mut counting = CountingTable::default();
         counting.table.apply(Batch { changes });
         let op = pb::List {
             directory: directory.0,
@@ -640,7 +640,7 @@ mod tests {
             let name = format!("{name:05}");
             (0..40).map(move |died_at| schema::dead_key(directory, name.as_bytes(), Time(died_at + 1)))
         });
-        let mut counting = Counting::default();
+        let mut counting = CountingTable::default();
         counting.table.apply(Batch { changes: keys.map(|key| (key.into(), Some(Bytes::new()))).collect() });
         let row = pb::DirectoryRow { owner: directory.0, ..Default::default() };
         let changes = vec![(schema::directory_key(directory).into(), Some(row.encode_to_vec().into()))];

@@ -3,7 +3,7 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, Message, ShardId, pb};
 
-use crate::context::Stop;
+use crate::context::OpError;
 use crate::list::list;
 use crate::read::PAGE_BYTES;
 
@@ -21,7 +21,7 @@ pub(crate) fn list_ahead(
     view: &dyn Table,
     page: &pb::ListReply,
     (ahead, token): (&pb::ListAhead, u64),
-) -> Result<Vec<pb::ListedAhead>, Stop> {
+) -> Result<Vec<pb::ListedAhead>, OpError> {
     // A stack, with the next directory on top.
     let mut left: Vec<u64> = ahead.next.iter().take(DIRECTORIES_MAX).rev().copied().collect();
     left.extend(subdirectories(shard, page).rev());
@@ -32,7 +32,7 @@ pub(crate) fn list_ahead(
         let Some(directory) = left.pop().filter(|_| entries < ENTRIES_MAX) else { break };
         let op = pb::List { directory, limit: EACH_MAX, want_attributes: true, token, ..Default::default() };
         let page = match list(shard, view, &op) {
-            Err(Stop::Refused(_)) => continue,
+            Err(OpError::Refused(_)) => continue,
             page => page?,
         };
         entries += page.entries.len();

@@ -18,7 +18,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 
-use crate::context::{Context, Stop, local, read_meta};
+use crate::context::{ApplyContext, OpError, local, read_meta};
 use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 
@@ -26,7 +26,7 @@ use crate::schema::{self, Key, ShardTable};
 /// a file that has loans itself. The remaining loans become garbage.
 const ENDED_MAX: usize = 1024;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Records files on other shards as possible lenders of a pending file.
     pub fn list_lenders(&self, row: &mut pb::EdenRow, lenders: &[u64]) -> Result<(), pb::Error> {
         for &lender in lenders {
@@ -120,7 +120,7 @@ pub(crate) fn states(
     shard: ShardId,
     view: &dyn Table,
     op: &pb::GetLoanStates,
-) -> Result<pb::GetLoanStatesReply, Stop> {
+) -> Result<pb::GetLoanStatesReply, OpError> {
     let next_file = read_meta(view)?.next_file;
     let mut reply = pb::GetLoanStatesReply::default();
     for loan in bounded(&op.loans)? {
@@ -139,7 +139,7 @@ pub(crate) fn states(
     Ok(reply)
 }
 
-pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListLoans) -> Result<pb::ListLoansReply, Stop> {
+pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListLoans) -> Result<pb::ListLoansReply, OpError> {
     let lender = local(shard, op.lender)?;
     let limit = page_limit(op.limit);
     let nameless = file_row(view, lender)?.nameless;

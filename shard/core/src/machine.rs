@@ -6,7 +6,7 @@ use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{Date, InodeId, Message, ServiceError, ShardError, ShardId, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop};
+use crate::context::{Answer, ApplyContext, OpError};
 use crate::leases::Effect;
 use crate::schema::{self, Step};
 use crate::{level, ops};
@@ -58,7 +58,7 @@ impl ShardMachine {
         time: Time,
         pb::ShardCommand { ops, by, reach, date }: pb::ShardCommand,
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
-        let mut context = Context::new(self.shard, time, tx)?;
+        let mut context = ApplyContext::new(self.shard, time, tx)?;
         (context.by, context.user) = (by, reach.as_ref().map_or(0, |reach| reach.number));
         context.reach.clone_from(&reach);
         context.date = (date != 0).then_some(Date(date));
@@ -77,13 +77,13 @@ impl ShardMachine {
 }
 
 fn apply_one(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     mut chosen: pb::ChosenOp,
     reach: Option<&pb::Reach>,
 ) -> Result<pb::WriteResult, TableError> {
     let mut op = chosen.op.take().and_then(|op| level::as_at(context.meta().level, op.op?));
     let beyond = reach.zip(op.as_mut()).and_then(|(reach, op)| context.check_reach(reach, op).err());
-    let outcome = match (beyond.or(chosen.refused.take().map(Stop::Refused)), op) {
+    let outcome = match (beyond.or(chosen.refused.take().map(OpError::Refused)), op) {
         (Some(stop), _) => settle(context.time, Err(stop)),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
         (None, Some(op)) => {
@@ -106,8 +106,8 @@ fn is_refusal(outcome: &pb::WriteResult) -> bool {
 fn settle(time: Time, answer: Answer) -> Result<pb::WriteResult, TableError> {
     match answer {
         Ok(answer) => Ok(result(time, answer)),
-        Err(Stop::Refused(error)) => Ok(result(time, pb::write_result::Result::Error(error))),
-        Err(Stop::Failed(error)) => Err(error),
+        Err(OpError::Refused(error)) => Ok(result(time, pb::write_result::Result::Error(error))),
+        Err(OpError::Failed(error)) => Err(error),
     }
 }
 
@@ -142,7 +142,7 @@ macro_rules! dispatch {
     ) => {
         /// Runs an operation, using the table in `eggs_proto`.
         fn dispatch(
-            context: &mut Context<'_, '_>,
+            context: &mut ApplyContext<'_, '_>,
             op: Op,
             choices: &pb::ChosenOp,
         ) -> Result<pb::WriteResult, TableError> {
@@ -167,10 +167,10 @@ eggs_proto::shard_writes!(dispatch);
 /// first attempt refused. A refusal caused by a write delegation is not recorded, because the coordinator
 /// retries the step.
 fn once(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     transaction: u64,
     step: Step,
-    run: impl FnOnce(&mut Context<'_, '_>) -> Answer,
+    run: impl FnOnce(&mut ApplyContext<'_, '_>) -> Answer,
 ) -> Result<pb::WriteResult, TableError> {
     if transaction == 0 {
         return settle(context.time, Err(ShardError::Malformed.with("a step without a transaction").into()));
@@ -183,7 +183,7 @@ fn once(
         return settle(context.time, Err(error.into()));
     }
     let answer = run(context);
-    let is_held = matches!(&answer, Err(Stop::Refused(error)) if error.held != 0);
+    let is_held = matches!(&answer, Err(OpError::Refused(error)) if error.held != 0);
     let outcome = settle(context.time, answer)?;
     if !is_held {
         context.remember(transaction, step, outcome.clone())?;
@@ -191,7 +191,7 @@ fn once(
     Ok(outcome)
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns the recorded outcome of a step.
     pub fn outcome(&self, transaction: u64, step: Step) -> Result<Option<pb::WriteResult>, TableError> {
         match schema::get(&*self.tx, &schema::transaction_key(TransactionId(transaction), step))? {

@@ -13,8 +13,8 @@ use eggs_machine::TableError;
 use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_NEEDS};
 use eggs_proto::{InodeId, Time, pb};
 
-use crate::context::Context;
-use crate::dead_edges::Death;
+use crate::context::ApplyContext;
+use crate::dead_edges::DeadEdgeRef;
 use crate::schema::{self, ShardTable};
 
 /// An attribute change within this time of a file's creation is covered by the file's birth row. `cp -p` and
@@ -25,7 +25,7 @@ pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
     row.tally.as_ref()?.index
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Indexes the creation of an entry. Must be called before the living entry is written.
     pub fn index_birth(&mut self, directory: InodeId, name: &[u8], at: Time) -> Result<(), TableError> {
         if !self.index_if_large(directory)? {
@@ -36,8 +36,8 @@ impl Context<'_, '_> {
 
     /// Indexes the death of an entry. Must be called before the dead entry is written. A placeholder leaves
     /// no death row.
-    pub fn index_death(&mut self, death: Death<'_>, old: &pb::EdgeRow) -> Result<(), TableError> {
-        let Death { directory, name, died_at } = death;
+    pub fn index_death(&mut self, death: DeadEdgeRef<'_>, old: &pb::EdgeRow) -> Result<(), TableError> {
+        let DeadEdgeRef { directory, name, died_at } = death;
         if !self.index_if_large(directory)? {
             return Ok(());
         }
@@ -49,7 +49,7 @@ impl Context<'_, '_> {
     }
 
     /// Removes the index row of a dead entry that is being permanently deleted.
-    pub fn unindex(&mut self, death: Death<'_>) -> Result<(), TableError> {
+    pub fn unindex(&mut self, death: DeadEdgeRef<'_>) -> Result<(), TableError> {
         if self.index(death.directory)?.is_none() {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Unlike [`Context::tally`], this does not make the command write the directory's row.
+    /// Unlike [`ApplyContext::tally`], this does not make the command write the directory's row.
     fn index(&self, directory: InodeId) -> Result<Option<pb::NameIndex>, TableError> {
         if self.meta().level < LEVEL_NEEDS {
             return Ok(None);

@@ -5,7 +5,7 @@
 //! both the file and the lock.
 //!
 //! A shard does not know inherited policies. Before the leader logs a lock, it therefore sends the request's
-//! [`questions`] to the registry, and [`refuse`]s whatever the registry does not allow. [`Allowed`] caches
+//! [`questions`] to the registry, and [`refuse`]s whatever the registry does not allow. [`AllowedLocksCache`] caches
 //! the answers. [`renames`] of directories are checked in the same way.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use eggs_proto::properties::{NOTED, RECORD, USER};
 use eggs_proto::retention::Lifetime;
 use eggs_proto::{Date, InodeId, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Context, Stop, read_meta};
+use crate::context::{ApplyContext, OpError, read_meta};
 use crate::rights::Rights;
 use crate::schema;
 
@@ -33,9 +33,9 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(5);
 /// The cache is cleared when it reaches this many directories.
 const DIRECTORIES_MAX: usize = 4096;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Refuses to take a file from an entry that has this state.
-    pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), Stop> {
+    pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), OpError> {
         Ok(state.unwrap_or_default().check_unlocked(self.lock_date())?)
     }
 
@@ -51,7 +51,7 @@ impl Context<'_, '_> {
 
     /// Refuses to change the S3 modification time or metadata of a locked version. Clients that encrypt store
     /// their keys in the metadata.
-    pub fn check_locked_metadata(&self, file: &pb::FileRow, op: &pb::SetAttributes) -> Result<(), Stop> {
+    pub fn check_locked_metadata(&self, file: &pb::FileRow, op: &pb::SetAttributes) -> Result<(), OpError> {
         let set = op.set_xattrs.iter().filter(|xattr| !file.xattrs.contains(xattr)).map(|xattr| &xattr.name);
         let changes_metadata = set
             .chain(&op.remove_xattrs)
@@ -201,7 +201,7 @@ pub fn set_date(
 
 /// A cache of the locks that the registry has recently allowed.
 #[derive(Debug, Default)]
-pub struct Allowed(BTreeMap<u64, Permission>);
+pub struct AllowedLocksCache(BTreeMap<u64, Permission>);
 
 #[derive(Debug)]
 struct Permission {
@@ -209,7 +209,7 @@ struct Permission {
     until: u64,
 }
 
-impl Allowed {
+impl AllowedLocksCache {
     pub fn covers(&self, question: pb::AllowLock, now: Time) -> bool {
         let known = self.0.get(&question.directory);
         known.is_some_and(|known| now.since(known.asked_at) < REMEMBERED_FOR && question.until <= known.until)
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn an_answer_covers_earlier_dates_of_its_directory_for_a_short_time() {
         let question = |directory, until| pb::AllowLock { directory, until, search: 0 };
-        let mut allowed = Allowed::default();
+        let mut allowed = AllowedLocksCache::default();
         allowed.add(question(1, 100), Time(7));
         assert!(allowed.covers(question(1, 100), Time(8)));
         assert!(!allowed.covers(question(1, 101), Time(8)));

@@ -15,11 +15,11 @@ use eggs_machine::{Row, Table, TableError};
 use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};
 use eggs_proto::{InodeId, Time, pb};
 
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::schema::{self, Key, ShardTable};
 use crate::{read, xattrs};
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Saves the values that an attribute change replaces. The caller must write the inode's row afterwards.
     pub fn keep_attributes(
         &mut self,

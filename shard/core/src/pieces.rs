@@ -13,7 +13,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::PIECES_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 
-use crate::context::{Context, Stop, local};
+use crate::context::{ApplyContext, OpError, local};
 use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 use crate::{loans, span};
@@ -27,7 +27,7 @@ const FIRST_PIECES: usize = 1024;
 
 /// Pieces that have been validated but not written yet.
 #[derive(Default)]
-pub(crate) struct Accepted<'a> {
+pub(crate) struct AcceptedPieces<'a> {
     /// The offset of the first piece.
     offset: u64,
     pieces: &'a [pb::Piece],
@@ -35,7 +35,7 @@ pub(crate) struct Accepted<'a> {
     lenders: Vec<InodeId>,
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Validates pieces that are being appended to a file whose spans have `own_size` bytes, and adds them to
     /// the sums and lenders in `row`.
     pub fn accept_pieces<'a>(
@@ -44,8 +44,8 @@ impl Context<'_, '_> {
         row: &mut pb::EdenRow,
         own_size: u64,
         new: Option<&'a pb::NewPieces>,
-    ) -> Result<Accepted<'a>, Stop> {
-        let Some(new) = new else { return Ok(Accepted::default()) };
+    ) -> Result<AcceptedPieces<'a>, OpError> {
+        let Some(new) = new else { return Ok(AcceptedPieces::default()) };
         let mut sums = pb::Composition {
             keeps: new.keeps,
             restripe: new.restripe,
@@ -74,7 +74,7 @@ impl Context<'_, '_> {
         row.composition = Some(sums);
         self.count_holes(row, new.hole_bytes);
         let lenders = sizes.into_keys().filter(|lender| lender.shard() == self.shard).collect();
-        Ok(Accepted { offset, pieces: &new.pieces, lenders })
+        Ok(AcceptedPieces { offset, pieces: &new.pieces, lenders })
     }
 
     /// Records the files that the pieces refer to in `row`, and returns their sizes. Refuses a lender that
@@ -84,7 +84,7 @@ impl Context<'_, '_> {
         file: InodeId,
         row: &mut pb::EdenRow,
         new: &pb::NewPieces,
-    ) -> Result<BTreeMap<InodeId, u64>, Stop> {
+    ) -> Result<BTreeMap<InodeId, u64>, OpError> {
         let receipts = new.receipts.iter().filter(|receipt| receipt.borrower == file.0);
         let receipts = receipts.map(|receipt| (receipt.lender, receipt)).collect::<BTreeMap<_, _>>();
         let has_borrowed = row.lenders.len() > row.unused_lenders.len();
@@ -113,7 +113,7 @@ impl Context<'_, '_> {
     }
 
     /// Writes the pieces, and their loans within this shard.
-    pub fn add_pieces(&mut self, file: InodeId, new: &Accepted<'_>) -> Result<(), TableError> {
+    pub fn add_pieces(&mut self, file: InodeId, new: &AcceptedPieces<'_>) -> Result<(), TableError> {
         for &lender in &new.lenders {
             self.put(schema::loan_key(lender, file), &pb::LoanRow {})?;
         }
@@ -210,13 +210,13 @@ pub(crate) fn own_sums(row: &pb::FileRow) -> (u64, u32) {
 
 /// Builds the error for an old client that would mistake a file's own spans for its contents. The code is not
 /// `UnsupportedVersion`, because that would make the client give up on the whole cluster.
-pub(crate) fn unknown_to_asker(file: InodeId) -> pb::Error {
+pub(crate) fn unsupported_by_client(file: InodeId) -> pb::Error {
     let message =
         format!("inode {file} has shared contents, which this version cannot read: upgrade this program");
     pb::Error { message, ..ShardError::Malformed.bare() }
 }
 
-pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPieces) -> Result<pb::GetPiecesReply, Stop> {
+pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPieces) -> Result<pb::GetPiecesReply, OpError> {
     let file = local(shard, op.file)?;
     let composition = file_row(view, file)?.composition;
     Ok(pb::GetPiecesReply { composition, ..page(view, file, op.offset, page_limit(op.limit))? })
@@ -255,7 +255,7 @@ fn page(
     Ok(page)
 }
 
-pub(crate) fn list_marked(view: &dyn Table, op: &pb::ListMarked) -> Result<pb::ListMarkedReply, Stop> {
+pub(crate) fn list_marked(view: &dyn Table, op: &pb::ListMarked) -> Result<pb::ListMarkedReply, OpError> {
     let limit = page_limit(op.limit);
     let from = after(&schema::mark_key(InodeId(op.after_file)));
     let rows = view.page(&from, &prefix_end(&[schema::MARK]), limit + 1)?;

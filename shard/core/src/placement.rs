@@ -12,7 +12,7 @@
 //! 5. Services keep a reserve free as long as equally suitable services have free space. In addition, each
 //!    block service has a reserve of its own that is never used (BL-10).
 //! 6. Ties are broken randomly, weighted by free space, so that disks become equally full. No disk is more
-//!    than [`EAGERNESS_MAX`] times as likely as another, because new data is read most and an empty disk
+//!    than [`WEIGHT_RATIO_MAX`] times as likely as another, because new data is read most and an empty disk
 //!    among full ones would have to serve all of it. Slow disks have less weight, as do the domains and disks
 //!    to which the writer is sending the most.
 
@@ -27,7 +27,7 @@ use crate::cluster::{Candidate, Cluster, Domain};
 
 /// Maximum ratio between the free-space weights of two disks (rule 6 above). Four new disks next to forty
 /// full ones still get a fair share of all writes.
-const EAGERNESS_MAX: u64 = 8;
+const WEIGHT_RATIO_MAX: u64 = 8;
 
 /// Each block that the writer is sending to a domain or disk, beyond the number sent to the least busy one,
 /// makes it this many times less likely to be chosen.
@@ -36,7 +36,7 @@ const BUSY_FACTOR: u64 = 32;
 const BUSY_BLOCKS_MAX: usize = 3;
 
 /// The blocks to place, and the constraints on their placement.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct PlacementRequest<'a> {
     pub pool: DiskPool,
     pub blocks: usize,
     pub block_size: u64,
@@ -55,10 +55,10 @@ pub(crate) struct Wanted<'a> {
     pub spares_slow: bool,
 }
 
-impl Wanted<'_> {
+impl PlacementRequest<'_> {
     /// Creates a request for all blocks of an exact span.
-    pub fn new(storage_class: u32, blocks: usize, block_size: u64) -> Wanted<'static> {
-        Wanted {
+    pub fn new(storage_class: u32, blocks: usize, block_size: u64) -> PlacementRequest<'static> {
+        PlacementRequest {
             pool: DiskPool::Class(storage_class),
             blocks,
             block_size,
@@ -107,17 +107,17 @@ pub(crate) struct Placement {
 /// Chooses a service for each block. Returns `None` if there are not enough services.
 pub(crate) fn choose(
     cluster: &Cluster,
-    wanted: &Wanted<'_>,
+    wanted: &PlacementRequest<'_>,
     entropy: &mut dyn FnMut() -> u64,
 ) -> Option<Placement> {
     let usable = || cluster.writable_in(wanted.pool).filter(|service| wanted.can_take(service));
-    let least_weight = usable().map(free_mib).max().unwrap_or(0) / EAGERNESS_MAX;
+    let least_weight = usable().map(free_mib).max().unwrap_or(0) / WEIGHT_RATIO_MAX;
     let dues = cluster.hardware.required_placements(
         wanted.pool,
         wanted.blocks + wanted.holding.len(),
         wanted.per_domain,
     );
-    let mut domains: BTreeMap<Domain, Free> = BTreeMap::new();
+    let mut domains: BTreeMap<Domain, DomainCandidates> = BTreeMap::new();
     let mut busy_domains = BTreeMap::<Domain, usize>::new();
     for service in wanted.busy.iter().filter_map(|disk| cluster.services.get(disk)) {
         *busy_domains.entry(service.domain).or_default() += 1;
@@ -131,7 +131,7 @@ pub(crate) fn choose(
     for service in usable() {
         let idleness = BUSY_FACTOR.pow(BUSY_BLOCKS_MAX.saturating_sub(load(service) - least_load) as u32);
         let share = if service.is_slow { SLOW_SHARE.into() } else { 1 };
-        domains.entry(service.domain).or_default().candidates.push(Weighed {
+        domains.entry(service.domain).or_default().candidates.push(WeightedCandidate {
             id: service.id.0,
             drive: service.drive,
             on_drive: 0,
@@ -150,7 +150,7 @@ pub(crate) fn choose(
             domains.entry(service.domain).or_default().add_block(cluster.domains.drive(holding), wanted);
         }
     }
-    let mut domains: Vec<Free> = domains.into_values().collect();
+    let mut domains: Vec<DomainCandidates> = domains.into_values().collect();
     let services: Option<Vec<u64>> =
         (0..wanted.blocks).map(|_| pick(&mut domains, wanted, entropy)).collect();
     let under_spread = domains.iter().any(|domain| domain.used > 1);
@@ -158,14 +158,14 @@ pub(crate) fn choose(
 }
 
 /// Returns whether the blocks can be placed without using any service's reserve.
-pub(crate) fn has_room(cluster: &Cluster, wanted: &Wanted<'_>) -> bool {
+pub(crate) fn has_room(cluster: &Cluster, wanted: &PlacementRequest<'_>) -> bool {
     let services = cluster.writable_in(wanted.pool);
     services.filter(|service| wanted.can_take(service) && wanted.has_room(service)).count() >= wanted.blocks
 }
 
 /// Returns a human-readable explanation of why there are not enough services. `layout` names the span's
 /// layout.
-pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> String {
+pub(crate) fn shortage(cluster: &Cluster, wanted: &PlacementRequest<'_>, layout: &str) -> String {
     let services = cluster.writable_in(wanted.pool).collect::<Vec<_>>();
     let needed = wanted.blocks;
     let class = match wanted.pool {
@@ -205,14 +205,14 @@ pub(crate) fn full(why: &str) -> String {
 }
 
 #[derive(Default)]
-struct Free {
+struct DomainCandidates {
     /// Number of the span's blocks in this domain. `due` is the number that it should get.
     used: usize,
     due: usize,
-    candidates: Vec<Weighed>,
+    candidates: Vec<WeightedCandidate>,
 }
 
-struct Weighed {
+struct WeightedCandidate {
     id: u64,
     drive: u64,
     /// Number of the span's blocks on this drive.
@@ -223,8 +223,8 @@ struct Weighed {
     roomy: bool,
 }
 
-impl Free {
-    fn add_block(&mut self, drive: u64, wanted: &Wanted<'_>) {
+impl DomainCandidates {
+    fn add_block(&mut self, drive: u64, wanted: &PlacementRequest<'_>) {
         self.used += 1;
         self.candidates.retain_mut(|service| {
             service.on_drive += usize::from(service.drive == drive);
@@ -233,18 +233,18 @@ impl Free {
     }
 
     /// Returns the sort key for the rules at the top of this file. The lowest key wins.
-    fn rank(&self, service: &Weighed) -> impl Ord + use<> {
+    fn rank(&self, service: &WeightedCandidate) -> impl Ord + use<> {
         (self.used >= self.due, self.used, service.on_drive, !service.is_due, !service.roomy)
     }
 }
 
-fn pick(domains: &mut [Free], wanted: &Wanted<'_>, entropy: &mut dyn FnMut() -> u64) -> Option<u64> {
+fn pick(domains: &mut [DomainCandidates], wanted: &PlacementRequest<'_>, entropy: &mut dyn FnMut() -> u64) -> Option<u64> {
     let ranks =
         domains.iter().flat_map(|domain| domain.candidates.iter().map(|service| domain.rank(service)));
     let best = ranks.min()?;
     let weight =
-        |domain: &Free, service: &Weighed| if domain.rank(service) == best { service.weight } else { 0 };
-    let domain_weight = |domain: &Free| domain.candidates.iter().map(|service| weight(domain, service)).sum();
+        |domain: &DomainCandidates, service: &WeightedCandidate| if domain.rank(service) == best { service.weight } else { 0 };
+    let domain_weight = |domain: &DomainCandidates| domain.candidates.iter().map(|service| weight(domain, service)).sum();
     let domain = weighted(domains.iter().map(domain_weight), entropy())?;
     let domain = &mut domains[domain];
     let service = weighted(domain.candidates.iter().map(|service| weight(domain, service)), entropy())?;
@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn what_lacks_is_said() {
         let few = cluster((1..=4).map(|id| info(id, "a", 1 << 30)).collect());
-        let said = |cluster: &Cluster, wanted: &Wanted<'_>| {
+        let said = |cluster: &Cluster, wanted: &PlacementRequest<'_>| {
             assert_eq!(choose(cluster, wanted, &mut || 0), None);
             shortage(cluster, wanted, "4+2")
         };
@@ -310,15 +310,15 @@ mod tests {
         assert_eq!(said(&full, &wanted(6, &[], &[])), lacks);
         let one = wanted(1, &[1, 2, 3, 4], &[]);
         assert_eq!(said(&few, &one), "4+2 needs 1 other FLASH disk that takes blocks, there are 0");
-        let apart = Wanted { per_domain: 1, ..wanted(1, &[1], &[]) };
+        let apart = PlacementRequest { per_domain: 1, ..wanted(1, &[1], &[]) };
         assert!(said(&few, &apart).contains("failure domains"));
     }
 
-    fn wanted<'a>(blocks: usize, holding: &'a [u64], avoid: &'a [u64]) -> Wanted<'a> {
-        Wanted { holding, avoid, ..Wanted::new(3, blocks, 1 << 20) }
+    fn wanted<'a>(blocks: usize, holding: &'a [u64], avoid: &'a [u64]) -> PlacementRequest<'a> {
+        PlacementRequest { holding, avoid, ..PlacementRequest::new(3, blocks, 1 << 20) }
     }
 
-    fn chosen(cluster: &Cluster, wanted: &Wanted<'_>, seed: u64) -> Option<Vec<u64>> {
+    fn chosen(cluster: &Cluster, wanted: &PlacementRequest<'_>, seed: u64) -> Option<Vec<u64>> {
         choose(cluster, wanted, &mut entropy(seed)).map(|placement| placement.services)
     }
 
@@ -448,11 +448,11 @@ mod tests {
     #[test]
     fn only_these() {
         let cluster = cluster((1..=5).map(|id| info(id, &format!("d{id}"), 1 << 30)).collect());
-        let only = Wanted { only: &[2, 4], ..wanted(2, &[], &[]) };
+        let only = PlacementRequest { only: &[2, 4], ..wanted(2, &[], &[]) };
         let mut two = choose(&cluster, &only, &mut entropy(1)).unwrap().services;
         two.sort_unstable();
         assert_eq!(two, [2, 4]);
-        let none = Wanted { only: &[2, 4], ..wanted(1, &[2], &[4]) };
+        let none = PlacementRequest { only: &[2, 4], ..wanted(1, &[2], &[4]) };
         assert_eq!(choose(&cluster, &none, &mut entropy(1)), None);
     }
 }

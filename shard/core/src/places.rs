@@ -6,14 +6,14 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LEVEL_PLACEHOLDERS, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb, retention};
 
-use crate::context::{Context, Stop, local_directory, read_meta};
+use crate::context::{ApplyContext, OpError, local_directory, read_meta};
 use crate::schema::{self, Key, ShardTable};
 use crate::shapes::ALL;
 
 /// Maximum number of directories that one page of [`list_policies`] examines. This takes a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
 
-pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Result<pb::GetPlacesReply, Stop> {
+pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Result<pb::GetPlacesReply, OpError> {
     if op.directories.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} directories", op.directories.len())).into());
     }
@@ -30,7 +30,7 @@ pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Resul
     Ok(reply)
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Updates the P row of a directory to match its current policies (SH-24).
     pub fn note_policies(&mut self, directory: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
         match row.policies {
@@ -43,7 +43,7 @@ impl Context<'_, '_> {
 
 /// Lists the directories that have policies of their own, or those that have dead entries. The janitor
 /// requests the former every day, so they are indexed.
-pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, Stop> {
+pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, OpError> {
     let mut reply = pb::ListPoliciesReply::default();
     let mut looked_at = 0;
     let is_indexed = !op.with_dead && read_meta(view)?.counted_until == Some(ALL);

@@ -13,12 +13,12 @@ use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, Sha
 use eggs_rules::hardware::{DiskPool, FitRequest};
 
 use crate::cluster::Cluster;
-use crate::context::{Stop, local, read_meta};
-use crate::eden::{cut_note, of_writer};
+use crate::context::{OpError, local, read_meta};
+use crate::eden::{truncate_note, of_writer};
 use crate::leases::LOCK_OPS_MAX;
-use crate::ops::place_replacements::{Meant, meant};
+use crate::ops::place_replacements::{BlocksToReplace, blocks_to_replace};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
-use crate::placement::{self, Wanted};
+use crate::placement::{self, PlacementRequest};
 use crate::{fitting, holds, level, reserved, schema, shapes, span};
 
 /// Makes the choices for a write, based on the leader's current state.
@@ -133,7 +133,7 @@ fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
 
 /// Whether the writer has sent a span before.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Attempt {
+enum SpanAttempt {
     First,
     Again,
 }
@@ -178,7 +178,7 @@ impl Preparation<'_> {
                 ..
             })) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::RenewLease(op)) => holds::check_renewal(self.view, op.lease, self.now),
-            Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
+            Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(OpError::Refused),
             Some(
                 Op::SkipNumbers(_)
                 | Op::CountSpans(_)
@@ -191,21 +191,21 @@ impl Preparation<'_> {
         match outcome {
             Ok(()) => chosen.op = Some(op),
             // A refused operation does not need to be logged, only its refusal.
-            Err(Stop::Refused(error)) => chosen.refused = Some(error),
-            Err(Stop::Failed(error)) => return Err(error),
+            Err(OpError::Refused(error)) => chosen.refused = Some(error),
+            Err(OpError::Failed(error)) => return Err(error),
         }
         Ok(chosen)
     }
 
-    fn start_eden(&mut self, op: &mut pb::StartEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
-        op.note = cut_note(std::mem::take(&mut op.note));
+    fn start_eden(&mut self, op: &mut pb::StartEden, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {
+        op.note = truncate_note(std::mem::take(&mut op.note));
         chosen.cookie = (self.entropy)().max(1);
-        let Some(layout) = op.reserve else { return self.place(&mut op.span, Attempt::First, chosen) };
+        let Some(layout) = op.reserve else { return self.place(&mut op.span, SpanAttempt::First, chosen) };
         let wanted = reserved::fitted(self.cluster, reserved::wanted(op, layout)?, layout)?;
         Ok(self.services(&wanted, &layout_name(layout.data, layout.parity), chosen)?)
     }
 
-    fn link_eden(&mut self, op: &mut pb::LinkEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+    fn link_eden(&mut self, op: &mut pb::LinkEden, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {
         let Some(contents) = &op.contents else {
             return self.verify(op.file, op.cookie, op.certify.as_mut(), chosen);
         };
@@ -217,18 +217,18 @@ impl Preparation<'_> {
         Ok(self.prove(&blocks, &proofs.unwrap_or_default(), &[], chosen)?)
     }
 
-    fn extend_eden(&mut self, op: &mut pb::ExtendEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+    fn extend_eden(&mut self, op: &mut pb::ExtendEden, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {
         self.verify(op.file, op.cookie, op.certify.as_mut(), chosen)?;
-        self.place(&mut op.span, if op.instead { Attempt::Again } else { Attempt::First }, chosen)
+        self.place(&mut op.span, if op.instead { SpanAttempt::Again } else { SpanAttempt::First }, chosen)
     }
 
     /// Places a span, or omits it so that its writer resends it in another layout or to a bucket.
     fn place(
         &mut self,
         span: &mut Option<pb::NewSpan>,
-        attempt: Attempt,
+        attempt: SpanAttempt,
         chosen: &mut pb::ChosenOp,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), OpError> {
         let Some(new) = span else { return Ok(()) };
         span::validate(new)?;
         let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body else { return Ok(()) };
@@ -238,10 +238,10 @@ impl Preparation<'_> {
         busy.truncate(BUSY_DISKS_MAX);
         let spills = std::mem::take(&mut blocks.spills);
         let block_size = span::block_size(blocks.stripes, blocks.cell_size);
-        let mut wanted = Wanted {
+        let mut wanted = PlacementRequest {
             avoid: &avoid,
             busy: &busy,
-            ..Wanted::new(storage_class, blocks.blocks.len(), block_size)
+            ..PlacementRequest::new(storage_class, blocks.blocks.len(), block_size)
         };
         if let Some(mut limits) = blocks.fitting {
             let hardware = &self.cluster.hardware;
@@ -253,12 +253,12 @@ impl Preparation<'_> {
             let request = fitting::request(new.size, new.crc, storage_class, limits)?;
             let mut request = FitRequest { avoid: &avoid, keeps_reserve: spills, ..request };
             // The avoided disks failed for an earlier span, and may have recovered since.
-            if attempt == Attempt::First && !avoid.is_empty() && !spills && hardware.fit(&request).is_err() {
+            if attempt == SpanAttempt::First && !avoid.is_empty() && !spills && hardware.fit(&request).is_err() {
                 request.avoid = &[];
             }
             match fitting::fit(self.cluster, &request) {
                 Ok(fitted) if fitted.layout == (pb::SpanLayout { storage_class, data, parity }) => {
-                    wanted = Wanted { avoid: request.avoid, ..wanted.fitted(&fitted) };
+                    wanted = PlacementRequest { avoid: request.avoid, ..wanted.fitted(&fitted) };
                 }
                 Err(error) if !spills => return Err(error.into()),
                 other => {
@@ -277,14 +277,14 @@ impl Preparation<'_> {
 
     fn services(
         &mut self,
-        wanted: &Wanted<'_>,
+        wanted: &PlacementRequest<'_>,
         layout: &str,
         chosen: &mut pb::ChosenOp,
     ) -> Result<(), pb::Error> {
         let mut placement = placement::choose(self.cluster, wanted, self.entropy);
         if placement.is_none() && wanted.is_object() {
             // A bucket that has failed is tried again, perhaps through another host.
-            placement = placement::choose(self.cluster, &Wanted { avoid: &[], ..*wanted }, self.entropy);
+            placement = placement::choose(self.cluster, &PlacementRequest { avoid: &[], ..*wanted }, self.entropy);
         }
         let placement = placement.ok_or_else(|| {
             ShardError::NoBlockServices.with(placement::shortage(self.cluster, wanted, layout))
@@ -294,7 +294,7 @@ impl Preparation<'_> {
         Ok(())
     }
 
-    fn replace_blocks(&mut self, op: &mut pb::ReplaceBlocks, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+    fn replace_blocks(&mut self, op: &mut pb::ReplaceBlocks, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {
         let mut row = self.eden(op.file, op.cookie)?;
         let storage_class = row.pending.as_ref().map_or(0, |span| span.storage_class);
         let blocks = pending_blocks(&mut row)?;
@@ -306,10 +306,10 @@ impl Preparation<'_> {
             list.push(block.block_service);
         }
         let block_size = span::block_size(blocks.stripes, blocks.cell_size);
-        let wanted = Wanted {
+        let wanted = PlacementRequest {
             holding: &holding,
             avoid: &avoid,
-            ..Wanted::new(storage_class, indexes.len(), block_size)
+            ..PlacementRequest::new(storage_class, indexes.len(), block_size)
         };
         let wanted = wanted.beside(self.cluster, storage_class, blocks);
         self.services(&wanted, &layout_name(blocks.data, blocks.parity), chosen)?;
@@ -320,25 +320,25 @@ impl Preparation<'_> {
         &mut self,
         op: &mut pb::PlaceReplacements,
         chosen: &mut pb::ChosenOp,
-    ) -> Result<(), Stop> {
-        let meant = meant(self.shard, self.view, op)?;
+    ) -> Result<(), OpError> {
+        let meant = blocks_to_replace(self.shard, self.view, op)?;
         let avoid = std::mem::take(&mut op.avoid);
         let only = std::mem::take(&mut op.only);
         chosen.cookie = (self.entropy)().max(1);
         let elsewhere = [&avoid[..], &meant.replaced()].concat();
         let class = meant.span.storage_class;
         let blocks = &meant.blocks;
-        let apart = Wanted {
+        let apart = PlacementRequest {
             holding: &meant.kept(),
             avoid: &elsewhere,
             only: &only,
             // An optional move must not put a block in a domain with more of the span's blocks than it had
             // before.
             per_domain: if only.is_empty() { usize::MAX } else { self.least_shared(&meant) },
-            ..Wanted::new(class, meant.indexes.len(), span::block_size(blocks.stripes, blocks.cell_size))
+            ..PlacementRequest::new(class, meant.indexes.len(), span::block_size(blocks.stripes, blocks.cell_size))
         };
         // A damaged block may be rewritten to the disk that it is on, if there is no alternative.
-        let anywhere = Wanted { avoid: &avoid, ..apart };
+        let anywhere = PlacementRequest { avoid: &avoid, ..apart };
         let cluster = self.cluster;
         let layout = layout_name(blocks.data, blocks.parity);
         let placed = self.services(&apart.beside(cluster, class, blocks), &layout, chosen);
@@ -354,7 +354,7 @@ impl Preparation<'_> {
 
     /// Returns the number of the span's blocks in the failure domain of a block that is being replaced. If
     /// several are being replaced, returns the minimum.
-    fn least_shared(&self, meant: &Meant) -> usize {
+    fn least_shared(&self, meant: &BlocksToReplace) -> usize {
         let domain = |service: u64| self.cluster.services.get(&service).map(|service| service.domain);
         let shared = |service: u64| {
             let same = |block: &&pb::Block| domain(block.block_service) == domain(service);
@@ -363,7 +363,7 @@ impl Preparation<'_> {
         meant.replaced().into_iter().map(shared).min().unwrap_or(0)
     }
 
-    fn swap_blocks(&mut self, op: &mut pb::SwapBlocks, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+    fn swap_blocks(&mut self, op: &mut pb::SwapBlocks, chosen: &mut pb::ChosenOp) -> Result<(), OpError> {
         let proofs = std::mem::take(&mut op.proofs);
         let row = self.eden(op.eden, op.cookie)?;
         let blocks = row.replacement.and(row.pending).and_then(|pending| pending.blocks);
@@ -402,7 +402,7 @@ impl Preparation<'_> {
         cookie: u64,
         certify: Option<&mut pb::CertifySpan>,
         chosen: &mut pb::ChosenOp,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), OpError> {
         let Some(certify) = certify else { return Ok(()) };
         let proofs = std::mem::take(&mut certify.proofs);
         let row = self.eden(file, cookie)?;
@@ -441,7 +441,7 @@ impl Preparation<'_> {
     }
 
     /// Like [`crate::context::Context::eden`], but on the leader's view.
-    fn eden(&self, file: u64, cookie: u64) -> Result<pb::EdenRow, Stop> {
+    fn eden(&self, file: u64, cookie: u64) -> Result<pb::EdenRow, OpError> {
         of_writer(self.view, local(self.shard, file)?, cookie, self.now)
     }
 }

@@ -4,20 +4,20 @@ use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Context, Stop, permissions};
+use crate::context::{ApplyContext, OpError, permissions};
 use crate::edges::quoted;
 use crate::schema;
 
 /// The lineage of a file. Users see a file that is saved repeatedly as one file, so all of its versions share
 /// one identity and one birth time.
-struct Line {
+struct FileLineage {
     identity: u64,
     /// The birth time, or 0 to use the time at which the inode was created.
     born_at: u64,
     anchor: u64,
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Builds the row of a file that is being published, taking over the name of `replaced` if given.
     pub fn published(
         &self,
@@ -77,11 +77,11 @@ impl Context<'_, '_> {
     }
 
     /// Returns the lineage of `file`, which continues the regular file that it replaces, if there is one.
-    fn line(&self, file: InodeId, replaced: Option<&pb::EdgeRow>) -> Result<Line, TableError> {
+    fn line(&self, file: InodeId, replaced: Option<&pb::EdgeRow>) -> Result<FileLineage, TableError> {
         let before =
             replaced.map(|edge| InodeId(edge.target)).filter(|before| before.is_file() && !before.is_link());
         let Some(before) = before.filter(|_| self.has_past() && file.is_file()) else {
-            return Ok(Line { identity: file.0, born_at: 0, anchor: 0 });
+            return Ok(FileLineage { identity: file.0, born_at: 0, anchor: 0 });
         };
         let row: Option<pb::FileRow> = if before.shard() == self.shard {
             schema::get(&*self.tx, &schema::file_key(before))?
@@ -91,12 +91,12 @@ impl Context<'_, '_> {
         let row = row.unwrap_or_default();
         let identity = if row.identity == 0 { before.0 } else { row.identity };
         let born_at = if row.born_at == 0 { row.created_at } else { row.born_at };
-        Ok(Line { identity, born_at, anchor: row.anchor })
+        Ok(FileLineage { identity, born_at, anchor: row.anchor })
     }
 }
 
 /// Fails if the name being replaced does not point to `expected` (0 accepts any target).
-pub(crate) fn expect(expected: u64, old: Option<&pb::EdgeRow>, name: &[u8]) -> Result<(), Stop> {
+pub(crate) fn expect(expected: u64, old: Option<&pb::EdgeRow>, name: &[u8]) -> Result<(), OpError> {
     if expected != 0 && old.is_none_or(|old| old.target != expected) {
         return Err(ShardError::Changed.with(quoted(name)).into());
     }

@@ -12,14 +12,14 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
-use self::growth::Survey;
-pub use self::spender::{Charge, Purse, Spender, Verdict};
-use crate::context::{Context, Stop};
+use self::growth::GrowthCalculator;
+pub use self::spender::{Charge, Purse, Spender, QuotaVerdict};
+use crate::context::{ApplyContext, OpError};
 use crate::schema::{self, ShardTable};
 
 /// Information that must be fetched before a write can be logged.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Lack {
+pub enum MissingQuotaInput {
     /// The quotas at and above these directories.
     Places(Vec<InodeId>),
     /// The sizes of these files of other shards, for [`Purse::measured`].
@@ -42,19 +42,19 @@ pub fn admit(
     above: Above<'_>,
     (spender, purse): (&mut Spender, &Purse),
     now: Time,
-) -> Result<Option<Lack>, TableError> {
+) -> Result<Option<MissingQuotaInput>, TableError> {
     let grants = command.reach.as_ref().map(|reach| &reach.grants[..]);
-    let mut survey = Survey::new((shard, view), above, purse, grants);
+    let mut survey = GrowthCalculator::new((shard, view), above, purse, grants);
     let charges = survey.charges(&mut command.ops)?;
     if let Some(lack) = survey.lack() {
         return Ok(Some(lack));
     }
     let verdicts = match spender.spend(&charges, purse, now) {
         Ok(verdicts) => verdicts,
-        Err(wanted) => return Ok(Some(Lack::Credit(wanted))),
+        Err(wanted) => return Ok(Some(MissingQuotaInput::Credit(wanted))),
     };
     for (chosen, verdict) in command.ops.iter_mut().zip(verdicts) {
-        if let Verdict::Refused(error) = verdict {
+        if let QuotaVerdict::Refused(error) = verdict {
             refuse(chosen, error);
         }
     }
@@ -74,9 +74,9 @@ fn too_little_parity(parity_min: u32) -> pb::Error {
     pb::Error { message, ..ShardError::Malformed.bare() }
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Refuses an operation that would add more than its leader has charged, or that has too little parity.
-    pub fn check_quotas(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), Stop> {
+    pub fn check_quotas(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), OpError> {
         if let Some(assumed) = &chosen.assumed
             && !self.still_holds(assumed)?
         {

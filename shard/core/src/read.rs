@@ -8,7 +8,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 
-use crate::context::{Stop, local, next_inode, read_meta};
+use crate::context::{OpError, local, next_inode, read_meta};
 use crate::eden::{overdue, placed_blocks};
 use crate::ops::expire_eden;
 use crate::schema::{self, Key};
@@ -58,8 +58,8 @@ let view: &dyn Table = &ByRef(view);
             };
             match reply {
                 Ok(reply) => Ok(reply),
-                Err(Stop::Refused(error)) => Ok(Reply::Error(error)),
-                Err(Stop::Failed(error)) => Err(error),
+                Err(OpError::Refused(error)) => Ok(Reply::Error(error)),
+                Err(OpError::Failed(error)) => Err(error),
             }
         }
     };
@@ -67,7 +67,7 @@ let view: &dyn Table = &ByRef(view);
 
 eggs_proto::shard_requests!(read);
 
-fn check_rows(shard: ShardId, view: &dyn Table, op: &pb::Check) -> Result<pb::CheckReply, Stop> {
+fn check_rows(shard: ShardId, view: &dyn Table, op: &pb::Check) -> Result<pb::CheckReply, OpError> {
     Ok(check(shard, view, op)?)
 }
 
@@ -112,7 +112,7 @@ fn expirable(view: &dyn Table, now: Time) -> Result<bool, TableError> {
     Ok(false)
 }
 
-fn stat(shard: ShardId, view: &dyn Table, op: &pb::Stat) -> Result<pb::StatReply, Stop> {
+fn stat(shard: ShardId, view: &dyn Table, op: &pb::Stat) -> Result<pb::StatReply, OpError> {
     let inode = local(shard, op.inode)?;
     let attributes = attributes(view, inode, Time(op.at))?;
     let attributes = attributes.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {inode}")))?;
@@ -214,7 +214,7 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
 }
 
 /// Loads the row of a published file on the view's shard. The file may be nameless.
-pub(crate) fn file_row(view: &dyn Table, file: InodeId) -> Result<pb::FileRow, Stop> {
+pub(crate) fn file_row(view: &dyn Table, file: InodeId) -> Result<pb::FileRow, OpError> {
     let row = schema::get(view, &schema::file_key(file))?;
     row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
 }
@@ -237,7 +237,7 @@ pub(crate) fn not_kept(what: impl std::fmt::Display, oldest: Time) -> pb::Error 
     pb::Error { oldest: oldest.0, ..ShardError::Collected.with(what) }
 }
 
-fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::GetSpansReply, Stop> {
+fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::GetSpansReply, OpError> {
     let file = links::check_no_link(local(shard, op.file)?)?;
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(format_args!("inode {file}")).into());
@@ -248,7 +248,7 @@ fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::
         None => return Err(ShardError::NotFound.with(format_args!("inode {file}")).into()),
     };
     if own_size.is_some() && !op.knows_pieces {
-        return Err(pieces::unknown_to_asker(file).into());
+        return Err(pieces::unsupported_by_client(file).into());
     }
     let limit = page_limit(op.limit);
     let (mut spans, mut more) = spans(view, file, op.offset, limit, PAGE_BYTES)?;
@@ -260,13 +260,13 @@ fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::
 }
 
 /// Loads the row of a file that is being written and is meant to be published.
-pub(crate) fn in_writing(view: &dyn Table, file: InodeId) -> Result<pb::EdenRow, Stop> {
+pub(crate) fn in_writing(view: &dyn Table, file: InodeId) -> Result<pb::EdenRow, OpError> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
     let row = row.filter(|row| !row.expired && row.replacement.is_none());
     row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
 }
 
-fn open_many(shard: ShardId, view: &dyn Table, op: &pb::OpenMany) -> Result<pb::OpenManyReply, Stop> {
+fn open_many(shard: ShardId, view: &dyn Table, op: &pb::OpenMany) -> Result<pb::OpenManyReply, OpError> {
     let mut reply = pb::OpenManyReply::default();
     let mut total = 0;
     for &inode in op.inodes.iter().take(PAGE_ENTRIES_MAX as usize) {
@@ -347,7 +347,7 @@ pub(crate) fn page_limit(limit: u32) -> usize {
     }
 }
 
-fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, Stop> {
+fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, OpError> {
     let limit = page_limit(op.limit);
     let mut files = Vec::new();
     let mut more = false;
@@ -382,7 +382,7 @@ fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, S
 
 /// Returns the state of a pending file, to its writer only. The certificates are added when the reply is
 /// sent.
-fn stat_eden(shard: ShardId, view: &dyn Table, op: &pb::StatEden) -> Result<pb::StatEdenReply, Stop> {
+fn stat_eden(shard: ShardId, view: &dyn Table, op: &pb::StatEden) -> Result<pb::StatEdenReply, OpError> {
     let file = local(shard, op.file)?;
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
     let row = row.filter(|row| op.cookie != 0 && row.cookie == op.cookie && row.replacement.is_none());

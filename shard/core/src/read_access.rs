@@ -18,7 +18,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
-use crate::context::Stop;
+use crate::context::OpError;
 use crate::edges::{Lookup, resolve};
 use crate::rights::Rights;
 use crate::{areas, schema};
@@ -44,28 +44,28 @@ pub fn within<'a, T: Table + ?Sized + 'a>(
 ) -> Option<Result<Reply, TableError>> {
     let view = views(shard)?;
     let Some(reach) = reach else { return Some(read()) };
-    let sight = Sight { rights: Rights { reach, role: Role::Reader }, views: &views, view: &ByRef(view) };
+    let sight = ReadAccessFilter { rights: Rights { reach, role: Role::Reader }, views: &views, view: &ByRef(view) };
     Some(match sight.answer(shard, op, read) {
         Ok(reply) => Ok(reply),
-        Err(Stop::Refused(error)) => Ok(Reply::Error(error)),
-        Err(Stop::Failed(error)) => Err(error),
+        Err(OpError::Refused(error)) => Ok(Reply::Error(error)),
+        Err(OpError::Failed(error)) => Err(error),
     })
 }
 
-struct Sight<'a, 'r, T: ?Sized> {
+struct ReadAccessFilter<'a, 'r, T: ?Sized> {
     rights: Rights<'r>,
     views: &'r dyn Fn(ShardId) -> Option<&'a T>,
     /// The view of the shard that received the request.
     view: &'r dyn Table,
 }
 
-impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
+impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
     fn answer(
         &self,
         shard: ShardId,
         op: &Op,
         read: impl FnOnce() -> Result<Reply, TableError>,
-    ) -> Result<Reply, Stop> {
+    ) -> Result<Reply, OpError> {
         if let Op::List(op) = op
             && (!op.dead || ways::asks_for_predecessors(op))
             && self.is_on_way(op.directory)
@@ -77,7 +77,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         crate::unchecked::check_answer(self.views, self.rights, op, self.show(op, read()?)?)
     }
 
-    fn refuse_if(&self, is_foreign: bool) -> Result<(), Stop> {
+    fn refuse_if(&self, is_foreign: bool) -> Result<(), OpError> {
         if is_foreign { Err(self.rights.refusal().into()) } else { Ok(()) }
     }
 
@@ -102,7 +102,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         row.map_or(Ok(false), |row| self.is_own(row.anchor))
     }
 
-    fn check(&self, op: &Op) -> Result<(), Stop> {
+    fn check(&self, op: &Op) -> Result<(), OpError> {
         let rights = self.rights;
         let view = self.view;
         match op {
@@ -128,7 +128,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         }
     }
 
-    fn show(&self, op: &Op, mut reply: Reply) -> Result<Reply, Stop> {
+    fn show(&self, op: &Op, mut reply: Reply) -> Result<Reply, OpError> {
         match (&mut reply, op) {
             (Reply::Walk(walk), Op::Walk(op)) => self.walk(op, walk)?,
             // Reporting that a directory is delegated would reveal that it exists.
@@ -176,11 +176,11 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(reply)
     }
 
-    fn walk(&self, op: &pb::Walk, walk: &mut pb::WalkReply) -> Result<(), Stop> {
+    fn walk(&self, op: &pb::Walk, walk: &mut pb::WalkReply) -> Result<(), OpError> {
         if let Some((mut second, op)) = walk.second.take().zip(op.second.as_deref()) {
             match self.walk(op, &mut second) {
                 Ok(()) => walk.second = Some(second),
-                Err(Stop::Refused(_)) => {}
+                Err(OpError::Refused(_)) => {}
                 Err(failed) => return Err(failed),
             }
         }
@@ -215,7 +215,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(!self.is_own(walk.directory)? && !self.leads_on(walk.directory, last, walk.inode)?)
     }
 
-    fn attributes(&self, attributes: &mut Option<pb::Attributes>) -> Result<(), Stop> {
+    fn attributes(&self, attributes: &mut Option<pb::Attributes>) -> Result<(), OpError> {
         let Some(foreign) = attributes.take_if(|found| !self.rights.covers(&found.areas)) else {
             return Ok(());
         };

@@ -135,7 +135,7 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
 ) -> Option<Result<Reply, TableError>> {
     let view = views(shard)?;
     let views = &views;
-    if let Some(reach) = reach.filter(|_| departed::may_meet(op)) {
+    if let Some(reach) = reach.filter(|_| departed::reads_dead_entries(op)) {
         let read = || departed::read(views, (shard, view), op, reach, cluster);
         return read_access::within(Some(reach), views, shard, op, read);
     }

@@ -10,11 +10,11 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LEVEL_NEEDS, PINS_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Context, Stop};
-use crate::dead_edges::Death;
+use crate::context::{ApplyContext, OpError};
+use crate::dead_edges::DeadEdgeRef;
 use crate::ops::hold_files::is_held;
 use crate::schema;
-use crate::tally::Owner;
+use crate::tally::OwningEntry;
 
 /// Validates the removal parameters of a command, and returns them with the snapshot instants sorted.
 pub(crate) fn order(removal: Option<&pb::Removal>) -> Result<pb::Removal, pb::Error> {
@@ -32,7 +32,7 @@ pub(crate) fn still_needed(message: &str) -> pb::Error {
     pb::Error { message: message.to_owned(), ..ShardError::Malformed.bare() }
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns whether the collector may remove an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can
     /// tell. These rules do not apply to a purge.
     pub fn may_collect(
@@ -40,7 +40,7 @@ impl Context<'_, '_> {
         row: &pb::DeadEdgeRow,
         died_at: Time,
         removal: &pb::Removal,
-    ) -> Result<bool, Stop> {
+    ) -> Result<bool, OpError> {
         if removal.pins_read_at == 0 {
             return Ok(true);
         }
@@ -92,13 +92,13 @@ impl Context<'_, '_> {
     /// Removes an entry from history, and records that it is missing (GC-3).
     pub fn purge_edge(
         &mut self,
-        death: Death<'_>,
+        death: DeadEdgeRef<'_>,
         row: &pb::DeadEdgeRow,
         removal: &pb::Removal,
     ) -> Result<(), TableError> {
         self.tx.delete(death.key())?;
         self.unindex(death)?;
-        self.uncount_entry(Owner::dead(death.directory, death.name, row))?;
+        self.uncount_entry(OwningEntry::dead(death.directory, death.name, row))?;
         if !self.has_past() {
             return Ok(());
         }
@@ -113,7 +113,7 @@ impl Context<'_, '_> {
     }
 
     /// Marks the next version of the name as thinned. Returns false if there is no next version.
-    fn thin(&mut self, death: Death<'_>) -> Result<bool, TableError> {
+    fn thin(&mut self, death: DeadEdgeRef<'_>) -> Result<bool, TableError> {
         let end = schema::dead_name_end(death.directory, death.name);
         if let Some((key, value)) = self.tx.page(&after(&death.key()), &end, 1)?.into_iter().next() {
             let next: pb::DeadEdgeRow = schema::decode(value)?;
@@ -137,7 +137,7 @@ impl Context<'_, '_> {
     /// is complete only from the death on.
     fn note_missing(
         &mut self,
-        death: Death<'_>,
+        death: DeadEdgeRef<'_>,
         created_at: u64,
         removal: &pb::Removal,
         ends_past: bool,

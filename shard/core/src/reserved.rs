@@ -12,14 +12,14 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
 use eggs_rules::hardware::DiskPool;
 
 use crate::cluster::Cluster;
-use crate::context::{Answer, Context, local_directory};
+use crate::context::{Answer, ApplyContext, local_directory};
 use crate::eden::check_services;
-use crate::placement::Wanted;
+use crate::placement::PlacementRequest;
 use crate::{fitting, schema, span, xattrs};
 
 /// Returns the placement request for a reservation. Placements are never reserved in a bucket, because
 /// finding different bytes under an object's id stops the bucket (BL-13).
-pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<Wanted<'static>, pb::Error> {
+pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<PlacementRequest<'static>, pb::Error> {
     let pb::ReservedLayout { storage_class, data, parity, .. } = layout;
     if *op != (pb::StartEden { directory: op.directory, reserve: Some(layout), ..Default::default() }) {
         return Err(ShardError::Malformed.with("reserved places with contents or attributes"));
@@ -29,16 +29,16 @@ pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<W
         let what = format_args!("places for ({data}, {parity}) in storage class {storage_class}");
         return Err(ShardError::BadSpan.with(what));
     }
-    Ok(Wanted::new(storage_class, (data + parity) as usize, RESERVED_BLOCK_BYTES_MAX.into()))
+    Ok(PlacementRequest::new(storage_class, (data + parity) as usize, RESERVED_BLOCK_BYTES_MAX.into()))
 }
 
 /// Refuses a reservation for a fitted span if another layout fits the drives now. The writer then learns the
 /// new layout in the usual way.
 pub(crate) fn fitted(
     cluster: &Cluster,
-    wanted: Wanted<'static>,
+    wanted: PlacementRequest<'static>,
     layout: pb::ReservedLayout,
-) -> Result<Wanted<'static>, pb::Error> {
+) -> Result<PlacementRequest<'static>, pb::Error> {
     let pb::ReservedLayout { storage_class, data, parity, fitting: Some(limits), is_small } = layout else {
         return Ok(wanted);
     };
@@ -55,7 +55,7 @@ pub(crate) fn fitted(
 /// Applies StartEden with `reserve`. The directory is only used to check the caller's rights, so it may be
 /// delegated to another client.
 pub(crate) fn reserve(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     op: &pb::StartEden,
     layout: pb::ReservedLayout,
     choices: &pb::ChosenOp,

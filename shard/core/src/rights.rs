@@ -11,7 +11,7 @@ use eggs_proto::retention::{LOCKED, Word};
 use eggs_proto::ticket::writing_area;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Context, Stop};
+use crate::context::{ApplyContext, OpError};
 use crate::{areas, schema};
 
 /// A caller's reach, and the role that it needs.
@@ -35,7 +35,7 @@ impl Rights<'_> {
         Caller::refusal_in_area(&self.reach.user, ShardError::Unauthorized.bare(), self.role)
     }
 
-    pub fn check(self, view: &dyn Table, inodes: &[u64]) -> Result<(), Stop> {
+    pub fn check(self, view: &dyn Table, inodes: &[u64]) -> Result<(), OpError> {
         for &inode in inodes {
             if self.is_foreign(view, inode)? {
                 return Err(self.refusal().into());
@@ -62,7 +62,7 @@ impl Rights<'_> {
 
     /// Checks that the caller may use a lease. The lease appears ended to everyone except the user who took
     /// it. For that user, it ends when a grant that it has used ends (AR-4).
-    pub fn check_lease(self, view: &dyn Table, lease: u64) -> Result<(), Stop> {
+    pub fn check_lease(self, view: &dyn Table, lease: u64) -> Result<(), OpError> {
         let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
         let is_granted = |&area: &u64| granted(&self.reach.grants, &[area]) >= Role::Writer;
         let is_kept = |row: &pb::LeaseRow| {
@@ -85,9 +85,9 @@ pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Resu
     Ok(of_ticket.or_else(|| writing_area(&reach.grants, &listed)))
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Refuses an operation that the caller may not perform, and strips the claims that it may not make.
-    pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), Stop> {
+    pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), OpError> {
         let rights = Rights { reach, role: op.needs().role };
         let view = &*self.tx;
         match op {
@@ -184,7 +184,7 @@ impl Context<'_, '_> {
 
     /// Refuses snapshot policy changes that need a cluster admin. The janitor creates a policy's snapshots,
     /// so they would not count against the registry's limit for users with grants (RG-37).
-    fn check_snapshot_policy(&self, rights: Rights<'_>, op: &pb::SetRetention) -> Result<(), Stop> {
+    fn check_snapshot_policy(&self, rights: Rights<'_>, op: &pb::SetRetention) -> Result<(), OpError> {
         let row: Option<pb::DirectoryRow> =
             schema::get(&*self.tx, &schema::directory_key(InodeId(op.directory)))?;
         let Some(row) = row else { return Ok(()) };
@@ -206,7 +206,7 @@ impl Context<'_, '_> {
 
     /// Checks the destination of a publication. A version of a hard-linked file goes to its anchor, whichever
     /// directory the request names.
-    fn check_destination(&self, rights: Rights<'_>, directory: u64, expected: u64) -> Result<(), Stop> {
+    fn check_destination(&self, rights: Rights<'_>, directory: u64, expected: u64) -> Result<(), OpError> {
         let anchor = if expected == 0 { None } else { self.anchored(InodeId(expected))? };
         let anchor = anchor.map_or(directory, |version| version.anchor);
         rights.check(&*self.tx, &[directory, anchor])?;
@@ -234,7 +234,7 @@ impl Context<'_, '_> {
 
     /// Checks that the caller may read every lender, because a piece exposes the lender's contents to its
     /// readers.
-    fn check_lenders(&self, rights: Rights<'_>, new: Option<&pb::NewPieces>) -> Result<(), Stop> {
+    fn check_lenders(&self, rights: Rights<'_>, new: Option<&pb::NewPieces>) -> Result<(), OpError> {
         for piece in new.iter().flat_map(|new| &new.pieces).filter(|piece| piece.lender != 0) {
             if !rights.may_borrow(&*self.tx, piece.lender)? {
                 return Err(ShardError::NoLender

@@ -15,7 +15,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb, spread};
 
 use crate::cluster::Cluster;
-use crate::context::{Context, Stop, read_meta};
+use crate::context::{ApplyContext, OpError, read_meta};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable, Subject};
 
@@ -24,9 +24,9 @@ pub(crate) const ALL: u64 = u64::MAX;
 
 /// Span counts, or changes to span counts.
 #[derive(Debug, Default)]
-pub(crate) struct Tally(Vec<(Subject, i64)>);
+pub(crate) struct SpanCountDeltas(Vec<(Subject, i64)>);
 
-impl Tally {
+impl SpanCountDeltas {
     /// Adds a span, or subtracts it if `sign` is -1.
     pub fn add(&mut self, span: &pb::Span, domains: &pb::DiskDomains, sign: i64) {
         let shape = spread::shape_on_drives(span, |disk| domains.get(disk), |disk| domains.drive(disk));
@@ -56,7 +56,7 @@ pub(crate) fn is_published_or_writing(view: &dyn Table, file: InodeId) -> Result
         || schema::get::<pb::EdenRow, _>(view, &schema::eden_key(file))?.is_some_and(|row| !row.expired))
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Adds all spans of a file to the counts. A `sign` of -1 subtracts them instead, before the file loses
     /// them.
     pub fn count_file(&mut self, file: InodeId, sign: i64) -> Result<(), TableError> {
@@ -64,7 +64,7 @@ impl Context<'_, '_> {
             return Ok(());
         }
         let domains = self.domains()?;
-        let mut tally = Tally::default();
+        let mut tally = SpanCountDeltas::default();
         self.tx.scan_spans(file, |_, value| {
             tally.add(&schema::decode(value.clone())?, &domains, sign);
             Ok(true)
@@ -83,7 +83,7 @@ impl Context<'_, '_> {
             return Ok(());
         }
         let domains = self.domains()?;
-        let mut tally = Tally::default();
+        let mut tally = SpanCountDeltas::default();
         if let Some(old) = old {
             tally.add(old, &domains, -1);
         }
@@ -91,7 +91,7 @@ impl Context<'_, '_> {
         self.count(file, tally)
     }
 
-    fn count(&mut self, file: InodeId, tally: Tally) -> Result<(), TableError> {
+    fn count(&mut self, file: InodeId, tally: SpanCountDeltas) -> Result<(), TableError> {
         for (subject, spans) in tally.into_changes() {
             let files = if subject.is_listed() {
                 self.add_to(schema::listed_key(&subject, file), spans, 0)?
@@ -229,7 +229,7 @@ pub fn root_policies(view: &dyn Table) -> Result<Option<Box<pb::Policies>>, Tabl
 
 /// Lists the files with under-spread spans. During a recount, files may be missing or may have different
 /// shapes by now.
-pub(crate) fn list(view: &dyn Table, op: &pb::ListUnderSpread) -> Result<pb::ListUnderSpreadReply, Stop> {
+pub(crate) fn list(view: &dyn Table, op: &pb::ListUnderSpread) -> Result<pb::ListUnderSpreadReply, OpError> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListUnderSpreadReply::default();
     let subject = Subject::Shape(op.shape.clone().unwrap_or_default());

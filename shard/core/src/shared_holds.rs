@@ -38,7 +38,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::{InodeId, ShardError, ShardId, pb};
 use flights::Flights;
 pub use homes::{Homes, home};
-use readers::Readers;
+use readers::ShardReaders;
 
 use crate::context::local_directory;
 use crate::leases::Effect;
@@ -59,14 +59,14 @@ const RETRY: Duration = Duration::from_millis(20);
 /// The shared holds of all shards that a store leads.
 #[derive(Debug, Default)]
 pub struct SharedHolds {
-    led: BTreeMap<ShardId, Led>,
+    led: BTreeMap<ShardId, LedShard>,
     wakes: Vec<Wake>,
     sweep_at: Option<Duration>,
 }
 
 #[derive(Debug)]
-struct Led {
-    readers: Readers,
+struct LedShard {
+    readers: ShardReaders,
     flights: Flights,
 }
 
@@ -81,17 +81,17 @@ pub enum Wake {
 
 /// The decision about a prepared command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
+pub enum SharedHoldAdmission {
     /// Propose the command, in admission order and before its shard is read again. No holds on its
     /// directories are granted until it has been applied.
-    Propose(Flight),
+    Propose(AdmittedWrite),
     /// Log nothing. Prepare the command again at [`Wake::Writers`], or at this time.
     Wait(Duration),
 }
 
 /// Identifies an admitted command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flight {
+pub struct AdmittedWrite {
     shard: ShardId,
     session: u64,
     number: u64,
@@ -113,7 +113,7 @@ impl SharedHolds {
         if self.led.contains_key(&shard) {
             return Ok(());
         }
-        let mut readers = Readers::new(shard, entropy().max(1), now);
+        let mut readers = ShardReaders::new(shard, entropy().max(1), now);
         scan(view, &[schema::LEASE], &[schema::LEASE + 1], |key, value| {
             let row: pb::LeaseRow = schema::decode(value.clone())?;
             if let Some(Key::Lease(lease)) = Key::parse(key).filter(|_| row.reader_token != 0) {
@@ -124,7 +124,7 @@ impl SharedHolds {
         if !readers.is_empty() {
             self.sweep_at.get_or_insert(now + SWEEP);
         }
-        self.led.insert(shard, Led { readers, flights: Flights::default() });
+        self.led.insert(shard, LedShard { readers, flights: Flights::default() });
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl SharedHolds {
         reach: Option<&pb::Reach>,
         now: Duration,
     ) -> Result<Option<pb::Shared>, TableError> {
-        let mut room = None;
+        let mut capacity_left = None;
         let reader = share.reader.unwrap_or_default();
         let mut directories = Vec::new();
         for &id in share.directories.iter().take(SHARE_MAX) {
@@ -179,9 +179,9 @@ impl SharedHolds {
             {
                 continue;
             }
-            let room = room.get_or_insert_with(|| HOLDS_MAX.saturating_sub(self.holds()));
-            if let Some(led) = self.led.get_mut(&shard).filter(|_| *room > 0) {
-                *room -= 1;
+            let capacity_left = capacity_left.get_or_insert_with(|| HOLDS_MAX.saturating_sub(self.holds()));
+            if let Some(led) = self.led.get_mut(&shard).filter(|_| *capacity_left > 0) {
+                *capacity_left -= 1;
                 led.readers.hold(reader.lease, directory);
                 directories.push(id);
             }
@@ -262,22 +262,22 @@ impl SharedHolds {
         command: &mut pb::ShardCommand,
         writer: Option<pb::Reader>,
         now: Duration,
-    ) -> Result<Admission, TableError> {
-        let Some(led) = self.led.get_mut(&shard) else { return Ok(Admission::Wait(now + RETRY)) };
+    ) -> Result<SharedHoldAdmission, TableError> {
+        let Some(led) = self.led.get_mut(&shard) else { return Ok(SharedHoldAdmission::Wait(now + RETRY)) };
         let Some(changes) = led.flights.widen(changes::of(shard, view, command)?) else {
-            return Ok(Admission::Wait(now + RETRY));
+            return Ok(SharedHoldAdmission::Wait(now + RETRY));
         };
         let writer = writer.filter(|_| !changes.recalls_writer);
         if let Some(until) = led.readers.recall(&changes.directories, writer, now, &mut self.wakes) {
-            return Ok(Admission::Wait(until));
+            return Ok(SharedHoldAdmission::Wait(until));
         }
         let number = led.flights.begin(changes);
-        Ok(Admission::Propose(Flight { shard, session: led.readers.session(), number }))
+        Ok(SharedHoldAdmission::Propose(AdmittedWrite { shard, session: led.readers.session(), number }))
     }
 
     /// Records that a command was applied, which means that all commands admitted before it were applied too
     /// or never will be. A shell that does not learn the outcome omits this call.
-    pub fn landed(&mut self, flight: Flight) {
+    pub fn landed(&mut self, flight: AdmittedWrite) {
         let led = self.led.get_mut(&flight.shard);
         if let Some(led) = led.filter(|led| led.readers.session() == flight.session) {
             led.flights.land(flight.number);
@@ -312,7 +312,7 @@ impl SharedHolds {
             let op = Some(pb::write_op::Op::ExpireReaderLease(pb::ExpireReaderLease { lease }));
             pb::ChosenOp { op: Some(pb::WriteOp { op }), ..Default::default() }
         };
-        let lapsed = self.led.get_mut(&shard)?.readers.give_up(BATCH_OPS_MAX, now);
+        let lapsed = self.led.get_mut(&shard)?.readers.expire_lapsed(BATCH_OPS_MAX, now);
         let ops: Vec<pb::ChosenOp> = lapsed.into_iter().map(end).collect();
         (!ops.is_empty()).then(|| pb::ShardCommand { ops, ..Default::default() })
     }
@@ -327,7 +327,7 @@ impl SharedHolds {
     }
 }
 
-impl Led {
+impl LedShard {
     /// Returns whether the caller may read a directory and its contents are not about to change.
     fn is_quiet(
         &self,

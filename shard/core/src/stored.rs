@@ -5,14 +5,14 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 
-use crate::context::{Stop, read_meta};
+use crate::context::{OpError, read_meta};
 use crate::horizon::is_deferred;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
 use crate::{block_index, pieces, uncopied};
 
 /// Lists the published files. Symlinks are skipped, because they are never stored in blocks.
-pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::ListFilesReply, Stop> {
+pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::ListFilesReply, OpError> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListFilesReply::default();
     let from = after(&schema::file_key(InodeId(op.after_file)));
@@ -53,7 +53,7 @@ pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::Lis
 pub(crate) fn list_service_files(
     view: &dyn Table,
     op: &pb::ListServiceFiles,
-) -> Result<pb::ListServiceFilesReply, Stop> {
+) -> Result<pb::ListServiceFilesReply, OpError> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListServiceFilesReply::default();
     let service = BlockServiceId(op.block_service);

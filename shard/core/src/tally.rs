@@ -14,16 +14,16 @@ use eggs_proto::limits::LEVEL_TOTALS;
 use eggs_proto::pb::{ChildRow, Tally, Totals};
 use eggs_proto::{InodeId, pb};
 
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::schema::{self, Key, ShardTable};
 
 /// Maximum number of links that one operation marks when their file changes. `CountEntries` marks the rest.
-const LINKS_AT_ONCE: usize = 128;
+const LINKS_PER_OP_MAX: usize = 128;
 
 /// The parts of an entry that the totals need. The entry is either living, or dead and the owner of its
 /// target.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Owner<'a> {
+pub(crate) struct OwningEntry<'a> {
     pub directory: InodeId,
     pub name: &'a [u8],
     pub target: InodeId,
@@ -33,17 +33,17 @@ pub(crate) struct Owner<'a> {
     pub size: Option<u64>,
 }
 
-impl<'a> Owner<'a> {
-    pub fn living(directory: InodeId, name: &'a [u8], row: &pb::EdgeRow) -> Owner<'a> {
+impl<'a> OwningEntry<'a> {
+    pub fn living(directory: InodeId, name: &'a [u8], row: &pb::EdgeRow) -> OwningEntry<'a> {
         let target = InodeId(row.target);
         let since = row.created_at;
-        Owner { directory, name, target, since, is_dead: false, size: row.size }
+        OwningEntry { directory, name, target, since, is_dead: false, size: row.size }
     }
 
-    pub fn dead(directory: InodeId, name: &'a [u8], row: &pb::DeadEdgeRow) -> Owner<'a> {
+    pub fn dead(directory: InodeId, name: &'a [u8], row: &pb::DeadEdgeRow) -> OwningEntry<'a> {
         let target = InodeId(row.target);
         let since = row.created_at;
-        Owner { directory, name, target, since, is_dead: true, size: row.size }
+        OwningEntry { directory, name, target, since, is_dead: true, size: row.size }
     }
 
     /// Returns whether the entry is counted through a C row.
@@ -90,7 +90,7 @@ pub(crate) fn size_of_dead(
     Ok(row.and_then(|row| row.totals).map_or(0, |totals| totals.bytes))
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     pub fn has_totals(&self) -> bool {
         self.meta().level >= LEVEL_TOTALS
     }
@@ -149,7 +149,7 @@ impl Context<'_, '_> {
     }
 
     /// Adds an entry to the totals of its directory. Returns the `size` for its row.
-    pub fn count_entry(&mut self, owner: Owner<'_>) -> Result<Option<u64>, TableError> {
+    pub fn count_entry(&mut self, owner: OwningEntry<'_>) -> Result<Option<u64>, TableError> {
         if !self.has_totals() {
             return Ok(None);
         }
@@ -163,7 +163,7 @@ impl Context<'_, '_> {
     }
 
     /// Takes an entry out of the totals of its directory.
-    pub fn uncount_entry(&mut self, owner: Owner<'_>) -> Result<(), TableError> {
+    pub fn uncount_entry(&mut self, owner: OwningEntry<'_>) -> Result<(), TableError> {
         let Some(size) = owner.size else { return Ok(()) };
         if owner.has_child() {
             // A transaction creates the new name before it removes the old one, and both may be in this
@@ -180,18 +180,18 @@ impl Context<'_, '_> {
     }
 
     /// Updates the totals for a living entry that dies and keeps its target. Returns the `size` for its row.
-    pub fn count_death(&mut self, living: Owner<'_>) -> Result<Option<u64>, TableError> {
+    pub fn count_death(&mut self, living: OwningEntry<'_>) -> Result<Option<u64>, TableError> {
         let child = if living.has_child() { self.child(living.directory, living.target)? } else { None };
         if let Some(row) = child {
             self.put_child(living.directory, living.target, Some(ChildRow { dead: true, ..row }))?;
             return Ok(Some(0));
         }
         self.uncount_entry(living)?;
-        self.count_entry(Owner { is_dead: true, ..living })
+        self.count_entry(OwningEntry { is_dead: true, ..living })
     }
 
     /// Records in a local file's row where it is counted, and returns its size.
-    fn take_in_file(&mut self, owner: Owner<'_>) -> Result<u64, TableError> {
+    fn take_in_file(&mut self, owner: OwningEntry<'_>) -> Result<u64, TableError> {
         let key = schema::file_key(owner.target);
         let Some(row) = schema::get::<pb::FileRow, _>(&*self.tx, &key)? else { return Ok(0) };
         let size = row.size;
@@ -201,8 +201,8 @@ impl Context<'_, '_> {
         Ok(size)
     }
 
-    fn add_child(&mut self, owner: Owner<'_>) -> Result<(), TableError> {
-        let Owner { directory, target, since, is_dead: dead, .. } = owner;
+    fn add_child(&mut self, owner: OwningEntry<'_>) -> Result<(), TableError> {
+        let OwningEntry { directory, target, since, is_dead: dead, .. } = owner;
         if self.child(directory, target)?.is_some_and(|row| row.since > since) {
             return Ok(());
         }
@@ -253,7 +253,7 @@ impl Context<'_, '_> {
         }
         self.tallies.remove(&directory);
         for tag in [schema::CHILD, schema::UNPROPAGATED] {
-            for (key, _) in self.tx.first_rows(tag, directory.0, LINKS_AT_ONCE)? {
+            for (key, _) in self.tx.first_rows(tag, directory.0, LINKS_PER_OP_MAX)? {
                 self.tx.delete(key)?;
             }
         }
@@ -264,14 +264,14 @@ impl Context<'_, '_> {
     pub fn mark_links(&mut self, anchor: InodeId) -> Result<(), TableError> {
         let Some(cursor) = self.tally(anchor)?.counting.clone() else { return Ok(()) };
         let first = schema::id_key(schema::CHILD, anchor.0);
-        let rows = self.tx.page(&after(&cursor).max(first.clone()), &prefix_end(&first), LINKS_AT_ONCE)?;
+        let rows = self.tx.page(&after(&cursor).max(first.clone()), &prefix_end(&first), LINKS_PER_OP_MAX)?;
         for (key, _) in &rows {
             if let Some(Key::Child(_, link)) = Key::parse(key) {
                 self.mark_file(link)?;
             }
         }
         let tally = self.tally(anchor)?;
-        tally.counting = rows.get(LINKS_AT_ONCE - 1).map(|(key, _)| key.clone());
+        tally.counting = rows.get(LINKS_PER_OP_MAX - 1).map(|(key, _)| key.clone());
         tally.untold = tally.counting.is_some();
         Ok(())
     }

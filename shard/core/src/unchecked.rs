@@ -9,14 +9,14 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 
-use crate::context::{Context, Stop};
+use crate::context::{ApplyContext, OpError};
 use crate::rights::Rights;
 use crate::schema;
 
 /// Maximum number of lenders per file that a check step looks up. A file with more is left to the janitor.
 const LOOKED_UP_MAX: usize = 32;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns whether rows record references that reach outside an area.
     pub fn checks_areas(&self) -> bool {
         self.meta().level >= LEVEL_NEEDS
@@ -81,7 +81,7 @@ pub(crate) fn check_answer<'a, T: Table + ?Sized + 'a>(
     rights: Rights<'_>,
     op: &Op,
     reply: Reply,
-) -> Result<Reply, Stop> {
+) -> Result<Reply, OpError> {
     for file in files_with_pieces(op, &reply) {
         let Some(view) = views(file.shard()) else { continue };
         if is_closed(&ByRef(view), rights, file)? {

@@ -7,7 +7,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, pb};
 
-use crate::context::{Context, Stop, read_meta};
+use crate::context::{ApplyContext, OpError, read_meta};
 use crate::read::file_row;
 use crate::schema::{self, ShardTable};
 
@@ -16,7 +16,7 @@ pub(crate) const ROWS_MAX: usize = 4096;
 
 /// Returns `since`, or 0 if the rows may not show all changes from then on. Changes are recorded only from
 /// level 4, which a shard reaches later than its cluster.
-pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, Stop> {
+pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, OpError> {
     let meta = read_meta(view)?;
     let is_recorded = meta.level >= LEVEL_NEEDS && since > meta.expiries_since;
     Ok(if is_recorded { since } else { 0 })
@@ -42,7 +42,7 @@ pub(crate) fn is_listed(
     Ok(is_uncopied)
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Records the actual publication time of a file for which the delegation holder showed an earlier time.
     pub fn note_queued(&self, row: &mut pb::FileRow) {
         if self.meta().level >= LEVEL_NEEDS && row.changed_at < self.time.0 {
@@ -51,7 +51,7 @@ impl Context<'_, '_> {
     }
 
     /// Records that a published file may have a span without a copy again.
-    pub fn note_uncopied(&mut self, file: InodeId) -> Result<(), Stop> {
+    pub fn note_uncopied(&mut self, file: InodeId) -> Result<(), OpError> {
         if self.meta().level >= LEVEL_NEEDS {
             let row = pb::FileRow { spans_changed_at: self.time.0, ..file_row(&*self.tx, file)? };
             self.put(schema::file_key(file), &row)?;

@@ -8,29 +8,29 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Context, Stop, local_directory};
-use crate::dead_edges::Death;
+use crate::context::{ApplyContext, OpError, local_directory};
+use crate::dead_edges::DeadEdgeRef;
 use crate::edges::{not_locked, quoted};
 use crate::schema;
 
 /// The entry of a regular file or a delete marker that is a version, and is not dropped.
-pub(crate) enum Version<'a> {
+pub(crate) enum VersionEdgeRow<'a> {
     Living(&'a [u8], pb::EdgeRow),
-    Dead(Death<'a>, pb::DeadEdgeRow),
+    Dead(DeadEdgeRef<'a>, pb::DeadEdgeRow),
 }
 
-impl Version<'_> {
+impl VersionEdgeRow<'_> {
     pub fn dropped(&mut self) -> &mut Vec<pb::Interval> {
         match self {
-            Version::Living(_, row) => &mut row.dropped,
-            Version::Dead(_, row) => &mut row.dropped,
+            VersionEdgeRow::Living(_, row) => &mut row.dropped,
+            VersionEdgeRow::Dead(_, row) => &mut row.dropped,
         }
     }
 
     pub fn state(&self) -> pb::VersionState {
         match self {
-            Version::Living(_, row) => row.version.unwrap_or_default(),
-            Version::Dead(_, row) => row.version.unwrap_or_default(),
+            VersionEdgeRow::Living(_, row) => row.version.unwrap_or_default(),
+            VersionEdgeRow::Dead(_, row) => row.version.unwrap_or_default(),
         }
     }
 }
@@ -105,10 +105,10 @@ pub(crate) fn is_object(row: &pb::EdgeRow) -> bool {
     InodeId(row.target).is_file() && !row.placeholder
 }
 
-impl Context<'_, '_> {
-    /// Like [`Context::directory`], but also accepts a removed directory, because versions outlive their
+impl ApplyContext<'_, '_> {
+    /// Like [`ApplyContext::directory`], but also accepts a removed directory, because versions outlive their
     /// directory.
-    pub fn directory_of_versions(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+    pub fn directory_of_versions(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), OpError> {
         let directory = local_directory(self.shard, id)?;
         let row: Option<pb::DirectoryRow> = schema::get(&*self.tx, &schema::directory_key(directory))?;
         match row {
@@ -120,36 +120,36 @@ impl Context<'_, '_> {
     }
 
     /// Loads a version that a writer has listed. It must not be locked by a transaction.
-    pub fn version<'a>(&self, directory: InodeId, entry: &'a pb::VersionEntry) -> Result<Version<'a>, Stop> {
+    pub fn version<'a>(&self, directory: InodeId, entry: &'a pb::VersionEntry) -> Result<VersionEdgeRow<'a>, OpError> {
         let name = &entry.name[..];
-        let changed = || Stop::from(ShardError::Changed.with(quoted(name)));
+        let changed = || OpError::from(ShardError::Changed.with(quoted(name)));
         if entry.died_at == 0 {
             let row = self.edge(directory, name)?.ok_or_else(changed)?;
             not_locked(&row, name, TransactionId(0))?;
             let is_listed = row.target == entry.target && is_object(&row);
-            return if is_listed { Ok(Version::Living(name, row)) } else { Err(changed()) };
+            return if is_listed { Ok(VersionEdgeRow::Living(name, row)) } else { Err(changed()) };
         }
-        let death = Death { directory, name, died_at: Time(entry.died_at) };
+        let death = DeadEdgeRef { directory, name, died_at: Time(entry.died_at) };
         let row = match self.dead_edge(death, entry.target, TransactionId(0)) {
-            Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Err(changed()),
+            Err(OpError::Refused(error)) if error.code == ShardError::NotFound.code() => return Err(changed()),
             found => found?,
         };
         let is_dropped = row.version.is_some_and(|state| state.is_dropped);
         let is_listed = (row.owned || has_left(&row)) && InodeId(row.target).is_file() && !is_dropped;
-        if is_listed { Ok(Version::Dead(death, row)) } else { Err(changed()) }
+        if is_listed { Ok(VersionEdgeRow::Dead(death, row)) } else { Err(changed()) }
     }
 
     pub fn set_version_state(
         &mut self,
         directory: InodeId,
-        version: Version<'_>,
+        version: VersionEdgeRow<'_>,
         state: pb::VersionState,
     ) -> Result<(), TableError> {
         match version {
-            Version::Living(name, row) => {
+            VersionEdgeRow::Living(name, row) => {
                 self.put(schema::living_key(directory, name), &pb::EdgeRow { version: state.if_set(), ..row })
             }
-            Version::Dead(death, row) => {
+            VersionEdgeRow::Dead(death, row) => {
                 // The collector does not read a large directory again until its totals show a change (GC-15).
                 self.note_change(directory, false)?;
                 self.put(death.key(), &pb::DeadEdgeRow { version: state.if_set(), ..row })
@@ -159,7 +159,7 @@ impl Context<'_, '_> {
 
     /// Returns whether an object has the name. Fails if a transaction has locked the entry, because it may
     /// have been moved away already.
-    pub fn has_object(&self, directory: InodeId, name: &[u8]) -> Result<bool, Stop> {
+    pub fn has_object(&self, directory: InodeId, name: &[u8]) -> Result<bool, OpError> {
         let Some(row) = self.edge(directory, name)?.filter(is_object) else { return Ok(false) };
         not_locked(&row, name, TransactionId(0))?;
         Ok(true)

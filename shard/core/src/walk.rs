@@ -5,8 +5,8 @@ use eggs_proto::limits::WALK_COMPONENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb, policy};
 
 use crate::cluster::Cluster;
-use crate::context::{Stop, check_name};
-use crate::edges::{Lookup, Seen, quoted, resolve};
+use crate::context::{OpError, check_name};
+use crate::edges::{Lookup, VisibleEdge, quoted, resolve};
 use crate::{holds, past, read, removal, schema, trees};
 
 /// Resolves the components of a walk and of its optional second walk. `views` provides the state of the
@@ -61,14 +61,14 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         let seen = match next(&view, here, directory.as_ref(), name, walk) {
             Ok(seen) => seen,
             // 0.2.0 clients retry only if the whole request is refused.
-            Err(Stop::Refused(error)) if error.held != 0 => return Ok(Err(error)),
-            Err(Stop::Refused(error)) => {
+            Err(OpError::Refused(error)) if error.held != 0 => return Ok(Err(error)),
+            Err(OpError::Refused(error)) => {
                 reply.stopped = Some(error);
                 break;
             }
-            Err(Stop::Failed(error)) => return Err(error),
+            Err(OpError::Failed(error)) => return Err(error),
         };
-        let Seen { target, created_at, died_at, locked_by, version, key_state, .. } = seen;
+        let VisibleEdge { target, created_at, died_at, locked_by, version, key_state, .. } = seen;
         if locked_by != 0 {
             reply.locked_by = locked_by;
             break;
@@ -128,7 +128,7 @@ fn next(
     row: Option<&pb::DirectoryRow>,
     name: &[u8],
     walk: &pb::Walk,
-) -> Result<Seen, Stop> {
+) -> Result<VisibleEdge, OpError> {
     if !here.is_directory() {
         return Err(ShardError::NotDirectory.with(format_args!("inode {here}")).into());
     }
@@ -153,7 +153,7 @@ fn next(
                 return Err(ShardError::Malformed.with(format_args!("exchanged with {target}")).into());
             }
             let created_at = known.exchanged_at;
-            *seen = Seen {
+            *seen = VisibleEdge {
                 target,
                 created_at,
                 died_at: Time::ZERO,

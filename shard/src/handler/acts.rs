@@ -12,18 +12,18 @@ use eggs_proto::retention::{LOCKED, Lifetime, Word};
 use eggs_proto::text::{count, duration, size};
 use eggs_proto::{ServiceError, ShardError, pb};
 
-use super::{Granting, Handler};
+use super::{AnswerWithDelegations, ShardHandler};
 
 /// The index of an operation in its `Write`, and the audit note for it.
-type Act = (usize, pb::NoteChange);
+type AdminAction = (usize, pb::NoteChange);
 
-impl Handler {
+impl ShardHandler {
     /// Handles a request, and records any changes that an admin made with it in the audit log.
     pub(super) async fn answer_recorded(
         &self,
         request: pb::ShardRequest,
         caller: &Caller,
-    ) -> Result<Granting, pb::Error> {
+    ) -> Result<AnswerWithDelegations, pb::Error> {
         let acts = match &request.op {
             Some(shard_request::Op::Write(write)) if is_recorded(caller) => acts(write),
             _ => Vec::new(),
@@ -44,12 +44,12 @@ impl Handler {
     }
 }
 
-fn acts(write: &pb::Write) -> Vec<Act> {
+fn acts(write: &pb::Write) -> Vec<AdminAction> {
     write.ops.iter().enumerate().filter_map(|(at, op)| Some((at, note(op.op.as_ref()?)?))).collect()
 }
 
 /// Returns the notes of the operations that succeeded. Purges in the same directory share one note.
-fn done(acts: Vec<Act>, reply: &pb::WriteReply) -> Vec<pb::NoteChange> {
+fn done(acts: Vec<AdminAction>, reply: &pb::WriteReply) -> Vec<pb::NoteChange> {
     let mut notes = Vec::<pb::NoteChange>::new();
     for (at, note) in acts {
         let result = reply.results.get(at).and_then(|result| result.result.as_ref());

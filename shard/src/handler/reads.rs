@@ -12,21 +12,21 @@ use eggs_proto::{Message as _, ServiceError as _, SessionId, ShardError, ShardId
 use eggs_shard_core::read_mode::{Next, Present};
 use eggs_shard_core::{Cluster, leases, read_access, totals};
 
-use super::{Granting, Handler, Reach, internal};
+use super::{AnswerWithDelegations, ShardHandler, Reach, internal};
 
 /// Maximum number of attempts for one historical read. One attempt may wait for the instant, one may wait for
 /// the shard to start, and one may settle shards. The next one succeeds, unless the local replica is removed.
-const LOOKS_MAX: usize = 8;
+const HISTORY_READ_ATTEMPTS_MAX: usize = 8;
 
 /// A read request with all the context needed to run it on any thread.
-struct Read {
+struct ReadRequest {
     shard: ShardId,
     op: Op,
     reach: Reach,
     cluster: Arc<Cluster>,
 }
 
-impl Handler {
+impl ShardHandler {
     /// Reads the current state.
     pub(super) async fn read(
         &self,
@@ -35,8 +35,8 @@ impl Handler {
         present: Present,
         reach: Reach,
         share: Option<pb::Share>,
-    ) -> Result<Granting, pb::Error> {
-        let read = Arc::new(Read { shard, op, reach, cluster: Arc::clone(&self.cluster.borrow()) });
+    ) -> Result<AnswerWithDelegations, pb::Error> {
+        let read = Arc::new(ReadRequest { shard, op, reach, cluster: Arc::clone(&self.cluster.borrow()) });
         // Only a confirmed leader grants read delegations.
         let share = share.filter(|_| present != Present::Old);
         let is_of_all_shards = matches!(read.op, Op::ListDue(_) | Op::ListUntold(_));
@@ -56,14 +56,14 @@ impl Handler {
     /// Runs the read on the consensus thread. Returns `None` if this store does not lead the shard.
     async fn read_in_turn(
         &self,
-        read: &Arc<Read>,
+        read: &Arc<ReadRequest>,
         present: Present,
         share: Option<pb::Share>,
-    ) -> Result<Option<Granting>, pb::Error> {
+    ) -> Result<Option<AnswerWithDelegations>, pb::Error> {
         let shard = read.shard;
         let read = Arc::clone(read);
         let readers = Arc::clone(&self.readers);
-        let look = move |views: &Views<'_>, now: Time| -> Result<Option<Granting>, TableError> {
+        let look = move |views: &Views<'_>, now: Time| -> Result<Option<AnswerWithDelegations>, TableError> {
             let shared = readers.grant(views, shard, share.as_ref(), read.reach.as_deref())?;
             let Some(mut answer) = read.look_at_present(views, now).transpose()? else { return Ok(None) };
             readers.add_homes(views, &mut answer)?;
@@ -83,10 +83,10 @@ impl Handler {
     /// does not lead the shard.
     async fn read_on_worker(
         &self,
-        read: &Arc<Read>,
+        read: &Arc<ReadRequest>,
         present: Present,
         share: Option<pb::Share>,
-    ) -> Result<Option<Granting>, pb::Error> {
+    ) -> Result<Option<AnswerWithDelegations>, pb::Error> {
         let shell = &self.shell;
         let shard = read.shard;
         let group = GroupId::from(read.shard);
@@ -105,7 +105,7 @@ impl Handler {
         };
         let Some((kept, now, shared, homes)) = kept else { return Ok(None) };
         let read = Arc::clone(read);
-        let look = move |views: &Views<'_>| -> Result<Option<Granting>, TableError> {
+        let look = move |views: &Views<'_>| -> Result<Option<AnswerWithDelegations>, TableError> {
             let Some(mut answer) = read.look_at_present(views, now).transpose()? else { return Ok(None) };
             homes.zip(views.get(group)).map_or(Ok(()), |(homes, view)| homes.add(view, &mut answer))?;
             Ok(Some((answer, shared?)))
@@ -136,8 +136,8 @@ impl Handler {
     pub(super) async fn look_back(&self, shard: ShardId, op: Op, reach: Reach) -> Result<Answer, pb::Error> {
         let at = eggs_shard_core::instant(&op);
         let group = GroupId::from(shard);
-        let read = Arc::new(Read { shard, op, reach, cluster: Arc::clone(&self.cluster.borrow()) });
-        for _ in 0..LOOKS_MAX {
+        let read = Arc::new(ReadRequest { shard, op, reach, cluster: Arc::clone(&self.cluster.borrow()) });
+        for _ in 0..HISTORY_READ_ATTEMPTS_MAX {
             match self.look_back_once(&read).await?.map_err(|error| internal(shard, &error))? {
                 Next::Answer(answer) => return Ok(*answer),
                 // This read fails with an error that names the leader, unless the shard is still starting
@@ -163,7 +163,7 @@ impl Handler {
         Err(ShardError::Busy.with(format_args!("shard {shard}")))
     }
 
-    async fn look_back_once(&self, read: &Arc<Read>) -> Result<Result<Next, TableError>, pb::Error> {
+    async fn look_back_once(&self, read: &Arc<ReadRequest>) -> Result<Result<Next, TableError>, pb::Error> {
         let shell = &self.shell;
         let group = GroupId::from(read.shard);
         let keep = move |views: &Views<'_>, now: Time| Some((views.keep(group)?, now));
@@ -189,7 +189,7 @@ impl Handler {
     }
 }
 
-impl Read {
+impl ReadRequest {
     /// Reads the current state. Returns `None` if this store does not lead the shard.
     fn look_at_present(&self, views: &Views<'_>, now: Time) -> Option<Result<Answer, TableError>> {
         let shard = self.shard;

@@ -14,7 +14,7 @@ use pb::registry_request::Op;
 
 use crate::health::{Health, Step, log};
 use crate::level::{reached, upgraded};
-use crate::machine::{Stop, founding};
+use crate::machine::{RequestAbort, founding};
 use crate::{accounts, schema, validate};
 
 /// Returns the name of `op` for metrics and the audit log.
@@ -108,7 +108,7 @@ pub(crate) fn access_counts(view: &dyn Table, now: Time) -> Result<pb::AccessCou
 }
 
 /// Validates a request that concerns users or invitations, or that closes the cluster.
-pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
     upgraded(view, "users, invitations and a closed cluster are")?;
     match &command {
         Command::AddUser(op) => {
@@ -128,7 +128,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
 }
 
 /// Closes the cluster (RG-24).
-pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
+pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     put(tx, &pb::RegistryMetaRow { closed: true, ..meta })
 }
@@ -137,7 +137,7 @@ pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
 ///
 /// After a restore from an old backup, the epoch jumps by more than one. Passes from any epoch up to the new
 /// one may then be in use, so all removed users stay on the list until those passes have expired.
-pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, Stop> {
+pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.epoch > meta.epoch {
         if op.epoch - meta.epoch > 1 {
@@ -153,7 +153,7 @@ pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, 
 }
 
 /// Stores the row, and replies with the new access state for the ports.
-pub(crate) fn put(tx: &mut Tx<'_>, meta: &pb::RegistryMetaRow) -> Result<Reply, Stop> {
+pub(crate) fn put(tx: &mut Tx<'_>, meta: &pb::RegistryMetaRow) -> Result<Reply, RequestAbort> {
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false, clock: None }))
 }
@@ -212,7 +212,7 @@ pub(crate) mod tests {
         let close = || Command::Close(pb::Close {});
         let mut old = MemoryTable::default();
         apply(&mut old, 1, founded(1, 1));
-        let Err(Stop::Refused(refusal)) = request(&old, close()) else { panic!("not refused") };
+        let Err(RequestAbort::Refused(refusal)) = request(&old, close()) else { panic!("not refused") };
         assert!(refusal.message.contains("until all hosts are upgraded"), "{}", refusal.message);
         let mut table = upgraded_cluster();
         assert!(!access(&table).closed);

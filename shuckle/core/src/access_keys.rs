@@ -14,7 +14,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::{grants, level, schema, users, validate};
 
 /// Maximum number of access keys. All of them must fit in one reply.
@@ -25,7 +25,7 @@ const SECRET_BYTES: usize = 20;
 const NOBODY: u32 = 65534;
 
 /// Checks a request to add or remove a key.
-pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "access keys are")?;
     match &command {
         Command::AddAccessKey(op) if validate::access_key(op)?.umask.is_some() => {
@@ -38,7 +38,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
 }
 
 /// Adds a key. The reply omits the secret, because the log stores the reply.
-pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddAccessKey) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddAccessKey) -> Result<Reply, RequestAbort> {
     let key = pb::AccessKey { added_at: time.0, ..validate::access_key(op)?.clone() };
     let user = users::with_rights(tx, &key.user)?;
     if schema::access_key(tx, &key.id)?.is_some() {
@@ -60,7 +60,7 @@ fn with_owner(key: pb::AccessKey, of_user: Option<pb::Owner>) -> pb::AccessKey {
     }
 }
 
-pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveAccessKey) -> Result<Reply, Stop> {
+pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveAccessKey) -> Result<Reply, RequestAbort> {
     find(tx, &op.id)?;
     tx.delete(schema::access_key_key(&op.id))?;
     Ok(Reply::Registered(pb::Registered::default()))
@@ -76,7 +76,7 @@ pub(crate) fn remove_if(
     Ok(())
 }
 
-pub(crate) fn list(view: &dyn Table, op: &pb::ListAccessKeys) -> Result<Reply, Stop> {
+pub(crate) fn list(view: &dyn Table, op: &pb::ListAccessKeys) -> Result<Reply, RequestAbort> {
     let mut keys = schema::access_keys(view)?;
     if !op.user.is_empty() {
         users::find(view, &op.user)?;
@@ -89,7 +89,7 @@ pub(crate) fn list(view: &dyn Table, op: &pb::ListAccessKeys) -> Result<Reply, S
     Ok(Reply::AccessKeys(pb::AccessKeys { keys }))
 }
 
-pub(crate) fn find(view: &dyn Table, id: &str) -> Result<pb::AccessKey, Stop> {
+pub(crate) fn find(view: &dyn Table, id: &str) -> Result<pb::AccessKey, RequestAbort> {
     Ok(schema::access_key(view, id)?.ok_or_else(missing)?)
 }
 
@@ -115,7 +115,7 @@ pub fn get_access_key<T: Table + ?Sized>(
     epoch: u64,
 ) -> Result<Reply, TableError> {
     let view: &dyn Table = &ByRef(view);
-    open(view, op, cluster_secret, epoch).map(Reply::AccessKey).or_else(Stop::reply)
+    open(view, op, cluster_secret, epoch).map(Reply::AccessKey).or_else(RequestAbort::reply)
 }
 
 fn open(
@@ -123,7 +123,7 @@ fn open(
     op: &pb::GetAccessKey,
     cluster_secret: &[u8; 32],
     epoch: u64,
-) -> Result<pb::OpenAccessKey, Stop> {
+) -> Result<pb::OpenAccessKey, RequestAbort> {
     if let Some(login) = &op.login {
         users::get_pass(view, login)??;
         if users::find(view, &login.name)?.role() != UserRole::Gateway {

@@ -10,22 +10,22 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step, log};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{access, level, schema, users, validate};
 
 /// Refuses to set an owner or an expiry while older replicas that would not store it may still be running.
-pub(crate) fn check_level(view: &dyn Table) -> Result<(), Stop> {
+pub(crate) fn check_level(view: &dyn Table) -> Result<(), RequestAbort> {
     level::reached(view, LEVEL_NEEDS, "users with a uid or an expiry are")
 }
 
 /// Checks a request to change a user.
-pub(crate) fn request(view: &dyn Table, op: &pb::SetUser) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::SetUser) -> Result<Step, RequestAbort> {
     check_level(view)?;
     validate::user_name(&op.name)?;
     Ok(log(Command::SetUser(op.clone())))
 }
 
-pub(crate) fn set(tx: &mut Tx<'_>, date: Date, op: &pb::SetUser) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, date: Date, op: &pb::SetUser) -> Result<Reply, RequestAbort> {
     let mut meta = level::meta_at_needs(tx)?;
     let mut user = users::find(tx, &op.name)?;
     if op.owner.is_some() || op.clears_owner {
@@ -70,7 +70,7 @@ pub fn due_expiry(view: &dyn Table, date: Date) -> Result<Option<pb::RegistryCom
         .then_some(pb::RegistryCommand { command: Some(Command::ExpireUsers(true)), ..Default::default() }))
 }
 
-pub(crate) fn expire(tx: &mut Tx<'_>, date: Date) -> Result<Reply, Stop> {
+pub(crate) fn expire(tx: &mut Tx<'_>, date: Date) -> Result<Reply, RequestAbort> {
     let mut meta = level::meta_at_needs(tx)?;
     meta.next_expiry = 0;
     for (name, mut user) in schema::users(tx)? {

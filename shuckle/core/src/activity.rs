@@ -10,7 +10,7 @@ use eggs_proto::{RegistryError, ServiceError, Time, pb};
 
 use crate::health::{Step, registered};
 use crate::history::busiest::Busiest;
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::validate;
 
 /// Maximum number of listed clients. Reports from further clients are dropped.
@@ -31,7 +31,7 @@ pub(crate) struct Activities {
 }
 
 impl Activities {
-    pub(crate) fn report(&mut self, op: &pb::ReportActivity, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn report(&mut self, op: &pb::ReportActivity, now: Time) -> Result<Step, RequestAbort> {
         let activity = op.activity.as_ref().filter(|activity| activity.period_us > 0);
         let activity = activity.ok_or_else(|| RegistryError::Malformed.with("no period of activity"))?;
         for (what, text) in [("host", &activity.host), ("program", &activity.name), ("user", &activity.user)]

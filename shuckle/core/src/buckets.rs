@@ -12,7 +12,7 @@ use eggs_proto::tiers::{is_bucket, overlap};
 use eggs_proto::{BlockServiceId, Time, pb};
 
 use crate::health::Health;
-use crate::machine::{Stop, conflict};
+use crate::machine::{RequestAbort, conflict};
 use crate::{level, schema};
 
 /// Maximum number of hosts listed for one bucket.
@@ -51,7 +51,7 @@ impl Health {
         address: &str,
         report: &pb::BlockServiceReport,
         now: Time,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), RequestAbort> {
         if row.path == report.path {
             return Ok(());
         }
@@ -97,7 +97,7 @@ impl Health {
 
 /// Refuses a new block service that conflicts with existing ones. Spans in a bucket have no parity, so a disk
 /// must not share a bucket's storage class.
-pub(crate) fn admit(view: &dyn Table, new: &pb::BlockServiceReport) -> Result<(), Stop> {
+pub(crate) fn admit(view: &dyn Table, new: &pb::BlockServiceReport) -> Result<(), RequestAbort> {
     if new.storage_class != u32::from(CLASS_CLOUD) {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use eggs_proto::{RegistryError, ServiceError, Time, names, pb};
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step};
-use crate::machine::{Stop, founding};
+use crate::machine::{RequestAbort, founding};
 use crate::{schema, validate};
 
 /// Maximum number of caches across all logins. `OF_GROUP_MAX` is the limit for one login.
@@ -50,7 +50,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::ListCaches,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let group = match &op.user[..] {
             "" if schema::meta(view)?.ok_or_else(founding)?.closed => OPERATORS,
             "" => OPEN,

@@ -19,7 +19,7 @@ const CLAIMS_MAX: usize = BLOCK_SERVICES_MAX + STORES_MAX;
 
 /// The process that currently has the claimed identity.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct CurrentHolder {
     /// When the process last reported. Unset if it has not reported since the registry started.
     pub last_seen: Time,
     /// Whether there are certainly two processes.
@@ -31,7 +31,7 @@ pub(crate) struct Taken {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Claim {
+struct PendingClaim {
     since: Time,
     last: Time,
 }
@@ -41,11 +41,11 @@ pub(crate) type Claimant = (u64, u64);
 
 /// When each claimant first tried to register.
 #[derive(Debug, Default)]
-pub(crate) struct Claims(BTreeMap<Claimant, Claim>);
+pub(crate) struct PendingClaims(BTreeMap<Claimant, PendingClaim>);
 
-impl Claims {
+impl PendingClaims {
     /// Returns the error for a claimant whose identity is in use.
-    pub fn refuse(&mut self, claimant: Claimant, taken: &Taken, now: Time) -> pb::Error {
+    pub fn refuse(&mut self, claimant: Claimant, taken: &CurrentHolder, now: Time) -> pb::Error {
         let since = self.since(claimant, now);
         if taken.copy || taken.last_seen > since {
             return conflict(format!("{}: {}", taken.text, taken.fault));
@@ -59,13 +59,13 @@ impl Claims {
     }
 
     fn since(&mut self, claimant: Claimant, now: Time) -> Time {
-        let is_fresh = |claim: &Claim| now.since(claim.last) < STALE_AFTER;
+        let is_fresh = |claim: &PendingClaim| now.since(claim.last) < STALE_AFTER;
         if self.0.len() >= CLAIMS_MAX {
             self.0.retain(|_, claim| is_fresh(claim));
         }
         let since = self.0.get(&claimant).filter(|claim| is_fresh(claim)).map_or(now, |claim| claim.since);
         if self.0.len() < CLAIMS_MAX {
-            self.0.insert(claimant, Claim { since, last: now });
+            self.0.insert(claimant, PendingClaim { since, last: now });
         }
         since
     }

@@ -15,7 +15,7 @@ use eggs_proto::pb::Amount;
 use eggs_proto::pb::registry_reply::Result as Reply;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{Health, schema};
 
 /// Granularity of bookings. Credit that expires within the same step is booked together, and one whole step
@@ -41,22 +41,22 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// An exact count of a tree.
 #[derive(Debug, Clone, Copy)]
-struct Count {
+struct TreeUsageCount {
     /// The count includes every change up to this instant.
     began: Time,
     quota: pb::Quota,
     used: Amount,
 }
 
-enum Verdict {
+enum CreditDecision {
     Fits,
     Wait,
     Full(pb::FullQuota),
 }
 
 #[derive(Debug, Default)]
-struct Account {
-    count: Option<Count>,
+struct QuotaCreditAccount {
+    count: Option<TreeUsageCount>,
     /// Granted credit that the count may not include, by expiry time.
     bookings: BTreeMap<Time, Amount>,
     /// The leases that have a reserve, with the expiry time of each reserve.
@@ -72,14 +72,14 @@ struct Account {
 
 /// The credit of all quotas. Times are on the hybrid clock.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct QuotaKeeper {
     /// No count begins before this time, when the credit granted by earlier keepers has expired (QU-3).
     opens_at: Time,
-    accounts: BTreeMap<InodeId, Account>,
+    accounts: BTreeMap<InodeId, QuotaCreditAccount>,
     counts: usize,
 }
 
-impl Account {
+impl QuotaCreditAccount {
     fn open(&self) -> Amount {
         let holders = self.holders.len() as u64;
         let reserved = Amount { bytes: RESERVE.bytes * holders, entries: RESERVE.entries * holders };
@@ -94,12 +94,12 @@ impl Account {
         now.since(self.awaited_at) < CREDIT_LIFETIME
     }
 
-    fn count_first(&mut self) -> Verdict {
+    fn count_first(&mut self) -> CreditDecision {
         self.is_due = true;
-        Verdict::Wait
+        CreditDecision::Wait
     }
 
-    fn judge(&mut self, wanted: &pb::WantedCredit, since: Time, now: Time) -> Verdict {
+    fn judge(&mut self, wanted: &pb::WantedCredit, since: Time, now: Time) -> CreditDecision {
         self.asked_at = now;
         let Some(count) = self.count else { return self.count_first() };
         let is_fresh = count.began >= since;
@@ -112,20 +112,20 @@ impl Account {
         let (ceiling, amount) = self.demand(wanted, &quota);
         let is_unwelcome = wanted.lease != 0 && self.is_awaited(now);
         if !is_unwelcome && quota.limited(amount).fits(ceiling.minus(self.estimate())) {
-            return Verdict::Fits;
+            return CreditDecision::Fits;
         }
         if !is_fresh {
             return self.count_first();
         }
         let room = ceiling.minus(count.used);
         if wanted.lease != 0 || !quota.limited(amount).fits(room) {
-            return Verdict::Full(pb::FullQuota { quota: Some(quota), room: Some(room) });
+            return CreditDecision::Full(pb::FullQuota { quota: Some(quota), room: Some(room) });
         }
         // Only outstanding credit blocks the request. A count after that credit expires will show how much
         // was used.
         self.awaited_at = now;
         self.is_due |= self.bookings.keys().chain(self.holders.values()).any(|&until| until <= now);
-        Verdict::Wait
+        CreditDecision::Wait
     }
 
     /// Returns the maximum usage allowed for this request, and the amount that the request needs.
@@ -150,7 +150,7 @@ impl Account {
         }
         let amount = wanted.amount.unwrap_or_default();
         let quota = wanted.quota.unwrap_or_default();
-        let count = self.count.unwrap_or(Count { began: now, quota, used: Amount::ZERO });
+        let count = self.count.unwrap_or(TreeUsageCount { began: now, quota, used: Amount::ZERO });
         let limit = quota.limit().with(count.quota.limit(), u64::min);
         let spare = if wanted.wants_spare && !self.is_awaited(now) {
             limit.minus(self.estimate()).minus(amount).part(SPARE_PARTS).with(SPARE_MAX, u64::min)
@@ -178,14 +178,14 @@ impl Account {
     }
 }
 
-impl Keeper {
+impl QuotaKeeper {
     /// Creates the keeper for a store that has been the leader since `leads_since`.
-    pub fn new(leads_since: Time) -> Keeper {
+    pub fn new(leads_since: Time) -> QuotaKeeper {
         let opens_at = leads_since.saturating_add(CREDIT_LIFETIME + CLOCK_OFFSET_MAX);
-        Keeper { opens_at, accounts: BTreeMap::new(), counts: 0 }
+        QuotaKeeper { opens_at, accounts: BTreeMap::new(), counts: 0 }
     }
 
-    /// Answers a request for credit. If this returns `None`, run the counts from [`Keeper::begin_count`] and
+    /// Answers a request for credit. If this returns `None`, run the counts from [`QuotaKeeper::begin_count`] and
     /// call it again.
     ///
     /// This store must have been confirmed as the leader at some moment after `confirmed`.
@@ -198,9 +198,9 @@ impl Keeper {
         let mut must_wait = false;
         for wanted in &op.wanted {
             match self.account(wanted).judge(wanted, since, now) {
-                Verdict::Fits => {}
-                Verdict::Wait => must_wait = true,
-                Verdict::Full(full) => return Some(pb::Credits { full: Some(full), ..Default::default() }),
+                CreditDecision::Fits => {}
+                CreditDecision::Wait => must_wait = true,
+                CreditDecision::Full(full) => return Some(pb::Credits { full: Some(full), ..Default::default() }),
             }
         }
         if must_wait {
@@ -212,7 +212,7 @@ impl Keeper {
         Some(pb::Credits { until: until.0, spare, ..Default::default() })
     }
 
-    fn account(&mut self, wanted: &pb::WantedCredit) -> &mut Account {
+    fn account(&mut self, wanted: &pb::WantedCredit) -> &mut QuotaCreditAccount {
         self.accounts.entry(InodeId(wanted.quota.unwrap_or_default().directory)).or_default()
     }
 
@@ -224,7 +224,7 @@ impl Keeper {
     }
 
     /// Returns a directory that the caller must count, including every change up to `now`. The caller then
-    /// calls [`Keeper::end_count`].
+    /// calls [`QuotaKeeper::end_count`].
     pub fn begin_count(&mut self, op: &pb::TakeCredit, now: Time) -> Option<InodeId> {
         if now < self.opens_at || self.counts >= COUNTS_MAX {
             return None;
@@ -253,7 +253,7 @@ impl Keeper {
         account.counting = None;
         account.is_due = false;
         let Some((quota, used)) = found else { return };
-        account.count = Some(Count { began, quota: pb::Quota { directory: directory.0, ..quota }, used });
+        account.count = Some(TreeUsageCount { began, quota: pb::Quota { directory: directory.0, ..quota }, used });
         account.outdated_since = None;
         account.bookings.retain(|&until, _| until > began);
         account.holders.retain(|_, until| *until > began);
@@ -263,9 +263,9 @@ impl Keeper {
 impl Health {
     /// Returns the keeper, creating it on first use. `steady` is on the heartbeat clock, and `now` is on the
     /// hybrid clock.
-    pub fn keeper(&mut self, steady: Time, now: Time) -> &mut Keeper {
+    pub fn keeper(&mut self, steady: Time, now: Time) -> &mut QuotaKeeper {
         let led_for = steady.0.saturating_sub(self.started_at.0);
-        self.keeper.get_or_insert_with(|| Keeper::new(Time(now.0.saturating_sub(led_for))))
+        self.keeper.get_or_insert_with(|| QuotaKeeper::new(Time(now.0.saturating_sub(led_for))))
     }
 }
 
@@ -280,7 +280,7 @@ pub fn first_quota(view: &dyn Table) -> Result<Option<pb::RegistryCommand>, Tabl
     Ok(is_due.then_some(pb::RegistryCommand { command, ..Default::default() }))
 }
 
-pub(crate) fn note_quotas(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
+pub(crate) fn note_quotas(tx: &mut Tx<'_>) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     let meta = meta.ok_or_else(|| RegistryError::Malformed.with("command"))?;
     tx.put(schema::META, pb::RegistryMetaRow { has_quotas: true, ..meta }.encode_to_vec())?;

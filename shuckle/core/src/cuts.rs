@@ -31,35 +31,35 @@ const NAMED_MAX: usize = 4;
 
 /// Consecutive heartbeats, each of which arrived before its daemon was considered offline.
 #[derive(Debug, Clone, Copy)]
-struct Run {
+struct HeartbeatStreak {
     first: Time,
     last: Time,
 }
 
-impl Run {
+impl HeartbeatStreak {
     /// Extends `before` with a heartbeat at `now`, or starts a new streak.
-    fn until(before: Option<Run>, now: Time) -> Run {
+    fn until(before: Option<HeartbeatStreak>, now: Time) -> HeartbeatStreak {
         let before = before.filter(|before| Health::fresh(before.last, now));
-        Run { first: before.map_or(now, |before| before.first), last: now }
+        HeartbeatStreak { first: before.map_or(now, |before| before.first), last: now }
     }
 
-    fn lasts_beside(self, other: Run, time: Duration) -> bool {
+    fn lasts_beside(self, other: HeartbeatStreak, time: Duration) -> bool {
         self.last.min(other.last).since(self.first.max(other.first)) >= time
     }
 }
 
 /// Network connectivity, as reported by the heartbeats of a store since it started.
 #[derive(Debug, Clone)]
-pub(crate) struct Hearing {
-    alive: Run,
-    unheard: BTreeMap<StoreId, Run>,
+pub(crate) struct StoreConnectivity {
+    alive: HeartbeatStreak,
+    unheard: BTreeMap<StoreId, HeartbeatStreak>,
 }
 
-impl Hearing {
-    pub(crate) fn of(op: &pb::RegisterStore, before: Option<&Hearing>, now: Time) -> Hearing {
-        let run = |id| Run::until(before.and_then(|before| before.unheard.get(&id).copied()), now);
-        Hearing {
-            alive: Run::until(before.map(|before| before.alive), now),
+impl StoreConnectivity {
+    pub(crate) fn of(op: &pb::RegisterStore, before: Option<&StoreConnectivity>, now: Time) -> StoreConnectivity {
+        let run = |id| HeartbeatStreak::until(before.and_then(|before| before.unheard.get(&id).copied()), now);
+        StoreConnectivity {
+            alive: HeartbeatStreak::until(before.map(|before| before.alive), now),
             unheard: op.unheard.iter().map(|&id| (StoreId(id), run(StoreId(id)))).collect(),
         }
     }
@@ -67,7 +67,7 @@ impl Hearing {
 
 /// The daemons whose heartbeats are being forwarded: host and streak, by address.
 #[derive(Debug, Default)]
-pub(crate) struct Detours(BTreeMap<String, (String, Run)>);
+pub(crate) struct ForwardedHeartbeats(BTreeMap<String, (String, HeartbeatStreak)>);
 
 impl Health {
     /// Records that another replica forwarded a request that was [admitted](crate::admit()).
@@ -78,7 +78,7 @@ impl Health {
         detours.retain(|_, (_, run)| Self::fresh(run.last, now));
         if detours.len() < BLOCK_SERVICES_MAX && validate::host(host).and(validate::address(address)).is_ok()
         {
-            detours.insert(address.clone(), (host.clone(), Run::until(before, now)));
+            detours.insert(address.clone(), (host.clone(), HeartbeatStreak::until(before, now)));
         }
     }
 
@@ -114,7 +114,7 @@ impl Health {
         if let Some(leader) = self.leader(GroupId::SHUCKLE, now).and_then(|lead| self.heard(lead.store, now))
         {
             let lasts =
-                |run: &Run| Self::fresh(run.last, now) && run.lasts_beside(leader.hearing.alive, time);
+                |run: &HeartbeatStreak| Self::fresh(run.last, now) && run.lasts_beside(leader.hearing.alive, time);
             let detours = self.detours.0.values().filter(|(_, run)| lasts(run));
             cuts.extend(detours.map(|(host, _)| (&**host, &*leader.host)));
         }

@@ -13,7 +13,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{REPORTED_MAX, REPORTED_PER_SERVICE_MAX};
 use crate::janitor::BAD_BLOCKS_PER_REPLY;
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{disk_scrubs, schema, validate};
 
 fn key(block: &pb::BadBlock) -> Vec<u8> {
@@ -40,7 +40,7 @@ pub(crate) fn counts(view: &dyn Table) -> Result<BTreeMap<BlockServiceId, usize>
 
 /// Returns the part of a report that would change the record.
 pub(crate) fn news(view: &dyn Table, op: &pb::ReportBlocks) -> Result<pb::ReportBlocks, TableError> {
-    let mut disks = Disks::default();
+    let mut disks = DiskRowCache::default();
     let mut blocks = Vec::new();
     for block in &op.blocks {
         // One report beyond the limit is enough to have the disk scrubbed.
@@ -73,10 +73,10 @@ fn is_full(disk: &pb::BlockServiceRow) -> bool {
 }
 
 /// Records bad blocks. Those beyond the limits are only counted.
-pub(crate) fn record(tx: &mut Tx<'_>, time: Time, op: &pb::ReportBlocks) -> Result<Reply, Stop> {
+pub(crate) fn record(tx: &mut Tx<'_>, time: Time, op: &pb::ReportBlocks) -> Result<Reply, RequestAbort> {
     validate::reported_blocks(op)?;
     let mut recorded: usize = counts(tx)?.into_values().sum();
-    let mut disks = Disks::default();
+    let mut disks = DiskRowCache::default();
     for block in &op.blocks {
         let Some(disk) = disks.get(tx, block)? else { continue };
         if is_recorded(tx, block)? {
@@ -96,8 +96,8 @@ pub(crate) fn record(tx: &mut Tx<'_>, time: Time, op: &pb::ReportBlocks) -> Resu
 }
 
 /// Forgets the blocks that are repaired or purged, marks the lost ones, and lists what is left.
-pub(crate) fn update(tx: &mut Tx<'_>, time: Time, op: &pb::ListBadBlocks) -> Result<Reply, Stop> {
-    let mut disks = Disks::default();
+pub(crate) fn update(tx: &mut Tx<'_>, time: Time, op: &pb::ListBadBlocks) -> Result<Reply, RequestAbort> {
+    let mut disks = DiskRowCache::default();
     for block in &op.forget {
         let (Some(disk), Some(damage)) = (disks.get(tx, block)?, row(tx, block)?) else { continue };
         tx.delete(key(block))?;
@@ -150,9 +150,9 @@ pub(crate) fn forget_disk(tx: &mut Tx<'_>, disk: BlockServiceId) -> Result<(), T
 
 /// The rows of the disks that one request touches.
 #[derive(Default)]
-struct Disks(BTreeMap<u64, Option<pb::BlockServiceRow>>);
+struct DiskRowCache(BTreeMap<u64, Option<pb::BlockServiceRow>>);
 
-impl Disks {
+impl DiskRowCache {
     /// Returns the row of the block's disk, or `None` if the disk was forgotten.
     fn get(
         &mut self,

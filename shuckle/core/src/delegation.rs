@@ -14,7 +14,7 @@ use pb::registry_request::Op;
 
 use crate::access_keys::{self, KEYS_MAX};
 use crate::grants::{self, ALL_GRANTS_MAX, AREAS_MAX};
-use crate::machine::{Stop, founding};
+use crate::machine::{RequestAbort, founding};
 use crate::{schema, user_groups, users};
 
 /// A user that has this many keys cannot create more.
@@ -40,7 +40,7 @@ fn own_id(user: &str, asked: &str) -> String {
 }
 
 /// Refuses key and grant operations that a limited caller is not allowed to perform.
-pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), Stop> {
+pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), RequestAbort> {
     match op {
         Op::AddAccessKey(op) => check_new_key(view, &op.key.clone().unwrap_or_default(), caller),
         Op::ListAccessKeys(op) => check_own(view, &op.user, caller).map(drop),
@@ -55,7 +55,7 @@ pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), St
 
 /// Returns the caller's row, if the caller is named `name`. The id is compared too, because the caller's pass
 /// may be a few seconds older than a new user with the same name.
-fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, Stop> {
+fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, RequestAbort> {
     let row = if caller.user() == Some(name) { schema::user(view, name)? } else { None };
     let why =
         || format!("managing these access keys needs the role admin, and {} is no admin", caller.name());
@@ -63,7 +63,7 @@ fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRo
         .ok_or_else(|| denied(&why()))
 }
 
-fn check_new_key(view: &dyn Table, key: &pb::AccessKey, caller: &Caller) -> Result<(), Stop> {
+fn check_new_key(view: &dyn Table, key: &pb::AccessKey, caller: &Caller) -> Result<(), RequestAbort> {
     let user = check_own(view, &key.user, caller)?;
     let asked = pb::Owner { uid: key.uid, gid: key.gid };
     if let Some(own) = user.owner.filter(|own| asked != *own && asked != pb::Owner::default()) {
@@ -80,7 +80,7 @@ fn check_new_key(view: &dyn Table, key: &pb::AccessKey, caller: &Caller) -> Resu
     Ok(())
 }
 
-fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(), Stop> {
+fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(), RequestAbort> {
     let area = grants::area_of(view, op.directory)?.map(|area| area.number);
     if caller.role_in(area.as_slice()) < Role::Admin {
         let error = RegistryError::Unauthorized.bare();
@@ -122,11 +122,11 @@ pub fn managed_grants(mut all: pb::Grants, caller: &Caller, areas: &BTreeMap<u64
     all
 }
 
-fn denied(why: &str) -> Stop {
+fn denied(why: &str) -> RequestAbort {
     pb::Error { message: format!("permission denied: {why}"), ..RegistryError::Unauthorized.bare() }.into()
 }
 
-fn no_room(why: &str) -> Stop {
+fn no_room(why: &str) -> RequestAbort {
     let message = format!("{why}, and only an admin of the cluster can add more");
     pb::Error { message, ..RegistryError::Malformed.bare() }.into()
 }

@@ -7,12 +7,12 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step, log, registered};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{backups, disk_scrubs, schema, targets, validate};
 
 impl Health {
     /// Checks the conditions for a flag change that are known only from heartbeats.
-    pub(crate) fn set_flags(&self, view: &dyn Table, op: &pb::SetFlags, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn set_flags(&self, view: &dyn Table, op: &pb::SetFlags, now: Time) -> Result<Step, RequestAbort> {
         validate::set_flags(op)?;
         rows(view, op)?;
         let map = self.map(view, now, false)?;
@@ -32,7 +32,7 @@ impl Health {
 }
 
 /// Applies a flag change (RG-2).
-pub(crate) fn apply(tx: &mut Tx<'_>, time: Time, op: &pb::SetFlags) -> Result<Reply, Stop> {
+pub(crate) fn apply(tx: &mut Tx<'_>, time: Time, op: &pb::SetFlags) -> Result<Reply, RequestAbort> {
     validate::set_flags(op)?;
     backups::settings::check_flags(tx, op)?;
     let before = targets::stored_hardware(tx)?;
@@ -67,7 +67,7 @@ fn change_for_admin(row: &mut pb::BlockServiceRow, op: &pb::SetFlags, time: Time
     row.flags = flags::changed(row.flags, op.set, op.clear);
 }
 
-fn rows(view: &dyn Table, op: &pb::SetFlags) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, Stop> {
+fn rows(view: &dyn Table, op: &pb::SetFlags) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
     let row =
         |id| Ok((id, schema::block_service(view, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?));
     op.block_services.iter().copied().map(BlockServiceId).map(row).collect()

@@ -9,7 +9,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
 use crate::history::events;
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{level, schema, validate};
 
 /// Starts a scrub from the beginning. It replaces an unfinished one.
@@ -30,12 +30,12 @@ pub(crate) fn start(row: &mut pb::BlockServiceRow, reason: pb::ScrubReason, time
         Some(pb::DiskScrub { started_at, reason: reason.max(unfinished).into(), ..Default::default() });
 }
 
-pub(crate) fn request(view: &dyn Table, op: &pb::ScrubDisks) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ScrubDisks) -> Result<Step, RequestAbort> {
     rows(view, op)?;
     Ok(log(Command::ScrubDisks(op.clone())))
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, time: Time, op: &pb::ScrubDisks) -> Result<Reply, Stop> {
+pub(crate) fn apply(tx: &mut Tx<'_>, time: Time, op: &pb::ScrubDisks) -> Result<Reply, RequestAbort> {
     for (id, mut row) in rows(tx, op)? {
         match (op.progress, row.scrub) {
             (None, _) => start(&mut row, pb::ScrubReason::Requested, time),
@@ -64,7 +64,7 @@ pub(crate) fn note(
     events::happened(tx, time, kind, &row.host, format!("disk {}:{} {what}", row.host, row.path))
 }
 
-fn rows(view: &dyn Table, op: &pb::ScrubDisks) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, Stop> {
+fn rows(view: &dyn Table, op: &pb::ScrubDisks) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, RequestAbort> {
     level::reached(view, LEVEL_TARGETS, "scrubbing a single disk is")?;
     validate::disk_count(&op.block_services)?;
     let mut rows = Vec::new();

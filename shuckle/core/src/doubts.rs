@@ -16,7 +16,7 @@ use pb::registry_reply::Result as Reply;
 use crate::health::{Health, Step, log};
 use crate::history::events;
 use crate::hosts::clock_off;
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::stores::StoreHealth;
 use crate::{SharedMap, level, list_pins, locked, schema};
 
@@ -31,7 +31,7 @@ const BIRTHMARKS_MAX: usize = 64;
 
 /// This leader's in-memory state for doubts. Times are on the registry's monotonic clock.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct DoubtWatch {
     /// The current clock jump in seconds, and when it was first seen.
     leap: Option<(i64, Time)>,
     /// When the previous leader epoch began.
@@ -80,7 +80,7 @@ impl Health {
     }
 
     /// Handles an admin's confirmation that the clocks are correct.
-    pub(crate) fn trust_clock(&self, view: &dyn Table, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn trust_clock(&self, view: &dyn Table, now: Time) -> Result<Step, RequestAbort> {
         level::reached(view, LEVEL_DRIVES, "confirming the clocks is")?;
         let wall = self.common_wall(now)?;
         Ok(log(Command::ConfirmClock(wall.0)))
@@ -241,7 +241,7 @@ pub fn dated(
     Ok(pb::RegistryCommand { date: if is_obeyed { date.0 } else { 0 }, ..command })
 }
 
-pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> Result<Reply, Stop> {
+pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> Result<Reply, RequestAbort> {
     let date = Date(op.date);
     let reply = change(tx, |meta| meta.calendar.get_or_insert_default().unconfirmed_ns = op.unconfirmed_ns)?;
     if op.date == 0 {
@@ -258,7 +258,7 @@ pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> 
     Ok(reply)
 }
 
-pub(crate) fn note_birthmarks(tx: &mut Tx<'_>, mut marks: Vec<u64>) -> Result<Reply, Stop> {
+pub(crate) fn note_birthmarks(tx: &mut Tx<'_>, mut marks: Vec<u64>) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
         meta.birthmarks.retain(|known| !marks.contains(known));
         marks.append(&mut meta.birthmarks);
@@ -267,7 +267,7 @@ pub(crate) fn note_birthmarks(tx: &mut Tx<'_>, mut marks: Vec<u64>) -> Result<Re
     })
 }
 
-pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Reply, Stop> {
+pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
         let continued = meta.reigns.pop_if(|_| !is_new);
         meta.reigns
@@ -279,7 +279,7 @@ pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Re
 }
 
 /// Notifies followers that they may have data that the cluster has lost.
-pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
+pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, RequestAbort> {
     change(tx, |meta| {
         if meta.level >= LEVEL_DRIVES {
             meta.went_back_at = time.0;
@@ -287,7 +287,7 @@ pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
     })
 }
 
-fn change(tx: &mut Tx<'_>, change: impl FnOnce(&mut pb::RegistryMetaRow)) -> Result<Reply, Stop> {
+fn change(tx: &mut Tx<'_>, change: impl FnOnce(&mut pb::RegistryMetaRow)) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     change(&mut meta);
     tx.put(schema::META, meta.encode_to_vec())?;

@@ -11,7 +11,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::targets::LossesEffect;
 use crate::{away, level, schema, targets};
 
@@ -104,13 +104,13 @@ pub(crate) fn mark_slow(disks: &mut [pb::BlockServiceInfo]) {
 }
 
 /// Returns whether the rows of disks store their devices.
-pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, Stop> {
+pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, RequestAbort> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES))
 }
 
 /// Updates device numbers, which change when a machine reboots. This also covers the device's disks that
 /// report no number because they are lost or not open yet. Call this before the reports are stored.
-pub(crate) fn follow_restart(tx: &mut Tx<'_>, op: &pb::PutBlockServices) -> Result<(), Stop> {
+pub(crate) fn follow_restart(tx: &mut Tx<'_>, op: &pb::PutBlockServices) -> Result<(), RequestAbort> {
     let mut renumbered = BTreeMap::new();
     for report in op.block_services.iter().filter(|report| report.device != 0) {
         let known = schema::block_service(tx, BlockServiceId(report.id))?;
@@ -131,7 +131,7 @@ pub(crate) fn follow_restart(tx: &mut Tx<'_>, op: &pb::PutBlockServices) -> Resu
 }
 
 impl Health {
-    pub(crate) fn set_losses(&self, view: &dyn Table, op: pb::SetLosses, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn set_losses(&self, view: &dyn Table, op: pb::SetLosses, now: Time) -> Result<Step, RequestAbort> {
         check_losses(view, op)?;
         let effect = LossesEffect::of(&self.map(view, now, false)?, op.losses);
         if effect.fills_cluster() {
@@ -146,7 +146,7 @@ impl Health {
     }
 }
 
-pub(crate) fn set_losses(tx: &mut Tx<'_>, op: pb::SetLosses) -> Result<Reply, Stop> {
+pub(crate) fn set_losses(tx: &mut Tx<'_>, op: pb::SetLosses) -> Result<Reply, RequestAbort> {
     check_losses(tx, op)?;
     let row = pb::RegistryMetaRow { losses: op.losses, ..schema::meta(tx)?.ok_or_else(founding)? };
     tx.put(schema::META, row.encode_to_vec())?;
@@ -156,7 +156,7 @@ pub(crate) fn set_losses(tx: &mut Tx<'_>, op: pb::SetLosses) -> Result<Reply, St
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn check_losses(view: &dyn Table, op: pb::SetLosses) -> Result<(), Stop> {
+fn check_losses(view: &dyn Table, op: pb::SetLosses) -> Result<(), RequestAbort> {
     level::reached(view, LEVEL_DRIVES, "choosing the number of losses is")?;
     match op.losses {
         Some(losses) if losses > LOSSES_MAX => {

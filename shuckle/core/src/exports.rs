@@ -10,14 +10,14 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
-use crate::machine::{Stop, conflict};
+use crate::machine::{RequestAbort, conflict};
 use crate::validate::{PROBLEM_BYTES_MAX, STORES_MAX, counted_paths, text};
 use crate::{level, schema};
 
 /// Maximum number of exports. Each export has up to two snapshots with their own instants.
 const EXPORTS_MAX: usize = 64;
 
-pub(crate) fn request(view: &dyn Table, op: &pb::ChangeExport) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeExport) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_TIERS, "exports are")?;
     match &op.change {
         Some(Change::Add(export))
@@ -42,7 +42,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::ChangeExport) -> Result<Step, S
     Ok(log(Command::ChangeExport(op.clone())))
 }
 
-pub(crate) fn list(view: &dyn Table) -> Result<Reply, Stop> {
+pub(crate) fn list(view: &dyn Table) -> Result<Reply, RequestAbort> {
     Ok(Reply::Exports(pb::Exports { exports: schema::exports(view)? }))
 }
 
@@ -72,7 +72,7 @@ fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
 
 /// Returns the row for a new export. A copy of a cluster takes over an export by adding it again, which keeps
 /// the id that the exported objects carry.
-fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Result<pb::Export, Stop> {
+fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Result<pb::Export, RequestAbort> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
     // No row has an outcome below `LEVEL_NEEDS`.
@@ -92,7 +92,7 @@ fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Re
 }
 
 /// Applies a change, and replies with the affected export.
-pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeExport) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeExport) -> Result<Reply, RequestAbort> {
     let all = schema::exports(tx)?;
     let level = schema::meta(tx)?.map_or(0, |meta| meta.level);
     let find = |id: u64| {

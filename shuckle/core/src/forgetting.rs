@@ -7,7 +7,7 @@ use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, address, pb}
 use pb::registry_command::Command;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{Stop, conflict};
+use crate::machine::{RequestAbort, conflict};
 use crate::repairs::{Emptying, emptying};
 use crate::validate;
 
@@ -19,7 +19,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::ForgetBlockServices,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         validate::forget_block_services(op)?;
         let map = self.map(view, now, false)?;
         for id in op.block_services.iter().copied().map(BlockServiceId) {
@@ -39,7 +39,7 @@ impl Health {
         op: &pb::RegisterBlockServices,
         report: &pb::BlockServiceReport,
         now: Time,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), RequestAbort> {
         let was_used = report.blocks > 0 || report.opening;
         if op.host.is_empty() || !was_used || is_bucket(report.storage_class, &report.path) {
             return Ok(());

@@ -14,7 +14,7 @@ use pb::registry_reply::Result as Reply;
 use pb::{AreaState, UserRole};
 
 use crate::health::{Step, log};
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::{access, level, schema, user_groups, users, validate};
 
 /// Maximum number of areas. `ALL_GRANTS_MAX` limits the grants of all users together. All of them must fit in
@@ -41,7 +41,7 @@ pub(crate) fn area_of(view: &dyn Table, directory: u64) -> Result<Option<pb::Are
 }
 
 /// Checks a request to grant or revoke.
-pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.user == ANONYMOUS_HISTORY {
         level::reached(view, LEVEL_NEEDS, "public snapshots are")?;
@@ -58,7 +58,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, Stop>
 }
 
 /// Checks the janitor's report.
-pub(crate) fn request_finish(view: &dyn Table, op: pb::FinishArea) -> Result<Step, Stop> {
+pub(crate) fn request_finish(view: &dyn Table, op: pb::FinishArea) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.checked != 0 {
         level::reached(view, LEVEL_NEEDS, "checks of areas are")?;
@@ -68,7 +68,7 @@ pub(crate) fn request_finish(view: &dyn Table, op: pb::FinishArea) -> Result<Ste
     Ok(log(Command::FinishArea(pb::FinishArea { unchecked, ..op })))
 }
 
-pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Reply, RequestAbort> {
     validate::set_grant(op)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if let Some(group) = op.user.strip_prefix(GROUP_PREFIX) {
@@ -78,7 +78,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Repl
     let is_public = op.user == ANONYMOUS || (op.user == ANONYMOUS_HISTORY && meta.level >= LEVEL_NEEDS);
     let mut user = match users::with_rights(tx, &op.user) {
         // The first grant for unsigned requests creates their user, which has no login.
-        Err(Stop::Refused(_)) if is_public && schema::user(tx, &op.user)?.is_none() => {
+        Err(RequestAbort::Refused(_)) if is_public && schema::user(tx, &op.user)?.is_none() => {
             meta.users_added += 1;
             let role = UserRole::None.into();
             let number = meta.users_added;
@@ -100,7 +100,7 @@ pub(crate) fn change(
     meta: &mut pb::RegistryMetaRow,
     grants: &mut Vec<pb::Grant>,
     op: &pb::SetGrant,
-) -> Result<Option<pb::Grant>, Stop> {
+) -> Result<Option<pb::Grant>, RequestAbort> {
     let area = area_of(tx, op.directory)?;
     let old = area.as_ref().and_then(|area| grants.iter().position(|grant| grant.area == area.number));
     let old = old.map(|index| grants.remove(index));
@@ -127,7 +127,7 @@ fn check_room(
     meta: &pb::RegistryMetaRow,
     grants: &[pb::Grant],
     is_new_area: bool,
-) -> Result<(), Stop> {
+) -> Result<(), RequestAbort> {
     let full = if grants.len() >= GRANTS_MAX {
         format!("the user has {GRANTS_MAX} grants")
     } else if meta.grants >= ALL_GRANTS_MAX {
@@ -185,7 +185,7 @@ pub(crate) fn release(
     Ok(())
 }
 
-pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Stop> {
+pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, RequestAbort> {
     let key = schema::area_key(op.number);
     let has_checks = schema::meta(tx)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS);
     match schema::area(tx, op.number)?.filter(|area| area.state == op.done) {
@@ -207,7 +207,7 @@ pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Stop>
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-pub(crate) fn list(view: &dyn Table, op: &pb::ListGrants) -> Result<Reply, Stop> {
+pub(crate) fn list(view: &dyn Table, op: &pb::ListGrants) -> Result<Reply, RequestAbort> {
     let mut role = UserRole::Unspecified;
     let (users, groups) = match (&op.user[..], op.user.strip_prefix(GROUP_PREFIX)) {
         // The caller has the cluster secret, or runs the cluster.
@@ -387,7 +387,7 @@ pub(crate) mod tests {
         let op = op("ann", 1, UserRole::Reader);
         let mut open = upgraded_cluster();
         let refusal = |table: &MemoryTable| match request(table, &op) {
-            Err(Stop::Refused(error)) => error.message,
+            Err(RequestAbort::Refused(error)) => error.message,
             other => panic!("{other:?}"),
         };
         assert!(refusal(&open).contains("until all hosts are upgraded"));

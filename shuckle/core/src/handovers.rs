@@ -17,7 +17,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{Stop, conflict};
+use crate::machine::{RequestAbort, conflict};
 use crate::{level, schema, settings};
 
 /// Maximum number of handovers. All rows must fit in one reply, and one user may have at most half of them.
@@ -39,7 +39,7 @@ pub(crate) fn bind(op: &mut pb::ChangeHandover, caller: &Caller, has_secret: boo
     handover.grants = [caller.grants(), &[pb::Grant { area: 0, role: role.into() }]].concat();
 }
 
-pub(crate) fn request(view: &dyn Table, op: &pb::ChangeHandover) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeHandover) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_NEEDS, "handovers of settings are")?;
     let is_valid = match &op.change {
         Some(Change::Add(handover) | Change::Remove(handover)) => {
@@ -69,7 +69,7 @@ pub(crate) fn unfinished(view: &dyn Table) -> Result<Vec<pb::Handover>, TableErr
 }
 
 /// Notifies a janitor of handovers in the heartbeat reply, which arrives sooner than its next map.
-pub(crate) fn announce(view: &dyn Table, mut step: Step) -> Result<Step, Stop> {
+pub(crate) fn announce(view: &dyn Table, mut step: Step) -> Result<Step, RequestAbort> {
     if let Step::Answer(Reply::Registered(answer)) = &mut step {
         answer.refresh_map = !unfinished(view)?.is_empty();
     }
@@ -82,7 +82,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::ListHandovers,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let handovers = match op.id {
             0 => unfinished(view)?,
             NO_HANDOVER => Vec::new(),
@@ -94,7 +94,7 @@ impl Health {
 }
 
 /// Finds a handover by id. If `user` is given, other users' handovers are not found.
-fn find(view: &dyn Table, id: u64, user: Option<&str>) -> Result<pb::Handover, Stop> {
+fn find(view: &dyn Table, id: u64, user: Option<&str>) -> Result<pb::Handover, RequestAbort> {
     let is_meant =
         |handover: &pb::Handover| handover.id == id && user.is_none_or(|user| user == handover.user);
     let found = schema::handovers(view)?.into_iter().find(is_meant);
@@ -102,7 +102,7 @@ fn find(view: &dyn Table, id: u64, user: Option<&str>) -> Result<pb::Handover, S
 }
 
 /// Applies a change, and replies with the affected handover.
-pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeHandover) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeHandover) -> Result<Reply, RequestAbort> {
     let handovers = match op.change {
         Some(Change::Add(handover)) => vec![add(tx, now, handover)?],
         Some(Change::Remove(pb::Handover { id, user, .. })) => {
@@ -143,7 +143,7 @@ fn merged(earlier: &[pb::CopiedPolicies], later: &[pb::CopiedPolicies]) -> Vec<p
     all.take(DIRECTORIES_MAX).collect()
 }
 
-fn add(tx: &mut Tx<'_>, now: Time, new: pb::Handover) -> Result<pb::Handover, Stop> {
+fn add(tx: &mut Tx<'_>, now: Time, new: pb::Handover) -> Result<pb::Handover, RequestAbort> {
     let is_abandoned = |handover: &pb::Handover| {
         handover.state() != HandoverRunning && now.since(Time(handover.id)) > ABANDONED_AFTER
     };

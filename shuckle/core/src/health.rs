@@ -25,12 +25,12 @@ use crate::away::Outlooks;
 use crate::backups::{self, reports};
 use crate::buckets::{self, BucketHosts};
 use crate::caches::Caches;
-use crate::claims::{Claims, Taken};
-use crate::cuts::Detours;
+use crate::claims::{PendingClaims, CurrentHolder};
+use crate::cuts::ForwardedHeartbeats;
 use crate::forgetting::is_forgotten;
-use crate::history::{History, audit, events};
-use crate::machine::Stop;
-use crate::mounts::Mounts;
+use crate::history::{HistoryRecorder, audit, events};
+use crate::machine::RequestAbort;
+use crate::mounts::MountTable;
 use crate::settings::SettingsIndex;
 use crate::shared_map::LastMap;
 use crate::shares::Janitors;
@@ -86,26 +86,26 @@ pub struct Health {
     pub(crate) slow_transactions: Vec<pb::TransactionInfo>,
     pub(crate) services: BTreeMap<BlockServiceId, ServiceHealth>,
     /// Stores and disks that registered from a new address.
-    pub(crate) claims: Claims,
-    pub(crate) detours: Detours,
+    pub(crate) claims: PendingClaims,
+    pub(crate) detours: ForwardedHeartbeats,
     /// The bad blocks that were reported below level 6. [`damage`] stores later ones.
-    pub(crate) reports: BTreeMap<BlockServiceId, Reports>,
+    pub(crate) reports: BTreeMap<BlockServiceId, BadBlockReports>,
     /// The disk at which the next list of reports begins.
     pub(crate) reports_from: BlockServiceId,
     /// The number of blocks in all `reports`.
     remembered: usize,
     pub(crate) janitors: Janitors,
-    pub(crate) mounts: Mounts,
-    pub(crate) keeper: Option<crate::credit::Keeper>,
+    pub(crate) mounts: MountTable,
+    pub(crate) keeper: Option<crate::credit::QuotaKeeper>,
     activities: Activities,
-    pub(crate) history: History,
+    pub(crate) history: HistoryRecorder,
     pub(crate) caches: Caches,
     pub(crate) bucket_hosts: BucketHosts,
     pub(crate) last_map: LastMap,
     pub(crate) settings_index: SettingsIndex,
     pub(crate) outlooks: Outlooks,
-    pub(crate) backups: reports::Watch,
-    pub(crate) doubts: doubts::Watch,
+    pub(crate) backups: reports::BackupWatch,
+    pub(crate) doubts: doubts::DoubtWatch,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
     /// When the current epoch began, or when this registry became the leader.
@@ -135,13 +135,13 @@ pub(crate) struct ServiceHealth {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Reports {
+pub(crate) struct BadBlockReports {
     blocks: BTreeMap<u64, Reported>,
     /// Number of further bad blocks, which are only counted.
     more: u64,
 }
 
-impl Reports {
+impl BadBlockReports {
     pub(crate) fn count(&self) -> u64 {
         (self.blocks.len() as u64).saturating_add(self.more)
     }
@@ -166,23 +166,23 @@ impl Health {
             transactions: 0,
             slow_transactions: Vec::new(),
             services: BTreeMap::new(),
-            claims: Claims::default(),
-            detours: Detours::default(),
+            claims: PendingClaims::default(),
+            detours: ForwardedHeartbeats::default(),
             reports: BTreeMap::new(),
             reports_from: BlockServiceId(0),
             remembered: 0,
             janitors: Janitors::default(),
-            mounts: Mounts::default(),
+            mounts: MountTable::default(),
             keeper: None,
             activities: Activities::default(),
-            history: History::default(),
+            history: HistoryRecorder::default(),
             caches: Caches::default(),
             bucket_hosts: BucketHosts::default(),
             last_map: LastMap::default(),
             settings_index: SettingsIndex::default(),
             outlooks: Outlooks::default(),
-            backups: reports::Watch::default(),
-            doubts: doubts::Watch::default(),
+            backups: reports::BackupWatch::default(),
+            doubts: doubts::DoubtWatch::default(),
             raising: 0,
             epoch_at: now,
             epoch_seen: 0,
@@ -349,7 +349,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::RegisterBlockServices,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
         let stores_usage = usage::is_stored(view)?;
         let stores_devices = drives::are_stored(view)?;
@@ -371,14 +371,14 @@ impl Health {
             let admitted = match &known {
                 None => self.check_not_replaced(op, report, now).and_then(|()| buckets::admit(view, report)),
                 Some(row) if is_bucket => machine::same_disk(id, row, report)
-                    .map_err(Stop::from)
+                    .map_err(RequestAbort::from)
                     .and_then(|()| self.one_bucket(view, row, &op.address, report, now)),
                 Some(row) => machine::same_disk(id, row, report)
                     .and_then(|()| self.one_disk(id, row, op, report, now))
-                    .map_err(Stop::from),
+                    .map_err(RequestAbort::from),
             };
             match admitted {
-                Err(Stop::Refused(error)) => {
+                Err(RequestAbort::Refused(error)) => {
                     refused.get_or_insert(error).block_services.push(id.0);
                     continue;
                 }
@@ -480,11 +480,11 @@ impl Health {
             "block service {id} was seen at {at} ({}), and asks from {} ({})",
             row.path, op.address, report.path
         );
-        let taken = Taken { last_seen, copy, text, fault: "two copies of one disk?" };
+        let taken = CurrentHolder { last_seen, copy, text, fault: "two copies of one disk?" };
         Err(self.claims.refuse((id.0, op.boot), &taken, now))
     }
 
-    fn report_blocks(&mut self, view: &dyn Table, op: &pb::ReportBlocks, now: Time) -> Result<Step, Stop> {
+    fn report_blocks(&mut self, view: &dyn Table, op: &pb::ReportBlocks, now: Time) -> Result<Step, RequestAbort> {
         validate::reported_blocks(op)?;
         let mut known = BTreeSet::new();
         for block in &op.blocks {
@@ -546,7 +546,7 @@ impl Health {
 
     /// Returns the reported bad blocks of a block service, by block id.
     pub fn reported(&self, service: BlockServiceId) -> impl Iterator<Item = (u64, Reported)> {
-        self.reports.get(&service).into_iter().flat_map(Reports::blocks)
+        self.reports.get(&service).into_iter().flat_map(BadBlockReports::blocks)
     }
 
     /// Forgets a report, because the block was repaired or was not bad.

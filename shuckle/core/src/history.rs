@@ -25,7 +25,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::Health;
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{schema, summarize};
 
 /// How often the leader looks for problems in the map.
@@ -33,9 +33,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The leader's observations that have not been stored yet.
 #[derive(Debug, Default)]
-pub(crate) struct History {
-    pub(crate) samples: samples::Recorder,
-    pub(crate) events: events::Watcher,
+pub(crate) struct HistoryRecorder {
+    pub(crate) samples: samples::SampleRecorder,
+    pub(crate) events: events::ProblemWatcher,
     looked_at: Time,
 }
 
@@ -80,7 +80,7 @@ fn is_stored(view: &dyn Table) -> Result<bool, TableError> {
 }
 
 /// Applies a `RecordHistory` command.
-pub(crate) fn record(tx: &mut Tx<'_>, op: pb::RecordHistory) -> Result<Reply, Stop> {
+pub(crate) fn record(tx: &mut Tx<'_>, op: pb::RecordHistory) -> Result<Reply, RequestAbort> {
     if let Some(sample) = &op.sample {
         samples::store(tx, sample)?;
     }

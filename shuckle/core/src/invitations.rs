@@ -10,11 +10,11 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::users::authority;
 use crate::{schema, validate};
 
-pub(crate) fn invite(tx: &mut Tx<'_>, time: Time, op: &pb::Invite) -> Result<Reply, Stop> {
+pub(crate) fn invite(tx: &mut Tx<'_>, time: Time, op: &pb::Invite) -> Result<Reply, RequestAbort> {
     validate::invite(op)?;
     let (over, known): (Vec<_>, Vec<_>) =
         schema::invitations(tx)?.into_iter().partition(|(_, row)| row.until <= time.0);
@@ -51,7 +51,7 @@ pub fn let_in<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) -> Result<
 }
 
 /// Refuses an invalid number before anything is logged, so that unauthenticated callers cannot fill the log.
-pub(crate) fn request(view: &dyn Table, op: &pb::Join, time: Time) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::Join, time: Time) -> Result<Step, RequestAbort> {
     if op.number.len() > validate::SHOWN_SECRET_BYTES_MAX {
         return Err(refusal().into());
     }
@@ -61,7 +61,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::Join, time: Time) -> Result<Ste
 }
 
 /// Marks the invitation as used. The service adds the secret to the reply.
-pub(crate) fn join(tx: &mut Tx<'_>, time: Time, op: &pb::Join) -> Result<Reply, Stop> {
+pub(crate) fn join(tx: &mut Tx<'_>, time: Time, op: &pb::Join) -> Result<Reply, RequestAbort> {
     let number_hash = blake3::hash(&op.number);
     let row = schema::invitation(tx, number_hash.as_bytes())?;
     let row = row.filter(|row| !row.used && time.0 < row.until).ok_or_else(refusal)?;

@@ -13,7 +13,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, REPORTED_PER_SERVICE_MAX, Reported, Step, log, registered};
 use crate::level::upgraded;
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{damage, schema, validate};
 
 /// Maximum number of reported blocks in one reply. A block service is never split across replies, and the
@@ -28,7 +28,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::RegisterJanitor,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         validate::register_janitor(op)?;
         if !self.janitors.hear(op, now) {
             return Ok(registered());
@@ -49,7 +49,7 @@ impl Health {
     }
 
     /// Forgets repaired blocks, and lists the reported ones by block service and block.
-    pub(crate) fn list_bad_blocks(&mut self, view: &dyn Table, op: &pb::ListBadBlocks) -> Result<Step, Stop> {
+    pub(crate) fn list_bad_blocks(&mut self, view: &dyn Table, op: &pb::ListBadBlocks) -> Result<Step, RequestAbort> {
         if op.forget.len().max(op.lost.len()) > validate::REPORT_BLOCKS_MAX {
             return Err(RegistryError::Malformed.with("too many blocks to forget at once").into());
         }
@@ -81,7 +81,7 @@ fn bad_block(service: BlockServiceId, block: u64, reported: &Reported) -> pb::Ba
 }
 
 /// Checks a request to add or end a job.
-pub(crate) fn put_job(view: &dyn Table, op: &pb::PutJob) -> Result<Step, Stop> {
+pub(crate) fn put_job(view: &dyn Table, op: &pb::PutJob) -> Result<Step, RequestAbort> {
     validate::put_job(op)?;
     if op.id == 0 && op.kind() == JanitorTaskCollect {
         upgraded(view, "snapshots and collection are")?;

@@ -11,13 +11,13 @@ use pb::registry_request::Op;
 
 use super::*;
 use crate::findings::{self, Finding};
-use crate::health::tests::{Registry, disks, set_flags};
+use crate::health::tests::{TestRegistry, disks, set_flags};
 use crate::machine::tests::{apply, report};
 use crate::summary::State;
 
-impl Registry {
-    fn with_three_disks() -> Registry {
-        let mut registry = Registry::new(Duration::ZERO);
+impl TestRegistry {
+    fn with_three_disks() -> TestRegistry {
+        let mut registry = TestRegistry::new(Duration::ZERO);
         registry.disks(|_| {});
         registry
     }
@@ -62,7 +62,7 @@ fn janitor(boot: u64, tasks: Vec<pb::JanitorTask>, jobs: Vec<pb::JobProgress>) -
     }
 }
 
-fn list(registry: &mut Registry, forget: Vec<pb::BadBlock>) -> Vec<pb::BadBlock> {
+fn list(registry: &mut TestRegistry, forget: Vec<pb::BadBlock>) -> Vec<pb::BadBlock> {
     match registry.request(&Op::ListBadBlocks(pb::ListBadBlocks { forget, ..Default::default() })) {
         Reply::ListBadBlocks(reply) => reply.blocks,
         other => panic!("{other:?}"),
@@ -98,7 +98,7 @@ fn progress(id: u64, files_done: u64, done: bool) -> pb::JobProgress {
 
 #[test]
 fn the_first_janitor_works_until_it_is_not_heard_of() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     assert_eq!(registry.map().janitor, None);
     registry.report_work(7, vec![repair(0)], vec![]);
     registry.report_work(8, vec![], vec![]);
@@ -131,7 +131,7 @@ fn the_first_janitor_works_until_it_is_not_heard_of() {
 
 #[test]
 fn what_is_no_janitor_is_refused() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let refused = [
         (janitor(0, vec![], vec![]), "start"),
         (pb::RegisterJanitor { host: " ".into(), ..janitor(1, vec![], vec![]) }, "host name"),
@@ -148,7 +148,7 @@ fn what_is_no_janitor_is_refused() {
 
 #[test]
 fn jobs_are_kept_with_how_far_they_are_until_they_are_done_or_cancelled() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let job = registry.job(5);
     assert_eq!((job.id, &*job.path, job.directory), (1, "/5", directory(5)));
     assert_eq!(registry.job(5).id, 1, "it is under way already");
@@ -181,7 +181,7 @@ fn jobs_are_kept_with_how_far_they_are_until_they_are_done_or_cancelled() {
 
 #[test]
 fn a_collection_that_is_asked_for_again_begins_again() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let job = pb::PutJob { kind: JanitorTaskCollect.into(), ..restripe(5) };
     registry.refused(&Op::PutJob(job), UnsupportedVersion, "until all hosts are upgraded");
     apply(&mut registry.table, registry.now, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_PAST }));
@@ -198,7 +198,7 @@ fn a_collection_that_is_asked_for_again_begins_again() {
 
 #[test]
 fn a_job_is_to_restripe_a_directory() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     registry.refused(
         &Op::PutJob(pb::PutJob { kind: JanitorTaskScrub.into(), ..restripe(1) }),
         Malformed,
@@ -213,7 +213,7 @@ fn a_job_is_to_restripe_a_directory() {
 
 #[test]
 fn bad_blocks_are_listed_until_they_are_forgotten() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let bad = |service, block| pb::BadBlock { block_service: service, block, file: 9, kind: 2 };
     registry.ok(&Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad(2, 5), bad(1, 6), bad(2, 4)] }));
     assert_eq!(list(&mut registry, vec![]), [bad(1, 6), bad(2, 4), bad(2, 5)]);
@@ -224,7 +224,7 @@ fn bad_blocks_are_listed_until_they_are_forgotten() {
 
 #[test]
 fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let per_service = crate::health::REPORTED_PER_SERVICE_MAX as u64;
     let services = BAD_BLOCKS_PER_REPLY as u64 / per_service + 2;
     registry.ok(&disks("b:1", (1..=services).map(report).collect()));
@@ -246,7 +246,7 @@ fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
 
 #[test]
 fn what_is_due_is_said_until_it_is_done() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     registry.ok(&set_flags(&[1], DECOMMISSIONED));
     assert_eq!(
         registry.repairs(),
@@ -256,7 +256,7 @@ fn what_is_due_is_said_until_it_is_done() {
     assert_eq!(registry.repairs(), ["draining disk b:/disks/01: waiting for the janitor"]);
     registry.report_work(7, vec![repair(1)], vec![]);
     assert_eq!(registry.repairs(), ["draining disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
-    let is_planned = |registry: &Registry| {
+    let is_planned = |registry: &TestRegistry| {
         findings::janitor::find(&registry.map()).iter().any(|finding| finding.kind.is_planned())
     };
     assert!(is_planned(&registry));
@@ -301,11 +301,11 @@ fn what_is_due_is_said_until_it_is_done() {
 
 #[test]
 fn collection_is_named_when_it_falls_behind() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let late = pb::JanitorTask { kind: JanitorTaskCollect.into(), seconds_late: 720, ..Default::default() };
     registry.report_work(7, vec![late.clone()], vec![]);
     let named =
-        |registry: &mut Registry| registry.repairs().iter().any(|text| text.contains("is 12 min behind"));
+        |registry: &mut TestRegistry| registry.repairs().iter().any(|text| text.contains("is 12 min behind"));
     assert!(!named(&mut registry), "it has just continued after a pause");
     registry.report_work(7, vec![pb::JanitorTask { falls_behind: true, ..late }], vec![]);
     assert!(named(&mut registry));
@@ -313,8 +313,8 @@ fn collection_is_named_when_it_falls_behind() {
 
 #[test]
 fn files_without_redundancy_are_named_while_disks_are_missing() {
-    let mut registry = Registry::with_three_disks();
-    let count = |registry: &mut Registry, files: u64, unreadable: u64, tasks: Vec<pb::JanitorTask>| {
+    let mut registry = TestRegistry::with_three_disks();
+    let count = |registry: &mut TestRegistry, files: u64, unreadable: u64, tasks: Vec<pb::JanitorTask>| {
         let at_risk = Some(pb::FilesAtRisk { files, unreadable });
         registry.ok(&Op::RegisterJanitor(pb::RegisterJanitor { at_risk, ..janitor(7, tasks, vec![]) }));
     };
@@ -339,7 +339,7 @@ fn files_without_redundancy_are_named_while_disks_are_missing() {
 
 #[test]
 fn what_hosts_say_of_dead_bytes_and_read_only_disks_is_in_the_map() {
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     registry.disks(|report| {
         report.read_only = report.id == 2;
         report.dead_bytes = 7 * report.id;
@@ -363,7 +363,7 @@ fn a_disk_is_forgotten_when_it_is_given_up_gone_and_empty() {
             report.problem = "gone".into();
         }
     };
-    let mut registry = Registry::with_three_disks();
+    let mut registry = TestRegistry::with_three_disks();
     let bad = bad_block(
         BlockServiceId(1),
         5,
@@ -385,7 +385,7 @@ fn a_disk_is_forgotten_when_it_is_given_up_gone_and_empty() {
     registry.refused(&forget(&[1, 99]), NotFound, "");
     assert_eq!(registry.map().block_services.len(), 3, "RG-2");
     registry.ok(&forget(&[1]));
-    let ids = |registry: &Registry| -> Vec<u64> {
+    let ids = |registry: &TestRegistry| -> Vec<u64> {
         registry.map().block_services.iter().map(|info| info.id).collect()
     };
     assert_eq!(ids(&registry), [2, 3]);

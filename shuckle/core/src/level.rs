@@ -9,18 +9,18 @@ use eggs_proto::{RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, ServiceHealth, Step};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::schema::kind_name;
 use crate::{access, machine, schema};
 
 /// Refuses a request until all hosts are upgraded, because older replicas do not know it and would not store
 /// what the others store. `what` names the unavailable feature, including its verb.
-pub(crate) fn upgraded(view: &dyn Table, what: &str) -> Result<(), Stop> {
+pub(crate) fn upgraded(view: &dyn Table, what: &str) -> Result<(), RequestAbort> {
     reached(view, LEVEL_PAST, what)
 }
 
 /// Like `upgraded`, but for any level.
-pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), Stop> {
+pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), RequestAbort> {
     let meta = schema::meta(view)?.ok_or_else(machine::founding)?;
     if meta.level < level {
         let message = format!("{what} not possible until all hosts are upgraded");
@@ -31,7 +31,7 @@ pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), St
 
 /// Returns the meta row for a level 4 command. Below that level, fails with the same error as replicas that
 /// do not know the command.
-pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
+pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
@@ -59,7 +59,7 @@ pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error>
 impl Health {
     /// Checks a request to close the cluster. The request is refused while an older block service is running
     /// that would keep serving any caller.
-    pub(crate) fn close(&self, view: &dyn Table, op: pb::Close, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn close(&self, view: &dyn Table, op: pb::Close, now: Time) -> Result<Step, RequestAbort> {
         let step = access::request(view, Command::Close(op))?;
         if schema::meta(view)?.is_some_and(|meta| meta.closed) {
             return Ok(step);

@@ -11,7 +11,7 @@ const RATE_MIN: u64 = 10;
 
 /// The request rate of one leader in one term.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Load {
+pub(crate) struct ShardRequestRate {
     /// When the current period began. `requests` is the count at that time.
     began: Time,
     requests: u64,
@@ -21,19 +21,19 @@ pub(crate) struct Load {
     pub(crate) directory: u64,
 }
 
-impl Load {
-    pub(crate) fn new(led: &pb::LedGroup, now: Time) -> Load {
-        Load { began: now, requests: led.requests, rates: [0; 2], directory: 0 }
+impl ShardRequestRate {
+    pub(crate) fn new(led: &pb::LedGroup, now: Time) -> ShardRequestRate {
+        ShardRequestRate { began: now, requests: led.requests, rates: [0; 2], directory: 0 }
     }
 
     /// Updates the rate with a later report from the same leader.
-    pub(crate) fn next(self, led: &pb::LedGroup, now: Time) -> Load {
+    pub(crate) fn next(self, led: &pb::LedGroup, now: Time) -> ShardRequestRate {
         let passed = now.since(self.began);
         if passed < PERIOD {
             return self;
         }
         let rate = led.requests.saturating_sub(self.requests) / passed.as_secs();
-        Load { rates: [self.rates[1], rate], directory: led.busiest_directory, ..Load::new(led, now) }
+        ShardRequestRate { rates: [self.rates[1], rate], directory: led.busiest_directory, ..ShardRequestRate::new(led, now) }
     }
 
     pub(crate) fn per_second(&self) -> u64 {

@@ -23,7 +23,7 @@ use pb::registry_request::Op;
 
 use crate::backups::settings::gives_up_backups;
 use crate::health::{Health, Step};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::pins::list_pins;
 use crate::schema;
 
@@ -67,7 +67,7 @@ pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
 }
 
 /// Handles [`pb::AllowLock`] after the shell has found the directory's policy.
-pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> {
+pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, RequestAbort> {
     // A legal hold has no date, but the map must show that there are locks.
     let until = op.until.max(1);
     if op.search != 0 {
@@ -88,7 +88,7 @@ pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> 
     }))
 }
 
-pub(crate) fn raise_for_objects(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
+pub(crate) fn raise_for_objects(tx: &mut Tx<'_>, until: u64) -> Result<Reply, RequestAbort> {
     let mut meta = meta_with_locks(&*tx)?;
     meta.objects_locked_until = meta.objects_locked_until.max(until);
     if meta.locked_during_search != 0 {
@@ -98,7 +98,7 @@ pub(crate) fn raise_for_objects(tx: &mut Tx<'_>, until: u64) -> Result<Reply, St
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-pub(crate) fn note_search(tx: &mut Tx<'_>, op: pb::AllowLock) -> Result<Reply, Stop> {
+pub(crate) fn note_search(tx: &mut Tx<'_>, op: pb::AllowLock) -> Result<Reply, RequestAbort> {
     let mut meta = meta_with_locks(&*tx)?;
     match (op.search(), std::mem::take(&mut meta.locked_during_search)) {
         // Another search has ended first.
@@ -110,7 +110,7 @@ pub(crate) fn note_search(tx: &mut Tx<'_>, op: pb::AllowLock) -> Result<Reply, S
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
+fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, RequestAbort> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }

@@ -27,30 +27,30 @@ pub struct RegistryMachine;
 
 /// Why a request is not logged, or a command is not applied.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum RequestAbort {
     Refused(pb::Error),
     Failed(TableError),
 }
 
-impl Stop {
+impl RequestAbort {
     /// Converts a refusal into a reply. A table failure is returned as an error instead.
     pub(crate) fn reply(self) -> Result<Reply, TableError> {
         match self {
-            Stop::Refused(error) => Ok(Reply::Error(error)),
-            Stop::Failed(error) => Err(error),
+            RequestAbort::Refused(error) => Ok(Reply::Error(error)),
+            RequestAbort::Failed(error) => Err(error),
         }
     }
 }
 
-impl From<TableError> for Stop {
+impl From<TableError> for RequestAbort {
     fn from(error: TableError) -> Self {
-        Stop::Failed(error)
+        RequestAbort::Failed(error)
     }
 }
 
-impl From<pb::Error> for Stop {
+impl From<pb::Error> for RequestAbort {
     fn from(error: pb::Error) -> Self {
-        Stop::Refused(error)
+        RequestAbort::Refused(error)
     }
 }
 
@@ -132,12 +132,12 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
     if let Some(entry) = audit.filter(|_| result.is_ok()) {
         audit::store(tx, time, entry)?;
     }
-    let reply = pb::RegistryReply { header: None, result: Some(result.or_else(Stop::reply)?) };
+    let reply = pb::RegistryReply { header: None, result: Some(result.or_else(RequestAbort::reply)?) };
     Ok(Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() })
 }
 
 /// RG-1: the first cluster id is permanent, and later commands get it as their reply.
-fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, Stop> {
+fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, RequestAbort> {
     if let Some(hello) = hello(tx)? {
         return Ok(Reply::Hello(hello));
     }
@@ -181,7 +181,7 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, St
 }
 
 /// Raises the cluster's level (RG-21).
-fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, Stop> {
+fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
         if (meta.level + 1..=op.level).contains(&LEVEL_DRIVES) {
@@ -204,7 +204,7 @@ fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply,
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn pause_collection(tx: &mut Tx<'_>, op: pb::PauseCollection) -> Result<Reply, Stop> {
+fn pause_collection(tx: &mut Tx<'_>, op: pb::PauseCollection) -> Result<Reply, RequestAbort> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
     if !op.paused {
@@ -221,7 +221,7 @@ pub(crate) fn founding() -> pb::Error {
 }
 
 /// RG-2: stores either all of the block services or none.
-fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) -> Result<Reply, Stop> {
+fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) -> Result<Reply, RequestAbort> {
     validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
     let stores_usage = usage::is_stored(tx)?;
     let stores_devices = drives::are_stored(tx)?;
@@ -322,7 +322,7 @@ pub(crate) fn row_of(
 }
 
 /// Adds a store, or changes its address. Its kind stays (RG-5).
-fn put_store(tx: &mut Tx<'_>, time: Time, op: &pb::PutStore) -> Result<Reply, Stop> {
+fn put_store(tx: &mut Tx<'_>, time: Time, op: &pb::PutStore) -> Result<Reply, RequestAbort> {
     validate::store(op.id, op.kind, &op.host, &op.address)?;
     let id = StoreId(op.id);
     let known = schema::store(tx, id)?;
@@ -395,7 +395,7 @@ pub(crate) fn named_in_groups(view: &dyn Table) -> Result<BTreeSet<StoreId>, Tab
 
 /// RG-2: applies either all group changes or none. A membership that is older than the known one changes
 /// nothing.
-fn put_groups(tx: &mut Tx<'_>, op: &pb::PutGroups) -> Result<Reply, Stop> {
+fn put_groups(tx: &mut Tx<'_>, op: &pb::PutGroups) -> Result<Reply, RequestAbort> {
     let mut rows = Vec::with_capacity(op.groups.len().min(validate::GROUPS_MAX));
     let mut seen = BTreeSet::new();
     for put in &op.groups {
@@ -418,7 +418,7 @@ fn changed_group(
     group: GroupId,
     mut row: pb::GroupRow,
     put: &pb::PutGroup,
-) -> Result<pb::GroupRow, Stop> {
+) -> Result<pb::GroupRow, RequestAbort> {
     if !put.founding.is_empty() {
         if row.wanted.is_some() || row.membership.is_some() || group == GroupId::SHUCKLE {
             return Err(conflict(format!("{group} is already created")).into());
@@ -449,7 +449,7 @@ fn changed_group(
 }
 
 /// RG-10: checks that `ids` are known stores of the right kind.
-fn stores_of_group(tx: &Tx<'_>, group: GroupId, ids: &[u64]) -> Result<(), Stop> {
+fn stores_of_group(tx: &Tx<'_>, group: GroupId, ids: &[u64]) -> Result<(), RequestAbort> {
     validate::members(ids, &[])?;
     for id in ids.iter().copied().map(StoreId) {
         let row = schema::store(tx, id)?;
@@ -474,7 +474,7 @@ pub fn same_set(a: &[u64], b: &[u64]) -> bool {
     a.len() == b.len() && a.iter().all(|id| b.contains(id))
 }
 
-fn drain_host(tx: &mut Tx<'_>, op: &pb::DrainHost) -> Result<Reply, Stop> {
+fn drain_host(tx: &mut Tx<'_>, op: &pb::DrainHost) -> Result<Reply, RequestAbort> {
     let mut stores = schema::stores(tx)?;
     stores.retain(|(_, row)| row.host == op.host);
     if stores.is_empty() {
@@ -498,7 +498,7 @@ pub(crate) fn conflict(message: String) -> pb::Error {
 }
 
 /// RG-2, RG-20.
-fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Result<Reply, Stop> {
+fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Result<Reply, RequestAbort> {
     validate::forget_block_services(op)?;
     for id in op.block_services.iter().copied().map(BlockServiceId) {
         let row = schema::block_service(tx, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?;
@@ -516,7 +516,7 @@ fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Resul
 }
 
 /// RG-19. Adds or ends a job, and returns it.
-fn put_job(tx: &mut Tx<'_>, time: Time, op: &pb::PutJob) -> Result<Reply, Stop> {
+fn put_job(tx: &mut Tx<'_>, time: Time, op: &pb::PutJob) -> Result<Reply, RequestAbort> {
     validate::put_job(op)?;
     if op.id != 0 {
         let job = schema::job(tx, op.id)?.ok_or_else(|| no_job(op.id))?;
@@ -558,7 +558,7 @@ fn no_job(id: u64) -> pb::Error {
 }
 
 /// RG-19. The progress of jobs that were cancelled meanwhile is dropped.
-fn put_job_progress(tx: &mut Tx<'_>, op: &pb::PutJobProgress) -> Result<Reply, Stop> {
+fn put_job_progress(tx: &mut Tx<'_>, op: &pb::PutJobProgress) -> Result<Reply, RequestAbort> {
     validate::job_progress(&op.jobs)?;
     for progress in &op.jobs {
         if let Some(job) = schema::job(tx, progress.id)?.filter(|job| !janitor::is_done(job)) {

@@ -9,7 +9,7 @@ use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 use eggs_rules::hardware::Hardware;
 
 use crate::access::{access_counts, access_of};
-use crate::health::{Health, Reports};
+use crate::health::{Health, BadBlockReports};
 use crate::machine::same_set;
 use crate::{doubts, drives, schema, usage};
 
@@ -226,7 +226,7 @@ impl Health {
             registered_at: row.registered_at,
             path: row.path,
             io_errors: health.map_or(0, |health| health.report.io_errors),
-            reported_blocks: recorded.saturating_add(self.reports.get(&id).map_or(0, Reports::count)),
+            reported_blocks: recorded.saturating_add(self.reports.get(&id).map_or(0, BadBlockReports::count)),
             lost_blocks: row.lost_blocks,
             scrub: row.scrub,
             was_closed_before_upgrade: row.was_closed_before_upgrade,

@@ -9,7 +9,7 @@ use eggs_proto::{GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{Stop, of_kind, unknown_host};
+use crate::machine::{RequestAbort, of_kind, unknown_host};
 use crate::stores::name;
 use crate::{schema, validate};
 
@@ -23,7 +23,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::SetReplicas,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let group = validate::group(op.group)?;
         let replicas = schema::meta(view)?.map_or(1, |meta| meta.replicas) as usize;
         let row = schema::group(view, group)?.unwrap_or_default();
@@ -49,7 +49,7 @@ impl Health {
             voters,
             preferred,
         };
-        let check = Check { health: self, rows: &rows, group, replicas, now };
+        let check = MembershipCheck { health: self, rows: &rows, group, replicas, now };
         let checked = check.possible(&wanted).and_then(|()| {
             if op.force { Ok(()) } else { check.safe(&wanted, &current, &present, op.preferred) }
         });
@@ -75,14 +75,14 @@ impl Health {
     }
 }
 
-pub(crate) fn drain_host(view: &dyn Table, op: &pb::DrainHost) -> Result<Step, Stop> {
+pub(crate) fn drain_host(view: &dyn Table, op: &pb::DrainHost) -> Result<Step, RequestAbort> {
     if !schema::stores(view)?.iter().any(|(_, row)| row.host == op.host) {
         return Err(unknown_host(&op.host).into());
     }
     Ok(log(Command::DrainHost(op.clone())))
 }
 
-struct Check<'a> {
+struct MembershipCheck<'a> {
     health: &'a Health,
     rows: &'a Rows,
     group: GroupId,
@@ -90,7 +90,7 @@ struct Check<'a> {
     now: Time,
 }
 
-impl Check<'_> {
+impl MembershipCheck<'_> {
     /// Checks the conditions that apply even with force.
     fn possible(&self, wanted: &pb::WantedReplicas) -> Result<(), pb::Error> {
         validate::members(&wanted.voters, &[])?;

@@ -11,7 +11,7 @@ use eggs_proto::limits::{MESSAGE_BYTES_MAX, MOUNT_AWAY_AFTER, MOUNT_TEXT_BYTES_M
 use eggs_proto::{InodeId, RegistryError, ServiceError, Time, pb};
 
 use crate::health::{Health, Step, registered};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::validate::{self, HOST_BYTES_MAX};
 
 /// Maximum number of mounts that are remembered.
@@ -33,10 +33,10 @@ const _: () = assert!(
 
 /// The last report of each mount, by host and mountpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Mounts(BTreeMap<(String, String), Heard>);
+pub(crate) struct MountTable(BTreeMap<(String, String), ReportedMount>);
 
 #[derive(Debug)]
-struct Heard {
+struct ReportedMount {
     mount: pb::Mount,
     last_seen: Time,
     /// Whether the mount was unmounted. This is remembered for a while, since an earlier report may arrive
@@ -46,14 +46,14 @@ struct Heard {
     limited: Option<Arc<str>>,
 }
 
-impl Heard {
+impl ReportedMount {
     fn is_recent(&self, now: Time) -> bool {
         now.since(self.last_seen) < MOUNT_AWAY_AFTER
     }
 
     /// Returns whether `other` was sent before this report, either by an earlier process at the same
     /// mountpoint or before the mount ended.
-    fn is_newer_than(&self, other: &Heard) -> bool {
+    fn is_newer_than(&self, other: &ReportedMount) -> bool {
         let ours = self.mount.started_at;
         let theirs = other.mount.started_at;
         ours > theirs || (ours == theirs && self.has_ended)
@@ -67,7 +67,7 @@ impl Heard {
     }
 }
 
-impl Mounts {
+impl MountTable {
     /// Returns the directories that running mounts expose.
     pub(crate) fn directories(&self, now: Time) -> impl Iterator<Item = u64> {
         let running = self.0.values().filter(move |heard| !heard.has_ended && heard.is_recent(now));
@@ -84,7 +84,7 @@ impl Mounts {
         now: Time,
     ) -> Result<(), pb::Error> {
         let place = (mount.host.clone(), mount.mountpoint.clone());
-        let heard = Heard { mount: mount.clone(), last_seen: now, has_ended, limited };
+        let heard = ReportedMount { mount: mount.clone(), last_seen: now, has_ended, limited };
         if let Some(known) = self.0.get_mut(&place) {
             let stays = if known.limited == heard.limited {
                 known.is_recent(now) && known.is_newer_than(&heard)
@@ -132,7 +132,7 @@ impl Mounts {
     fn list(&mut self, now: Time) -> pb::ListMountsReply {
         self.0.retain(|_, heard| heard.is_remembered(now));
         let mut room = PATHS_MAX;
-        let info = |heard: &Heard| {
+        let info = |heard: &ReportedMount| {
             let mut mount = heard.mount.clone();
             mount.unfinished.truncate(room);
             room -= mount.unfinished.len();
@@ -149,7 +149,7 @@ impl Health {
         op: &pb::RegisterMount,
         limited: Option<Arc<str>>,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let mount = validate::register_mount(op)?;
         self.mounts.report(mount, op.has_ended, limited, now)?;
         Ok(registered())
@@ -167,11 +167,11 @@ mod tests {
     use pb::registry_request::Op;
 
     use super::*;
-    use crate::health::tests::Registry;
+    use crate::health::tests::TestRegistry;
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    impl Registry {
+    impl TestRegistry {
         fn unlogged(&mut self, op: &Op) -> Reply {
             let reply = self.request(op);
             assert_eq!(self.logged, 0, "RG-23: {op:?}");
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_mount_is_listed_until_it_is_unmounted() {
-        let mut registry = Registry::new(Duration::ZERO);
+        let mut registry = TestRegistry::new(Duration::ZERO);
         assert_eq!(registry.report(mount("b", "/m", 7), false), registered());
         registry.report(mount("a", "/n", 8), false);
         assert_eq!(registry.listed(), [("a:/n 8".to_owned(), true), ("b:/m 7".to_owned(), true)]);
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_killed_process_is_followed_by_the_next_one() {
-        let mut registry = Registry::new(Duration::ZERO);
+        let mut registry = TestRegistry::new(Duration::ZERO);
         registry.report(mount("a", "/m", 7), false);
         registry.report(mount("a", "/m", 8), false);
         assert_eq!(registry.listed(), [("a:/m 8".to_owned(), true)]);
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_silent_mount_is_away_and_then_forgotten() {
-        let mut registry = Registry::new(Duration::ZERO);
+        let mut registry = TestRegistry::new(Duration::ZERO);
         registry.report(mount("a", "/m", 7), false);
         registry.pass(MOUNT_AWAY_AFTER - SECOND);
         assert_eq!(registry.listed(), [("a:/m 7".to_owned(), true)]);
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn silent_mounts_make_room_for_others() {
-        let mut registry = Registry::new(Duration::ZERO);
+        let mut registry = TestRegistry::new(Duration::ZERO);
         for n in 0..MOUNTS_MAX {
             assert_eq!(registry.report(mount("a", &format!("/{n:04}"), 1), false), registered());
         }
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_list_has_all_mounts_and_a_bounded_number_of_paths() {
-        let mut mounts = Mounts::default();
+        let mut mounts = MountTable::default();
         for n in 0..PATHS_MAX {
             let unfinished = vec!["/f".to_owned(); UNFINISHED_MAX];
             mounts
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn reports_that_make_no_sense_are_refused() {
-        let mut registry = Registry::new(Duration::ZERO);
+        let mut registry = TestRegistry::new(Duration::ZERO);
         let long = "x".repeat(MOUNT_TEXT_BYTES_MAX + 1);
         let good = || mount("a", "/m", 7);
         for wrong in [

@@ -9,7 +9,7 @@ use eggs_proto::{Message, RegistryError, ServiceError, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
-use crate::machine::{Stop, founding};
+use crate::machine::{RequestAbort, founding};
 use crate::schema;
 
 /// How many numbers are skipped. Each number costs a log entry, and no cluster issues this many. The value is
@@ -24,7 +24,7 @@ pub fn skip_command(restores: u32) -> bytes::Bytes {
     pb::RegistryCommand { command, ..Default::default() }.encode_to_vec().into()
 }
 
-pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, Stop> {
+pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if meta.level < LEVEL_NEEDS {
         // Older replicas do not know the command, and reply with this same error.

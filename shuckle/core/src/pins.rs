@@ -18,7 +18,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
 use crate::level::{reached, upgraded};
-use crate::machine::{Stop, founding};
+use crate::machine::{RequestAbort, founding};
 use crate::{locked, schema, validate};
 
 /// Returns how far in the past a new snapshot's instant may be. This is less than the grace period, since
@@ -73,7 +73,7 @@ pub fn fence_purge(
     }))
 }
 
-pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
+pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, RequestAbort> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if meta.level < LEVEL_NEEDS {
         return Err(RegistryError::Malformed.with("command").into());
@@ -100,7 +100,7 @@ pub(crate) fn is_over(pin: &pb::Pin, now: Date) -> bool {
 }
 
 /// Checks a request about snapshots or collection.
-pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
     upgraded(view, "snapshots and collection are")?;
     if let Command::PutPin(op) = &command {
         validate::put_pin(op)?;
@@ -111,7 +111,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
     Ok(log(command))
 }
 
-pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Date, op: pb::PutPin) -> Result<Reply, Stop> {
+pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Date, op: pb::PutPin) -> Result<Reply, RequestAbort> {
     validate::put_pin(&op)?;
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
@@ -173,7 +173,7 @@ fn is_of_removed_export(view: &dyn Table, pin: &pb::Pin) -> Result<bool, TableEr
     Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
 }
 
-pub(crate) fn delete(tx: &mut Tx<'_>, now: Date, op: &pb::DeletePin) -> Result<Reply, Stop> {
+pub(crate) fn delete(tx: &mut Tx<'_>, now: Date, op: &pb::DeletePin) -> Result<Reply, RequestAbort> {
     let Some(pin) = schema::pin(tx, op.directory, &op.name)? else {
         let message = format!("the directory has no snapshot {}", op.name);
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
@@ -326,7 +326,7 @@ mod tests {
         let mut table = MemoryTable::default();
         apply(&mut table, 1, founded(1, 1));
         let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)), is_of_now: false });
-        assert!(matches!(request(&table, command), Err(Stop::Refused(_))));
+        assert!(matches!(request(&table, command), Err(RequestAbort::Refused(_))));
         let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused, trusts_clock: false });
         let table = upgraded_cluster();
         assert!(matches!(request(&table, pause(true)), Ok(Step::Log(_))));

@@ -55,10 +55,10 @@ pub fn plan<T: Table + ?Sized>(
     let mut puts = Vec::new();
     for kind in [StoreKind::StoreShuckle, StoreKind::StoreCrossdir, StoreKind::StoreShard] {
         let groups = groups_of(kind).take_while(|group| group.shard().is_none() || group.0 < health.shards);
-        let groups = groups.filter_map(|group| Group::of(health, replicas, group, rows.get(&group), now));
-        let mut plan = Plan::new(groups.collect());
+        let groups = groups.filter_map(|group| PlannedGroup::of(health, replicas, group, rows.get(&group), now));
+        let mut plan = PlacementPlan::new(groups.collect());
         for (id, row) in stores.iter().filter(|(_, row)| row.kind() == kind) {
-            plan.stores.insert(*id, Store::of(health, *id, row, &stores, now));
+            plan.stores.insert(*id, PlannedStore::of(health, *id, row, &stores, now));
         }
         plan.run();
         puts.extend(plan.into_puts());
@@ -67,7 +67,7 @@ pub fn plan<T: Table + ?Sized>(
 }
 
 #[derive(Debug)]
-struct Store {
+struct PlannedStore {
     host: String,
     /// Whether the store has sent a heartbeat recently.
     alive: bool,
@@ -80,14 +80,14 @@ struct Store {
     lost: bool,
 }
 
-impl Store {
+impl PlannedStore {
     fn of(
         health: &Health,
         id: StoreId,
         row: &pb::StoreRow,
         all: &[(StoreId, pb::StoreRow)],
         now: Time,
-    ) -> Store {
+    ) -> PlannedStore {
         let heard = health.heard(id, now);
         let offset = heard.map_or(0, |heard| heard.clock_offset);
         // A store is replaced if its host has a newer live store of the same kind.
@@ -101,7 +101,7 @@ impl Store {
         };
         let silent = heard.is_none() && !health.patient(now);
         let on_time = u128::from(offset.unsigned_abs()) <= CLOCK_OFFSET_MAX.as_nanos();
-        Store {
+        PlannedStore {
             host: row.host.clone(),
             alive: heard.is_some(),
             draining: row.draining,
@@ -114,7 +114,7 @@ impl Store {
 }
 
 #[derive(Debug)]
-struct Group {
+struct PlannedGroup {
     id: GroupId,
     /// Whether the group has no wanted members yet.
     new: bool,
@@ -133,7 +133,7 @@ struct Group {
     changed: bool,
 }
 
-impl Group {
+impl PlannedGroup {
     /// Returns `None` for the registry's own group before anything is known about it.
     fn of(
         health: &Health,
@@ -141,7 +141,7 @@ impl Group {
         id: GroupId,
         row: Option<&pb::GroupRow>,
         now: Time,
-    ) -> Option<Group> {
+    ) -> Option<PlannedGroup> {
         let row = row.cloned().unwrap_or_default();
         let members = health.membership(id, &row);
         let wanted = row.wanted.as_ref();
@@ -154,7 +154,7 @@ impl Group {
         let settled =
             members.as_ref().is_some_and(|now| now.learners.is_empty() && same_set(&now.voters, voters));
         let few = wanted.is_some_and(|wanted| wanted.few);
-        Some(Group {
+        Some(PlannedGroup {
             replicas: if few { voters.len().min(replicas) } else { replicas },
             few,
             leader_chosen: wanted.is_some_and(|wanted| wanted.leader_chosen),
@@ -170,9 +170,9 @@ impl Group {
 }
 
 #[derive(Debug)]
-struct Plan {
-    stores: BTreeMap<StoreId, Store>,
-    groups: Vec<Group>,
+struct PlacementPlan {
+    stores: BTreeMap<StoreId, PlannedStore>,
+    groups: Vec<PlannedGroup>,
     /// The wanted number of replicas for each store. `leads` has the number of groups that each should lead.
     load: BTreeMap<StoreId, usize>,
     leads: BTreeMap<StoreId, usize>,
@@ -180,8 +180,8 @@ struct Plan {
     peers: BTreeMap<StoreId, BTreeSet<StoreId>>,
 }
 
-impl Plan {
-    fn new(groups: Vec<Group>) -> Plan {
+impl PlacementPlan {
+    fn new(groups: Vec<PlannedGroup>) -> PlacementPlan {
         let mut load = BTreeMap::new();
         let mut leads = BTreeMap::new();
         for group in &groups {
@@ -190,7 +190,7 @@ impl Plan {
             }
             *leads.entry(group.preferred).or_default() += 1;
         }
-        let mut plan = Plan { stores: BTreeMap::new(), groups, load, leads, peers: BTreeMap::new() };
+        let mut plan = PlacementPlan { stores: BTreeMap::new(), groups, load, leads, peers: BTreeMap::new() };
         (0..plan.groups.len()).for_each(|at| plan.note_peers(at));
         plan
     }
@@ -215,10 +215,10 @@ impl Plan {
         self.repair();
         self.name_leaders();
         // Balancing waits until everything else is done.
-        let whole = |group: &Group| {
+        let whole = |group: &PlannedGroup| {
             group.voters.iter().all(|id| self.stores.get(id).is_some_and(|store| store.alive))
         };
-        let calm = |group: &Group| group.led && group.settled && !group.changed && whole(group);
+        let calm = |group: &PlannedGroup| group.led && group.settled && !group.changed && whole(group);
         if !self.groups.iter().all(calm) {
             return;
         }
@@ -301,7 +301,7 @@ impl Plan {
 
     /// Adds the least loaded usable stores on other hosts to `voters`, until the group has enough or there
     /// are no more.
-    fn fill(&self, group: &Group, mut voters: Vec<StoreId>) -> Vec<StoreId> {
+    fn fill(&self, group: &PlannedGroup, mut voters: Vec<StoreId>) -> Vec<StoreId> {
         let mut hosts: BTreeSet<&str> = voters.iter().filter_map(|&id| self.host(id)).collect();
         while voters.len() < group.replicas {
             let usable =
@@ -347,7 +347,7 @@ impl Plan {
 
     /// Returns the voters that the group should have: its healthy stores, plus replacements for the others.
     /// If there are no replacements, the less healthy stores stay, best first.
-    fn repaired(&self, group: &Group) -> Vec<StoreId> {
+    fn repaired(&self, group: &PlannedGroup) -> Vec<StoreId> {
         let mut ranked: Vec<(u8, StoreId)> =
             group.voters.iter().map(|&id| (self.stores.get(&id).map_or(9, rank), id)).collect();
         ranked.sort_unstable();
@@ -355,7 +355,7 @@ impl Plan {
         let mut keep = Vec::new();
         let mut doubtful = Vec::new();
         for (rank, id) in ranked {
-            if rank <= AWAY && self.host(id).is_some_and(|host| hosts.insert(host)) {
+            if rank <= RANK_OFFLINE && self.host(id).is_some_and(|host| hosts.insert(host)) {
                 keep.push(id);
             } else {
                 doubtful.push(id);
@@ -433,7 +433,7 @@ impl Plan {
                 if self.load(from) < self.load(to) + UNEVEN_REPLICAS {
                     break;
                 }
-                let movable = |group: &Group| {
+                let movable = |group: &PlannedGroup| {
                     let others = || group.voters.iter().filter(|&&id| id != from);
                     let stays = group.changed || (group.leader_chosen && group.preferred == from);
                     !stays
@@ -444,7 +444,7 @@ impl Plan {
                 // with the low ones.
                 let found = self.groups.iter().enumerate().filter(|(_, group)| movable(group));
                 let surplus =
-                    |group: &Group| self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from));
+                    |group: &PlannedGroup| self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from));
                 let best = found.max_by_key(|(at, group)| {
                     (std::cmp::Reverse(surplus(group)), group.preferred != from, *at)
                 });
@@ -508,20 +508,20 @@ impl Plan {
 }
 
 /// The rank of a store that is briefly offline. Stores up to this rank keep their replicas.
-const AWAY: u8 = 1;
+const RANK_OFFLINE: u8 = 1;
 
 /// Ranks how suitable a store is for a replica. 0 is best.
-fn rank(store: &Store) -> u8 {
+fn rank(store: &PlannedStore) -> u8 {
     match (store.lost, store.draining, store.alive) {
         (false, false, true) => 0,
-        (false, false, false) => AWAY,
+        (false, false, false) => RANK_OFFLINE,
         (false, true, true) => 2,
         (false, true, false) => 3,
         (true, ..) => 4,
     }
 }
 
-fn can_lead(store: &Store) -> bool {
+fn can_lead(store: &PlannedStore) -> bool {
     store.on_time && !store.lost && !store.draining
 }
 

@@ -20,7 +20,7 @@ const ROUNDS_MAX: usize = 200;
 
 /// The actual state of a store.
 #[derive(Debug, Clone)]
-struct Real {
+struct SimulatedStore {
     id: u64,
     kind: StoreKind,
     host: usize,
@@ -30,7 +30,7 @@ struct Real {
 
 /// The actual state of a group.
 #[derive(Debug, Clone, Default)]
-struct Replicated {
+struct SimulatedGroup {
     voters: Vec<u64>,
     index: u64,
     term: u64,
@@ -43,8 +43,8 @@ struct World {
     health: Health,
     now: u64,
     replicas: usize,
-    stores: Vec<Real>,
-    groups: BTreeMap<GroupId, Replicated>,
+    stores: Vec<SimulatedStore>,
+    groups: BTreeMap<GroupId, SimulatedGroup>,
     next: u64,
 }
 
@@ -64,7 +64,7 @@ impl World {
         };
         world.host(0);
         let first = world.stores.iter().find(|store| store.kind == StoreShuckle).unwrap().id;
-        world.groups.insert(GroupId::SHUCKLE, Replicated { voters: vec![first], ..Replicated::default() });
+        world.groups.insert(GroupId::SHUCKLE, SimulatedGroup { voters: vec![first], ..SimulatedGroup::default() });
         world
     }
 
@@ -78,7 +78,7 @@ impl World {
     /// Replaces the host's store of this kind with a new, empty one.
     fn disk(&mut self, host: usize, kind: StoreKind) {
         self.stores.retain(|store| store.host != host || store.kind != kind);
-        self.stores.push(Real { id: self.next, kind, host, up: true, offset: 0 });
+        self.stores.push(SimulatedStore { id: self.next, kind, host, up: true, offset: 0 });
         self.next += 1;
     }
 
@@ -497,7 +497,7 @@ fn a_new_host_gets_its_share_of_all_shards_slowly() {
 }
 
 #[derive(Debug, Clone)]
-enum Happens {
+enum ScenarioEvent {
     Host(usize),
     Disk(usize, StoreKind),
     Down(usize),
@@ -510,56 +510,56 @@ enum Happens {
     Steps(usize),
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn happens() -> impl Strategy<Value = ScenarioEvent> {
     let kind = prop_oneof![Just(StoreShard), Just(StoreCrossdir), Just(StoreShuckle)];
     prop_oneof![
-        3 => (0usize..7).prop_map(Happens::Host),
-        1 => (0usize..7, kind).prop_map(|(host, kind)| Happens::Disk(host, kind)),
-        3 => (0usize..7).prop_map(Happens::Down),
-        3 => (0usize..7).prop_map(Happens::Up),
-        2 => (0usize..7, any::<bool>()).prop_map(|(host, undo)| Happens::Drain(host, undo)),
-        1 => (0usize..7, any::<bool>()).prop_map(|(host, off)| Happens::Clock(host, off)),
-        2 => Just(Happens::Replace),
-        1 => Just(Happens::Stale),
+        3 => (0usize..7).prop_map(ScenarioEvent::Host),
+        1 => (0usize..7, kind).prop_map(|(host, kind)| ScenarioEvent::Disk(host, kind)),
+        3 => (0usize..7).prop_map(ScenarioEvent::Down),
+        3 => (0usize..7).prop_map(ScenarioEvent::Up),
+        2 => (0usize..7, any::<bool>()).prop_map(|(host, undo)| ScenarioEvent::Drain(host, undo)),
+        1 => (0usize..7, any::<bool>()).prop_map(|(host, off)| ScenarioEvent::Clock(host, off)),
+        2 => Just(ScenarioEvent::Replace),
+        1 => Just(ScenarioEvent::Stale),
         2 => (0..SHARDS, prop::collection::vec(0usize..20, 0..5), any::<bool>())
-            .prop_map(|(group, stores, force)| Happens::Ask(group, stores, force)),
-        2 => (0usize..4).prop_map(Happens::Steps),
+            .prop_map(|(group, stores, force)| ScenarioEvent::Ask(group, stores, force)),
+        2 => (0usize..4).prop_map(ScenarioEvent::Steps),
     ]
 }
 
-fn happen(world: &mut World, event: Happens) {
+fn happen(world: &mut World, event: ScenarioEvent) {
     match event {
         // An existing host keeps its disks.
-        Happens::Host(host) if world.stores.iter().any(|store| store.host == host) => {}
-        Happens::Host(host) => world.host(host),
-        Happens::Disk(host, kind) => {
+        ScenarioEvent::Host(host) if world.stores.iter().any(|store| store.host == host) => {}
+        ScenarioEvent::Host(host) => world.host(host),
+        ScenarioEvent::Disk(host, kind) => {
             if world.stores.iter().any(|store| store.host == host && store.up) {
                 world.disk(host, kind);
             }
         }
-        Happens::Down(on) => {
+        ScenarioEvent::Down(on) => {
             world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = false);
         }
-        Happens::Up(on) => world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = true),
-        Happens::Drain(host, undo) => {
+        ScenarioEvent::Up(on) => world.stores.iter_mut().filter(|store| store.host == on).for_each(|s| s.up = true),
+        ScenarioEvent::Drain(host, undo) => {
             world.ask(&Op::DrainHost(pb::DrainHost { host: format!("h{host}"), undo }));
         }
-        Happens::Clock(on, off) => {
+        ScenarioEvent::Clock(on, off) => {
             let offset = if off { -2_000_000_000 } else { 0 };
             world.stores.iter_mut().filter(|store| store.host == on).for_each(|store| store.offset = offset);
         }
-        Happens::Replace => world.replace_now(),
-        Happens::Stale => {
+        ScenarioEvent::Replace => world.replace_now(),
+        ScenarioEvent::Stale => {
             world.now += u64::try_from(STALE_AFTER.as_nanos()).unwrap();
             world.live();
         }
-        Happens::Ask(group, stores, force) => {
+        ScenarioEvent::Ask(group, stores, force) => {
             let wanted: Vec<u64> =
                 stores.iter().filter_map(|&at| world.stores.get(at)).map(|store| store.id).collect();
             let op = pb::SetReplicas { group: u32::from(group), wanted, preferred: 0, force };
             world.ask(&Op::SetReplicas(op));
         }
-        Happens::Steps(steps) => {
+        ScenarioEvent::Steps(steps) => {
             for _ in 0..steps {
                 world.live();
                 world.plan();
@@ -598,7 +598,7 @@ proptest! {
 fn a_store_has_few_peers_however_the_cluster_has_grown() {
     let sizes: [&[u64]; 6] = [&[12], &[48], &[3, 12], &[3, 24], &[3, 48], &[3, 6, 12, 13, 14, 24, 36, 48]];
     let peers = sizes.map(|sizes| {
-        let group = |id| Group {
+        let group = |id| PlannedGroup {
             id: GroupId(id),
             new: true,
             voters: Vec::new(),
@@ -610,7 +610,7 @@ fn a_store_has_few_peers_however_the_cluster_has_grown() {
             settled: true,
             changed: false,
         };
-        let store = |id: u64| Store {
+        let store = |id: u64| PlannedStore {
             host: id.to_string(),
             alive: true,
             draining: false,
@@ -618,17 +618,17 @@ fn a_store_has_few_peers_however_the_cluster_has_grown() {
             on_time: true,
             lost: false,
         };
-        let mut plan = Plan::new((0..256).map(group).collect());
+        let mut plan = PlacementPlan::new((0..256).map(group).collect());
         for &hosts in sizes {
             let mut has_changed = true;
             while has_changed {
                 plan.stores.extend((1..=hosts).map(|id| (StoreId(id), store(id))));
                 plan.run();
                 has_changed = plan.groups.iter().any(|group| group.changed);
-                plan = Plan::new(
+                plan = PlacementPlan::new(
                     plan.groups
                         .into_iter()
-                        .map(|group| Group { new: false, changed: false, ..group })
+                        .map(|group| PlannedGroup { new: false, changed: false, ..group })
                         .collect(),
                 );
             }

@@ -12,7 +12,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::{level, schema};
 
 impl Health {
@@ -23,7 +23,7 @@ impl Health {
         view: &dyn Table,
         op: pb::RaiseReplicas,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let is_raised = op.replicas > checked(view, op)?.replicas;
         let mut stores = schema::stores(view)?;
         stores.retain(|(id, row)| self.alive(*id, now) && !row.draining);
@@ -45,7 +45,7 @@ impl Health {
 }
 
 /// Validates the request, and returns the row that it changes.
-fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRow, Stop> {
+fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRow, RequestAbort> {
     level::reached(view, LEVEL_NEEDS, "raising the number of replicas is")?;
     if !REPLICAS.contains(&op.replicas) {
         let what = format_args!("{} replicas: there can be 1, 3 or 5", op.replicas);
@@ -59,7 +59,7 @@ fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRo
     Ok(meta)
 }
 
-pub(crate) fn raise(tx: &mut Tx<'_>, op: pb::RaiseReplicas) -> Result<Reply, Stop> {
+pub(crate) fn raise(tx: &mut Tx<'_>, op: pb::RaiseReplicas) -> Result<Reply, RequestAbort> {
     let mut meta = checked(tx, op)?;
     // An admin who asks for more replicas wants to survive the loss of a host.
     if op.replicas > meta.replicas {

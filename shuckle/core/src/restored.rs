@@ -45,14 +45,14 @@ pub struct Restored {
 /// A summary of a backup's contents, for display.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
-pub struct Contents {
+pub struct BackupContents {
     pub cluster: ClusterId,
     pub is_closed: bool,
     pub replicas: u32,
     /// The users, sorted by name.
     pub users: Vec<pb::User>,
     /// The disks, sorted by id.
-    pub disks: Vec<Disk>,
+    pub disks: Vec<BackedUpDisk>,
     pub grants: u64,
     pub access_keys: usize,
     pub share_links: usize,
@@ -66,7 +66,7 @@ pub struct Contents {
 /// A disk or bucket of the old cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Disk {
+pub struct BackedUpDisk {
     pub id: BlockServiceId,
     pub path: String,
     pub host: String,
@@ -79,9 +79,9 @@ pub struct Disk {
 ///
 /// # Errors
 /// If the rows are damaged.
-pub fn contents(backup: &MemoryTable) -> Result<Contents, TableError> {
+pub fn contents(backup: &MemoryTable) -> Result<BackupContents, TableError> {
     let meta = meta(backup)?;
-    let disk = |(id, row): (BlockServiceId, pb::BlockServiceRow)| Disk {
+    let disk = |(id, row): (BlockServiceId, pb::BlockServiceRow)| BackedUpDisk {
         id,
         is_bucket: is_bucket(row.storage_class, &row.path),
         is_removed: row.flags & flags::DECOMMISSIONED != 0,
@@ -89,7 +89,7 @@ pub fn contents(backup: &MemoryTable) -> Result<Contents, TableError> {
         path: row.path,
     };
     let cluster = ClusterId::from_bytes(&meta.cluster_id);
-    Ok(Contents {
+    Ok(BackupContents {
         cluster: cluster.ok_or_else(|| TableError("the backup has no cluster id".to_owned()))?,
         is_closed: meta.closed,
         replicas: meta.replicas,

@@ -14,7 +14,7 @@ use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb, policy};
 use eggs_rules::hardware::{DiskPool, Hardware};
 
-pub use self::devices::{Devices, Restore};
+pub use self::devices::{Devices, RecoveryBackup};
 use crate::repairs::{Emptying, count, emptying};
 
 /// Maximum number of failure domains listed by name. Further ones are only counted.

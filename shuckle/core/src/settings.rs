@@ -9,7 +9,7 @@ use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, Step};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{handovers, schema};
 
 /// An index of the rows by directory, so that a request does not have to read them all. It is valid until the
@@ -67,7 +67,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::FindSettings,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         if op.directories.len() > DIRECTORIES_MAX {
             return Err(RegistryError::Malformed.with("too many directories at once").into());
         }

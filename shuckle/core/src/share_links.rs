@@ -16,7 +16,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::{level, schema, users};
 
 /// Maximum number of links. All of them must fit in one reply.
@@ -62,7 +62,7 @@ fn id_of(token_hash: &[u8]) -> u64 {
 }
 
 /// Checks a request to add or remove a link.
-pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_NEEDS, "share links are")?;
     match &command {
         Command::AddShareLink(link) => validate(link)?,
@@ -82,7 +82,7 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
 
 /// Adds a link. This also deletes the rows of links that have ended, so that an idle cluster logs nothing for
 /// them.
-pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Date, link: pb::ShareLink) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Date, link: pb::ShareLink) -> Result<Reply, RequestAbort> {
     validate(&link)?;
     let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
     if link.expires_at <= date.0 || link.expires_at > latest.0 {
@@ -114,13 +114,13 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Date, link: pb::ShareLink) 
     Ok(answer(vec![link], None))
 }
 
-pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveShareLink) -> Result<Reply, Stop> {
+pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveShareLink) -> Result<Reply, RequestAbort> {
     find(tx, op)?;
     tx.delete(schema::share_link_key(op.id))?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn find(view: &dyn Table, op: &pb::RemoveShareLink) -> Result<pb::ShareLink, Stop> {
+fn find(view: &dyn Table, op: &pb::RemoveShareLink) -> Result<pb::ShareLink, RequestAbort> {
     let link = schema::share_link(view, op.id)?;
     Ok(link.filter(|link| op.user.is_empty() || link.user == op.user).ok_or_else(missing)?)
 }
@@ -181,10 +181,10 @@ pub fn open(
         let pass = Pass { epoch: pass.epoch.max(epoch), is_lowered: true, ..pass.at_most(Role::Reader) };
         answer(vec![link], Some(users::signed(&pass, key)))
     });
-    opened.or_else(Stop::reply)
+    opened.or_else(RequestAbort::reply)
 }
 
-fn link_and_pass(view: &dyn Table, op: &pb::OpenShareLink, now: Date) -> Result<(pb::ShareLink, Pass), Stop> {
+fn link_and_pass(view: &dyn Table, op: &pb::OpenShareLink, now: Date) -> Result<(pb::ShareLink, Pass), RequestAbort> {
     let link = schema::share_link(view, id_of(&op.token_hash))?;
     let link = link.filter(|link| link.token_hash == op.token_hash && link.expires_at > now.0);
     let link = link.ok_or_else(missing)?;

@@ -24,7 +24,7 @@ type Endpoint = (String, String);
 /// The janitors that are alive, and the chosen one even if it is not.
 #[derive(Debug, Default)]
 pub(crate) struct Janitors {
-    all: BTreeMap<Endpoint, Janitor>,
+    all: BTreeMap<Endpoint, RegisteredJanitor>,
     chosen: Endpoint,
     /// The time up to which the totals are current. This remains true when janitors leave or shares change,
     /// so it never decreases.
@@ -32,13 +32,13 @@ pub(crate) struct Janitors {
 }
 
 #[derive(Debug)]
-pub(crate) struct Janitor {
+pub(crate) struct RegisteredJanitor {
     /// The janitor's last heartbeat, without the jobs.
     pub(crate) report: pb::RegisterJanitor,
     pub(crate) last_seen: Time,
 }
 
-impl Janitor {
+impl RegisteredJanitor {
     fn is_alive(&self, now: Time) -> bool {
         Health::fresh(self.last_seen, now)
     }
@@ -61,7 +61,7 @@ impl Janitors {
         let is_chosen = endpoint == self.chosen;
         if is_chosen || self.all.len() < JANITORS_MAX || self.all.contains_key(&endpoint) {
             let report = pb::RegisterJanitor { jobs: Vec::new(), ..report.clone() };
-            self.all.insert(endpoint, Janitor { report, last_seen: now });
+            self.all.insert(endpoint, RegisteredJanitor { report, last_seen: now });
         }
         if is_chosen {
             self.totals_current_to = self.totals_current_to.max(self.reported_totals(now).unwrap_or(0));
@@ -89,7 +89,7 @@ impl Janitors {
         reports.map(|upkeep| upkeep.backups_wanted).fold(0, u64::wrapping_add)
     }
 
-    pub(crate) fn chosen(&self) -> Option<&Janitor> {
+    pub(crate) fn chosen(&self) -> Option<&RegisteredJanitor> {
         self.all.get(&self.chosen)
     }
 
@@ -98,7 +98,7 @@ impl Janitors {
         let sharing = self.sharing(chosen, now);
         let shares = numbered(&sharing);
         let upkeep_shares = numbered(&sharing_upkeep(&chosen.report, &sharing));
-        let member = |Janitor { report, .. }: &Janitor| pb::JanitorMember {
+        let member = |RegisteredJanitor { report, .. }: &RegisteredJanitor| pb::JanitorMember {
             boot: report.boot,
             host: report.host.clone(),
             address: report.address.clone(),
@@ -127,7 +127,7 @@ impl Janitors {
 
     /// Returns the janitors that have a share, in share order. If none is alive, the chosen janitor's last
     /// report is used.
-    fn sharing<'a>(&'a self, chosen: &'a Janitor, now: Time) -> Vec<&'a pb::RegisterJanitor> {
+    fn sharing<'a>(&'a self, chosen: &'a RegisteredJanitor, now: Time) -> Vec<&'a pb::RegisterJanitor> {
         let able = self.all.values().filter(|janitor| janitor.is_alive(now) && janitor.can_share());
         let mut able: Vec<_> = able.map(|janitor| &janitor.report).collect();
         if able.is_empty() || !chosen.can_share() {
@@ -162,7 +162,7 @@ fn sharing_upkeep<'a>(
 /// Merges the tasks of all janitors into one list, most urgent first.
 fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec<pb::JanitorTask> {
     let mut tasks: BTreeMap<(i32, u64), pb::JanitorTask> = BTreeMap::new();
-    let mut parts: BTreeMap<(i32, u64), Vec<Part<'_>>> = BTreeMap::new();
+    let mut parts: BTreeMap<(i32, u64), Vec<TaskShareReport<'_>>> = BTreeMap::new();
     for task in chosen.tasks.iter().filter(|task| !is_divided(task)) {
         tasks.insert((task.kind, task.about), task.clone());
     }
@@ -171,7 +171,7 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
             let kind = task.kind;
             let about = task.about;
             if is_divided(task) {
-                parts.entry((kind, about)).or_default().push(Part { index, host: &report.host, task });
+                parts.entry((kind, about)).or_default().push(TaskShareReport { index, host: &report.host, task });
             } else if report.boot != chosen.boot
                 && matches!(task.kind(), JanitorTaskRepair | JanitorTaskSpread)
             {
@@ -227,10 +227,10 @@ fn add_upkeep(
     if others.is_empty() {
         return;
     }
-    let mut parts: BTreeMap<(i32, u64), Vec<Part<'_>>> = BTreeMap::new();
+    let mut parts: BTreeMap<(i32, u64), Vec<TaskShareReport<'_>>> = BTreeMap::new();
     for (index, report) in [chosen].into_iter().chain(others.iter().copied()).enumerate() {
         for task in report.tasks.iter().filter(|task| is_upkeep(task)) {
-            parts.entry((task.kind, task.about)).or_default().push(Part { index, host: &report.host, task });
+            parts.entry((task.kind, task.about)).or_default().push(TaskShareReport { index, host: &report.host, task });
         }
     }
     for ((kind, about), parts) in parts {
@@ -241,7 +241,7 @@ fn add_upkeep(
             (sum.old_policies, sum.old_policies_total) = (own.old_policies, own.old_policies_total);
             sum.snapshots_missing = own.snapshots_missing;
         }
-        for Part { task, .. } in &parts {
+        for TaskShareReport { task, .. } in &parts {
             add(&mut sum, task);
             sum.files_pinned = sum.files_pinned.saturating_add(task.files_pinned);
             sum.bytes_pinned = sum.bytes_pinned.saturating_add(task.bytes_pinned);
@@ -262,7 +262,7 @@ fn is_upkeep(task: &pb::JanitorTask) -> bool {
 
 /// Joins the janitors' status texts, each prefixed with its host. The text for a pause is the same for all,
 /// so it appears once.
-fn upkeep_state(parts: &[Part<'_>], is_paused: bool) -> String {
+fn upkeep_state(parts: &[TaskShareReport<'_>], is_paused: bool) -> String {
     let mut speakers =
         parts.iter().filter(|part| !part.task.state.is_empty() && part.task.paused == is_paused);
     if is_paused {
@@ -289,14 +289,14 @@ fn is_divided(task: &pb::JanitorTask) -> bool {
 }
 
 /// The report on a task from the janitor with share `index`.
-struct Part<'a> {
+struct TaskShareReport<'a> {
     index: usize,
     host: &'a str,
     task: &'a pb::JanitorTask,
 }
 
 /// Combines the parts of a task into one. `count` is the number of janitors that have a share.
-fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
+fn whole(parts: &[TaskShareReport<'_>], count: usize) -> Option<pb::JanitorTask> {
     let (first, others) = parts.split_first()?;
     let mut task = first.task.clone();
     others.iter().for_each(|part| add(&mut task, part.task));
@@ -317,7 +317,7 @@ fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
         }
         _ => {}
     }
-    if let Some(Part { host, task: part, .. }) = speaker.filter(|_| count > 1) {
+    if let Some(TaskShareReport { host, task: part, .. }) = speaker.filter(|_| count > 1) {
         task.state = format!("{host}, 1 of {count} janitors: {}", part.state);
     }
     Some(task)
@@ -325,7 +325,7 @@ fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
 
 /// RG-29: only the first janitor scans everything on a disk, so only it can report that nothing is at risk.
 /// Any janitor can contradict that.
-fn least_redundancy(first: &Part<'_>, others: &[Part<'_>]) -> u32 {
+fn least_redundancy(first: &TaskShareReport<'_>, others: &[TaskShareReport<'_>]) -> u32 {
     let tasks = || others.iter().chain([first]).map(|part| part.task);
     let at_risk = tasks().filter(|task| task.least_redundancy != NOTHING_AT_RISK);
     let unfinished = at_risk.filter(|task| task.spans_done < task.spans_total);

@@ -9,7 +9,7 @@ use crate::stores::Lead;
 
 /// The span counts from the last heartbeat of a shard's leader.
 #[derive(Debug, Clone)]
-pub(crate) struct Counted {
+pub(crate) struct ReportedSpanCounts {
     counts: pb::SpanCounts,
     disks_hash: u64,
     /// The counts were read after this time, since a store builds a heartbeat only once the previous one was
@@ -17,12 +17,12 @@ pub(crate) struct Counted {
     after: Time,
 }
 
-impl Counted {
+impl ReportedSpanCounts {
     /// Extracts the counts from a leader's report. `before` is the group's previous report.
-    pub(crate) fn of(led: &pb::LedGroup, before: Option<&Lead>) -> Option<Counted> {
+    pub(crate) fn of(led: &pb::LedGroup, before: Option<&Lead>) -> Option<ReportedSpanCounts> {
         let before = before.filter(|lead| lead.term == led.term && lead.applied_index <= led.applied_index);
         let after = before.map_or(Time::ZERO, |lead| lead.last_seen);
-        Some(Counted { counts: led.spans.clone()?, disks_hash: led.disks_hash, after })
+        Some(ReportedSpanCounts { counts: led.spans.clone()?, disks_hash: led.disks_hash, after })
     }
 }
 

@@ -7,13 +7,13 @@ use eggs_proto::{GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::StoreKind;
 use pb::registry_command::Command;
 
-use crate::claims::Taken;
-use crate::cuts::Hearing;
+use crate::claims::CurrentHolder;
+use crate::cuts::StoreConnectivity;
 use crate::health::{Health, Step, log, registered};
-use crate::load::Load;
-use crate::machine::{Stop, conflict};
+use crate::load::ShardRequestRate;
+use crate::machine::{RequestAbort, conflict};
 use crate::schema::kind_name;
-use crate::spans::Counted;
+use crate::spans::ReportedSpanCounts;
 use crate::{level, machine, schema, validate};
 
 /// The last heartbeat of a store.
@@ -36,7 +36,7 @@ pub(crate) struct StoreHealth {
     pub(crate) full: bool,
     pub(crate) unchecked: u32,
     pub(crate) problem: String,
-    pub(crate) hearing: Hearing,
+    pub(crate) hearing: StoreConnectivity,
 }
 
 /// The last report of a group's leader.
@@ -50,8 +50,8 @@ pub(crate) struct Lead {
     pub(crate) applied_index: u64,
     pub(crate) log_bytes: u64,
     pub(crate) weight: u64,
-    pub(crate) load: Load,
-    pub(crate) spans: Option<Counted>,
+    pub(crate) load: ShardRequestRate,
+    pub(crate) spans: Option<ReportedSpanCounts>,
     membership: pb::Membership,
     pub(crate) progress: Vec<pb::ReplicaProgress>,
 }
@@ -63,7 +63,7 @@ impl Health {
         view: &dyn Table,
         op: &pb::RegisterStore,
         now: Time,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let level = self.level(view)?;
         validate::register_store(op)?;
         level::check(level, op)?;
@@ -103,13 +103,13 @@ impl Health {
         id: StoreId,
         op: &pb::RegisterStore,
         now: Time,
-    ) -> Result<Option<Taken>, pb::Error> {
+    ) -> Result<Option<CurrentHolder>, pb::Error> {
         if let Some(row) = row {
             machine::same_kind(id, row, op.kind())?;
         }
         let heard = self.stores.get(&id);
         let last_seen = |id: StoreId| self.stores.get(&id).map_or(Time::ZERO, |heard| heard.last_seen);
-        let copy_of = |at: &str, copy: bool| Taken {
+        let copy_of = |at: &str, copy: bool| CurrentHolder {
             last_seen: last_seen(id),
             copy,
             text: format!("store {id} of host {} was seen at {at}, and asks from {}", op.host, op.address),
@@ -136,7 +136,7 @@ impl Health {
         let other = self
             .on_host(others, op)
             .find(|(other, address)| *other != id && *address != op.address && self.alive(*other, now));
-        Ok(other.map(|(other, address)| Taken {
+        Ok(other.map(|(other, address)| CurrentHolder {
             last_seen: last_seen(other),
             copy: false,
             text: format!(
@@ -180,7 +180,7 @@ impl Health {
         };
         let hearing = before.filter(|before| before.boot == op.boot).map(|before| &before.hearing);
         let health = StoreHealth {
-            hearing: Hearing::of(op, hearing, now),
+            hearing: StoreConnectivity::of(op, hearing, now),
             kind: op.kind(),
             host: op.host.clone(),
             address: op.address.clone(),
@@ -212,9 +212,9 @@ impl Health {
                 self.transactions = op.transactions;
                 self.slow_transactions.clone_from(&op.slow_transactions);
             }
-            let spans = Counted::of(led, self.leads.get(&group));
+            let spans = ReportedSpanCounts::of(led, self.leads.get(&group));
             let same = self.leads.get(&group).filter(|lead| lead.store == id && lead.term == led.term);
-            let load = same.map_or_else(|| Load::new(led, now), |lead| lead.load.next(led, now));
+            let load = same.map_or_else(|| ShardRequestRate::new(led, now), |lead| lead.load.next(led, now));
             self.leads.insert(group, Lead { spans, load, ..Lead::of(id, led, now) });
         }
     }
@@ -307,7 +307,7 @@ impl Lead {
             applied_index: led.applied_index,
             log_bytes: led.log_bytes,
             weight: led.weight,
-            load: Load::new(led, now),
+            load: ShardRequestRate::new(led, now),
             spans: None,
             membership: pb::Membership {
                 voters: sorted(&led.voters),

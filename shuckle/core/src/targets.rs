@@ -9,7 +9,7 @@ use eggs_proto::limits::LEVEL_TARGETS;
 use eggs_proto::text::{count, size};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{Message, flags, pb, policy};
-use eggs_rules::hardware::{FaultTolerance, Hardware, Shortage, Storable, default_losses};
+use eggs_rules::hardware::{FaultTolerance, Hardware, LayoutShortage, Storable, default_losses};
 
 use crate::machine::conflict;
 use crate::{drives, schema};
@@ -151,7 +151,7 @@ pub fn check_writes_go_on(
 fn takes_large_files(map: &pb::ClusterMapReply) -> Option<bool> {
     policy::fitting(&policy::of_root(map)).filter(|_| !policy::root_spills(map))?;
     let storable = Storable::of_root(map)?;
-    Some(!matches!(storable.layout, Err(Shortage::Drives { .. })) && storable.bytes >= LARGE_FILE_BYTES)
+    Some(!matches!(storable.layout, Err(LayoutShortage::Drives { .. })) && storable.bytes >= LARGE_FILE_BYTES)
 }
 
 fn takes_blocks(map: &pb::ClusterMapReply) -> bool {

@@ -12,7 +12,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
-use crate::machine::{Stop, conflict};
+use crate::machine::{RequestAbort, conflict};
 use crate::{access, grants, level, schema, users, validate};
 
 /// Maximum number of groups. `MEMBERSHIPS_MAX` limits the members of all groups together. All of them must
@@ -25,7 +25,7 @@ const GROUPS_OF_USER_MAX: usize = 32;
 const CHANGED_MAX: usize = 1024;
 
 /// Checks a request to change a group.
-pub(crate) fn request(view: &dyn Table, op: &pb::ChangeUserGroup) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeUserGroup) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_NEEDS, "groups are")?;
     check(op)?;
     Ok(log(Command::ChangeUserGroup(op.clone())))
@@ -44,7 +44,7 @@ fn check(op: &pb::ChangeUserGroup) -> Result<(), pb::Error> {
     [&op.name].into_iter().chain(&op.add).chain(&op.remove).try_for_each(|name| validate::user_name(name))
 }
 
-pub(crate) fn change(tx: &mut Tx<'_>, op: &pb::ChangeUserGroup) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, op: &pb::ChangeUserGroup) -> Result<Reply, RequestAbort> {
     let mut meta = level::meta_at_needs(tx)?;
     check(op)?;
     if op.remove.is_empty() && !op.deletes {
@@ -71,7 +71,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, op: &pb::ChangeUserGroup) -> Result<Reply,
 }
 
 /// Adds either all of these users or none (RG-2). Creates the group if it does not exist.
-fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), Stop> {
+fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), RequestAbort> {
     let stored = schema::user_group(tx, name)?;
     if stored.is_none() && schema::user_groups(tx)?.len() >= GROUPS_MAX {
         return Err(full(&format!("there are {GROUPS_MAX} groups")));
@@ -111,7 +111,7 @@ pub(crate) fn set_grant(
     meta: &mut pb::RegistryMetaRow,
     name: &str,
     op: &pb::SetGrant,
-) -> Result<(), Stop> {
+) -> Result<(), RequestAbort> {
     let mut group = find(tx, name)?;
     let members = members(tx, name)?;
     let area = grants::area_of(tx, op.directory)?.map(|area| area.number);
@@ -135,7 +135,7 @@ pub(crate) fn check_pass_room(
     user: &pb::UserRow,
     area: Option<u64>,
     role: pb::UserRole,
-) -> Result<(), Stop> {
+) -> Result<(), RequestAbort> {
     let grants = grants_of(view, user)?;
     let is_further = role != pb::UserRole::None && !grants.iter().any(|grant| Some(grant.area) == area);
     if is_further && grants.len() >= PASS_GRANTS_MAX { Err(too_many_areas(name)) } else { Ok(()) }
@@ -184,7 +184,7 @@ fn members(view: &dyn Table, group: &str) -> Result<BTreeMap<String, pb::UserRow
     Ok(users.filter(|(_, user)| user.groups.iter().any(|its| its == group)).collect())
 }
 
-pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserGroup, Stop> {
+pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserGroup, RequestAbort> {
     validate::user_name(name)?;
     let missing =
         || pb::Error { message: format!("there is no group {name}"), ..RegistryError::NotFound.bare() };
@@ -204,11 +204,11 @@ pub(crate) fn list(view: &dyn Table) -> Result<pb::UserGroups, TableError> {
     Ok(pb::UserGroups { groups })
 }
 
-fn too_many_areas(user: &str) -> Stop {
+fn too_many_areas(user: &str) -> RequestAbort {
     full(&format!("{user} would have roles in more than {PASS_GRANTS_MAX} directories"))
 }
 
-fn full(why: &str) -> Stop {
+fn full(why: &str) -> RequestAbort {
     pb::Error { message: format!("{why}, which is the limit"), ..RegistryError::Malformed.bare() }.into()
 }
 

@@ -15,14 +15,14 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
 use crate::level::reached;
-use crate::machine::{Stop, conflict, founding};
+use crate::machine::{RequestAbort, conflict, founding};
 use crate::{access, access_keys, accounts, grants, schema, user_groups, validate, ways};
 
 /// Maximum length of the list of removed users. When the list is full, all passes are invalidated and the
 /// list is cleared.
 const REMOVED_MAX: usize = 1024;
 
-pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply, RequestAbort> {
     validate::add_user(op)?;
     let name = &op.name;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -63,7 +63,7 @@ pub(crate) fn authority() -> Reply {
     Reply::Authority(pb::Authority::default())
 }
 
-pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveUser) -> Result<Reply, Stop> {
+pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveUser) -> Result<Reply, RequestAbort> {
     validate::user_name(&op.name)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     let user = find(tx, &op.name)?;
@@ -75,7 +75,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveUser) -> Result<Reply, Stop
 }
 
 /// Checks a request to change a role. Replicas that run 0.2.0 cannot apply it.
-pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, Stop> {
+pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, RequestAbort> {
     reached(view, LEVEL_PLACEHOLDERS, "changing a role is")?;
     validate::user(&op.name, op.role())?;
     Ok(log(pb::registry_command::Command::SetRole(op.clone())))
@@ -83,7 +83,7 @@ pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, S
 
 /// Changes the user's role, and gives the user a new number. The ports refuse the old number, so running
 /// programs request a new pass (RG-25).
-pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, Stop> {
+pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, RequestAbort> {
     validate::user(&op.name, op.role())?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut user = with_rights(tx, &op.name)?;
@@ -99,7 +99,7 @@ pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, Stop>
 }
 
 /// Checks a request for a new login.
-pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<Step, Stop> {
+pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<Step, RequestAbort> {
     reached(view, LEVEL_NEEDS, "renewing a login is")?;
     validate::renew_user(op)?;
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
@@ -107,7 +107,7 @@ pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<St
 
 /// Replaces a user's login, and invalidates its passes (RG-25). The user keeps its role, its grants, and the
 /// access keys that others created for it.
-pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<Reply, Stop> {
+pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<Reply, RequestAbort> {
     validate::renew_user(op)?;
     let name = &op.name;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -156,7 +156,7 @@ fn end_passes(meta: &mut pb::RegistryMetaRow, number: u64, secret_hash: Bytes) {
     meta.removed.push(pb::RemovedUser { number, epoch: meta.epoch, secret_hash });
 }
 
-pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
+pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserRow, RequestAbort> {
     validate::user_name(name)?;
     let missing =
         || pb::Error { message: format!("there is no user {name}"), ..RegistryError::NotFound.bare() };
@@ -164,7 +164,7 @@ pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
 }
 
 /// Finds a user that can have a role, grants and access keys, which excludes gateways.
-pub(crate) fn with_rights(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
+pub(crate) fn with_rights(view: &dyn Table, name: &str) -> Result<pb::UserRow, RequestAbort> {
     let user = find(view, name)?;
     if user.role() == pb::UserRole::Gateway {
         return Err(conflict(format!("{name} is a gateway, which has no rights of its own")).into());
@@ -358,7 +358,7 @@ mod tests {
         let old = pass(&table, "ann", "one").unwrap();
         let op = |name: &str, role: pb::UserRole| pb::SetRole { name: name.to_owned(), role: role.into() };
         let demote = op("ann", pb::UserRole::Reader);
-        let Err(Stop::Refused(refusal)) = request_role(&table, &demote) else { panic!("not refused") };
+        let Err(RequestAbort::Refused(refusal)) = request_role(&table, &demote) else { panic!("not refused") };
         assert_eq!(refusal.message, "changing a role is not possible until all hosts are upgraded");
         apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_PLACEHOLDERS }));
         assert!(request_role(&table, &demote).is_ok());
@@ -390,7 +390,7 @@ mod tests {
             secret_hash: secret_hash.clone(),
             ..Default::default()
         };
-        let Err(Stop::Refused(refusal)) = request_renewal(&table, &op("ann")) else { panic!("not refused") };
+        let Err(RequestAbort::Refused(refusal)) = request_renewal(&table, &op("ann")) else { panic!("not refused") };
         assert_eq!(refusal.message, "renewing a login is not possible until all hosts are upgraded");
 
         let mut renew = |op| code(&apply(&mut table, 5, Command::RenewUser(op)));

@@ -14,7 +14,7 @@ use pb::AreaState;
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{level, schema};
 
 /// Returns the ancestor directories for a pass with these grants, in ascending order.
@@ -71,7 +71,7 @@ pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
 }
 
 /// Puts the new way before the stored one. If the result is too long, the oldest directories are dropped.
-pub(crate) fn set(tx: &mut Tx<'_>, op: pb::AreaList) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, op: pb::AreaList) -> Result<Reply, RequestAbort> {
     level::meta_at_needs(tx)?;
     for pb::Area { number, mut way, .. } in op.areas {
         let Some(mut area) = schema::area(tx, number)? else { continue };

@@ -17,11 +17,11 @@ use crate::service::GROUP;
 
 /// Prepares a write only after the previous one has been applied or has lost its leader.
 #[derive(Debug)]
-pub(super) struct Turns(Arc<Mutex<Handle>>);
+pub(super) struct SerializedWriter(Arc<Mutex<Handle>>);
 
-impl Turns {
-    pub(super) fn new(consensus: Handle) -> Turns {
-        Turns(Arc::new(Mutex::new(consensus)))
+impl SerializedWriter {
+    pub(super) fn new(consensus: Handle) -> SerializedWriter {
+        SerializedWriter(Arc::new(Mutex::new(consensus)))
     }
 
     /// Like [`Handle::write`]. The caller is responsible for the timeout.
@@ -72,7 +72,7 @@ mod tests {
             seen.send(group::clock(view).unwrap()).unwrap();
             Ok(Bytes::new())
         };
-        let turns = Turns::new(consensus);
+        let turns = SerializedWriter::new(consensus);
         let write = || turns.write(WriteId::NONE, prepare.clone());
         for _ in 0..20 {
             assert_eq!(write().now_or_never(), None);

@@ -59,7 +59,7 @@ pub struct Cluster {
     addrs: Vec<String>,
     /// When the cluster was started, or `None` for an external cluster.
     began: Option<Instant>,
-    own: Option<Own>,
+    own: Option<OwnedCluster>,
     /// Process ids of the daemons of separate hosts. The `hosts` suite starts and stops them.
     daemons: Vec<u32>,
     /// The cluster secret, which lets clients encrypt if the hosts do.
@@ -67,7 +67,7 @@ pub struct Cluster {
 }
 
 #[derive(Debug)]
-struct Own {
+struct OwnedCluster {
     up: Up,
     took: Duration,
 }
@@ -160,7 +160,7 @@ impl Cluster {
         let took = began.elapsed();
         let first = up.address();
         let addrs = (0..replicas).map(|host| format!("{}:{}", first.ip(), first.port() + host)).collect();
-        Cluster { addrs, began: Some(began), own: Some(Own { up, took }), daemons: Vec::new(), secret: None }
+        Cluster { addrs, began: Some(began), own: Some(OwnedCluster { up, took }), daemons: Vec::new(), secret: None }
     }
 
     /// Returns the time from launching the program until it reported that it was ready.

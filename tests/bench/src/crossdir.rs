@@ -15,7 +15,7 @@ use anyhow::Result;
 use eggs_client::{Directory, Replace};
 
 use super::Setup;
-use super::counted::Counted;
+use super::counted::CounterSnapshot;
 use super::load::{Load, Operation, Worker, Workspace};
 use super::report::{Report, Sample};
 
@@ -63,15 +63,15 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         let make = move |worker: Arc<Worker>, _| async move {
             let [here, _] = sides(&worker).await?;
             if is_directory {
-                here.make(thing(&worker)).directory().await?;
+                here.make(moved_entry_name(&worker)).directory().await?;
             } else {
-                here.make(thing(&worker)).file("").await?;
+                here.make(moved_entry_name(&worker)).file("").await?;
             }
             Ok(())
         };
         for clients in CLIENTS {
             for rows in rows(name).into_iter().filter(|rows| setup.wants(&rows.0)) {
-                measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, to_and_fro)).await?;
+                measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, move_back_and_forth)).await?;
             }
         }
     }
@@ -91,15 +91,15 @@ async fn sides(worker: &Worker) -> Result<&[Directory; 2]> {
     worker.sides.get_or_try_init(async || Ok([side(0).await?, side(1).await?])).await
 }
 
-async fn to_and_fro(worker: Arc<Worker>, n: u64) -> Result<()> {
+async fn move_back_and_forth(worker: Arc<Worker>, n: u64) -> Result<()> {
     let [one, other] = sides(&worker).await?;
     let (from, to) = if n.is_multiple_of(2) { (one, other) } else { (other, one) };
-    let name = thing(&worker);
+    let name = moved_entry_name(&worker);
     from.rename_to(&name, to, &name, Replace::Refuse).await?;
     Ok(())
 }
 
-fn thing(worker: &Worker) -> String {
+fn moved_entry_name(worker: &Worker) -> String {
     format!("thing-{}", worker.number)
 }
 
@@ -119,9 +119,9 @@ async fn measure(
         let folder = format!("{name}-{clients}-{run}");
         let workers = load.workers(&folder, clients, place).await?;
         load.all(&workers, prepare.0, None, prepare.1.clone()).await?;
-        let before = Counted::now(load.cluster)?;
+        let before = CounterSnapshot::now(load.cluster)?;
         let done = load.all(&workers, operation.0, Some(setup.run_time), operation.1.clone()).await?;
-        let after = Counted::now(load.cluster)?;
+        let after = CounterSnapshot::now(load.cluster)?;
         rates.push(done.sample);
         fsyncs.push(after.fsyncs(before, done.operations));
         alone.push(after.alone(before, done.operations));

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::Setup;
-use super::counted::Counted;
+use super::counted::CounterSnapshot;
 use super::load::{Load, Operation, Worker, Workspace, new_directory, put_many};
 use super::report::Report;
 
@@ -104,11 +104,11 @@ impl Bench<'_> {
         for run in 0..self.setup.runs {
             let workers = self.load.workers(&format!("{name}-{clients}-{run}"), clients, place).await?;
             // An external cluster may serve its counters at another address.
-            let before = Counted::now(self.load.cluster).ok();
+            let before = CounterSnapshot::now(self.load.cluster).ok();
             let done =
                 self.load.all(&workers, u64::MAX, Some(self.setup.run_time), operation.clone()).await?;
             if let Some(before) = before {
-                let after = Counted::now(self.load.cluster)?;
+                let after = CounterSnapshot::now(self.load.cluster)?;
                 fsyncs.push(after.fsyncs(before, done.operations));
                 alone.push(after.alone(before, done.operations));
             }

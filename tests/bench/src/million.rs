@@ -16,11 +16,11 @@ use super::{Setup, measure, start};
 pub const DIRECTORIES: u32 = 256;
 pub const FILES: u32 = 3907;
 /// Number of directories filled concurrently.
-const AT_ONCE: u32 = 8;
+const CONCURRENCY: u32 = 8;
 /// Files that are written to each of a few more directories, right before a stop or a kill.
 const LAST_FILES: u32 = 250;
 /// Extra measurement time, so that work deferred by a start is included in its cost.
-const AFTER: Duration = Duration::from_secs(3);
+const DEFERRED_WORK_TIME: Duration = Duration::from_secs(3);
 
 /// Resource usage from launching the program until shortly after all shards are serving.
 struct Costs {
@@ -52,10 +52,10 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         // A start reads everything written to the state since the previous start. Write the same amount
         // before the stop and before the kill, so that they are comparable.
         let cluster = Cluster::start(&setup.eggsctl, &directory)?;
-        put(&cluster, &format!("stopped-{run}"), AT_ONCE, LAST_FILES).await?;
+        put(&cluster, &format!("stopped-{run}"), CONCURRENCY, LAST_FILES).await?;
         cluster.stop();
         let (orderly, started) = costs(setup, &directory).await?;
-        put(&started, &format!("killed-{run}"), AT_ONCE, LAST_FILES).await?;
+        put(&started, &format!("killed-{run}"), CONCURRENCY, LAST_FILES).await?;
         started.crash();
         let (after_kill, started) = costs(setup, &directory).await?;
         started.stop();
@@ -84,7 +84,7 @@ async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
     setup.turn.pass().await;
     let cluster = Cluster::start(&setup.eggsctl, directory)?;
     until_all_serve(&cluster).await?;
-    tokio::time::sleep(AFTER).await;
+    tokio::time::sleep(DEFERRED_WORK_TIME).await;
     let pid = cluster.pid().context("not our cluster")?;
     let cpu_seconds = measure::cpu_seconds(&pid.to_string())?;
     Ok((Costs { cpu_seconds, peak_mib: measure::peak_mib(pid)? }, cluster))
@@ -93,11 +93,11 @@ async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
 /// Creates `directories` directories with `files` files each.
 pub async fn put(cluster: &Cluster, name: &str, directories: u32, files: u32) -> Result<()> {
     let mut workers = JoinSet::new();
-    for worker in 0..AT_ONCE {
+    for worker in 0..CONCURRENCY {
         let client = cluster.client().await?;
         let name = name.to_owned();
         workers.spawn(async move {
-            for directory in (worker..directories).step_by(AT_ONCE as usize) {
+            for directory in (worker..directories).step_by(CONCURRENCY as usize) {
                 start::put_files(&client, &format!("/{name}-{directory}"), files).await?;
             }
             client.close().await;

@@ -15,7 +15,7 @@ use super::{Setup, measure};
 pub const ROWS: [&str; 3] = ["backed_up_million", "restore_million", "restore_million_rss_mib"];
 
 /// Interval between samples of the restore's memory usage.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     for _ in 0..setup.runs {
@@ -71,6 +71,6 @@ async fn restore(eggsctl: &Path, directory: &Path) -> Result<f64> {
             ensure!(status.success(), "{command:?}: {status}");
             return Ok(peak_mib);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -21,7 +21,7 @@ use super::load::{new_directory, put_many, sample};
 use super::report::{Report, Sample};
 
 /// Number of files passed to the library in one call.
-const CALL: u32 = 1000;
+const FILES_PER_CALL: u32 = 1000;
 /// Number of entries in the directory that is listed.
 const LISTED: u32 = 10_000;
 /// Size of the tree that is snapshotted, removed and restored.
@@ -37,7 +37,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// How long the cluster is observed to see whether the collector is running.
 const WATCHED: Duration = Duration::from_secs(1);
 /// Time limit for the collector to pause or resume.
-const OBEYS_MAX: Duration = Duration::from_secs(30);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
@@ -77,14 +77,14 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
 
 /// Writes the files `file-0`…, replacing any that exist.
 async fn put(directory: &Directory, files: u32, contents: &Bytes) -> Result<()> {
-    for first in (0..files).step_by(CALL as usize) {
+    for first in (0..files).step_by(FILES_PER_CALL as usize) {
         let file = |n| SmallFile {
             name: format!("file-{n}").into(),
             contents: contents.clone(),
             replace: Replace::File,
             ..SmallFile::default()
         };
-        put_many(directory, (first..files.min(first + CALL)).map(file)).await?;
+        put_many(directory, (first..files.min(first + FILES_PER_CALL)).map(file)).await?;
     }
     Ok(())
 }
@@ -138,12 +138,12 @@ async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()>
 async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     let empty = Bytes::new();
     let versions = new_directory(client, "/versions").await?;
-    put(&versions, CALL, &empty).await?;
+    put(&versions, FILES_PER_CALL, &empty).await?;
     let first = now(client).await?;
     for _ in 0..1000 {
-        put(&versions, CALL, &empty).await?;
+        put(&versions, FILES_PER_CALL, &empty).await?;
     }
-    now_and_then(setup, report, MILLION_ROWS, "entries/s", first, |at| list(setup, &versions, at, CALL))
+    now_and_then(setup, report, MILLION_ROWS, "entries/s", first, |at| list(setup, &versions, at, FILES_PER_CALL))
         .await?;
     now_and_then(setup, report, STAT_ROWS, "ops/s", first, |at| stats(setup, client, at)).await
 }
@@ -155,12 +155,12 @@ async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> R
     let empty = Bytes::new();
     let version = SmallFile { name: "file-7".into(), replace: Replace::File, ..SmallFile::default() };
     for _ in 0..1000 {
-        put_many(&directory, std::iter::repeat_n(version.clone(), CALL as usize)).await?;
+        put_many(&directory, std::iter::repeat_n(version.clone(), FILES_PER_CALL as usize)).await?;
     }
-    put(&directory, CALL, &empty).await?;
+    put(&directory, FILES_PER_CALL, &empty).await?;
     let then = now(client).await?;
-    put(&directory, CALL, &empty).await?;
-    now_and_then(setup, report, ABOVE_ROWS, "entries/s", then, |at| list(setup, &directory, at, CALL)).await
+    put(&directory, FILES_PER_CALL, &empty).await?;
+    now_and_then(setup, report, ABOVE_ROWS, "entries/s", then, |at| list(setup, &directory, at, FILES_PER_CALL)).await
 }
 
 /// Measures a read of the current state and at `then`, and reports both rates and their ratio.
@@ -284,8 +284,8 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
 }
 
 async fn remove(directory: &Directory) -> Result<()> {
-    for first in (0..COLLECTED).step_by(CALL as usize) {
-        let names = (first..first + CALL).map(|n| format!("file-{n}").into()).collect();
+    for first in (0..COLLECTED).step_by(FILES_PER_CALL as usize) {
+        let names = (first..first + FILES_PER_CALL).map(|n| format!("file-{n}").into()).collect();
         for removed in directory.unlink_many(names).await {
             removed?;
         }
@@ -370,7 +370,7 @@ async fn until_collector(cluster: &Cluster, works: bool) -> Result<()> {
     let began = Instant::now();
     while is_collecting(cluster).await? != works {
         ensure!(
-            began.elapsed() < OBEYS_MAX,
+            began.elapsed() < PAUSE_TIMEOUT,
             "the collector does not {}",
             if works { "begin" } else { "pause" }
         );

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::{Target, at_once, csi_authority};
+use crate::{Target, expect_ready, csi_authority};
 
 /// The input is one byte that sets the read size, followed by HTTP/2 frames. It is also interpreted as a
 /// description of the fields of one valid request.
@@ -38,8 +38,8 @@ fn check(input: &[u8]) -> bool {
     assert_eq!(before.len(), after.len());
     for (before, after) in before.iter().zip(&after) {
         assert_eq!(before.head, after.head);
-        let is_mended = before.head[0] == HEADERS && has_one_replacement(before.payload, after.payload);
-        assert!(before == after || is_mended, "{before:?} has become {after:?}");
+        let is_rewritten = before.head[0] == HEADERS && has_one_replacement(before.payload, after.payload);
+        assert!(before == after || is_rewritten, "{before:?} has become {after:?}");
     }
     passed.len() < sent.len() && !after.is_empty()
 }
@@ -116,7 +116,7 @@ fn frames(mut bytes: &[u8]) -> Vec<Frame<'_>> {
 fn filter(frames: &[u8], piece_bytes: usize) -> Vec<u8> {
     let mut passed = Vec::new();
     let socket = Socket { unread: &[PREFACE, frames].concat(), piece_bytes };
-    at_once(csi_authority::copy(socket, &mut passed)).unwrap_err();
+    expect_ready(csi_authority::copy(socket, &mut passed)).unwrap_err();
     passed.strip_prefix(PREFACE).unwrap().to_vec()
 }
 

@@ -10,7 +10,7 @@ use eggs_backup_core::run::RunReader;
 use eggs_backup_core::{BackupError, BackupStorage, PlaceError, PlaceListing, lines, place};
 use eggs_proto::{Message as _, pb};
 
-use crate::{Target, at_once};
+use crate::{Target, expect_ready};
 
 /// The input is the body of a manifest. It is also read as a whole file, and as a name.
 pub const MANIFEST: Target = Target { name: "backup-manifest", check: check_manifest, seeds: manifests };
@@ -62,21 +62,21 @@ fn check_manifest(input: &[u8]) -> bool {
     assert!(BackupFileName::parse(&text).is_none_or(|name| name.to_string() == text));
     let mut folder = Folder::default();
     folder.files.insert(BackupFileName::Manifest(NUMBER).to_string(), Bytes::copy_from_slice(input));
-    assert!(matches!(at_once(place::read_manifest(&folder, NUMBER)), Err(BackupError::Damaged(_))));
+    assert!(matches!(expect_ready(place::read_manifest(&folder, NUMBER)), Err(BackupError::Damaged(_))));
 
     let part = BackupFileName::Part { number: NUMBER, id: ID, index: 0 };
     folder.add(BackupFileName::Manifest(NUMBER), input);
     folder.add(part, b"");
-    let Ok(manifest) = at_once(place::read_manifest(&folder, NUMBER)) else { return false };
+    let Ok(manifest) = expect_ready(place::read_manifest(&folder, NUMBER)) else { return false };
     assert_eq!(pb::BackupManifest::decode_slice(&manifest.encode_to_vec()).unwrap(), manifest);
-    assert_eq!(at_once(place::newest(&folder)).unwrap().is_some(), manifest.cut != 0);
+    assert_eq!(expect_ready(place::newest(&folder)).unwrap().is_some(), manifest.cut != 0);
 
     let is_whole =
         |run: &pb::BackupRun| run.files == 0 || run.files == 1 && BackupFileName::of_part(run, 0) == part;
-    let lacking = at_once(PlaceListing::read(&folder)).unwrap().first_missing_file(&manifest);
+    let lacking = expect_ready(PlaceListing::read(&folder)).unwrap().first_missing_file(&manifest);
     assert_eq!(lacking.is_none(), files::runs(&manifest).all(is_whole));
     assert!(lacking.is_none_or(|name| BackupFileName::parse(&name.to_string()) == Some(name)));
-    at_once(place::scrub(&folder, &manifest)).unwrap();
+    expect_ready(place::scrub(&folder, &manifest)).unwrap();
     assert!(files::runs(&manifest).all(|run| run.bytes <= files::bytes(&manifest)));
     assert!(!lines::competes(&manifest, &manifest));
     true
@@ -124,7 +124,7 @@ fn read_run(bytes: &[u8], file_bytes: usize) -> (Vec<pb::BackupRecord>, bool) {
     let mut reader = RunReader::new(&run);
     let mut records = Vec::new();
     loop {
-        match at_once(reader.next(&folder)) {
+        match expect_ready(reader.next(&folder)) {
             Ok(Some(record)) => records.push(record),
             end => return (records, end.is_ok()),
         }

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use eggs_s3_core::form::{FIELDS_BYTES_MAX, FieldReader, Form, Policy, Success};
+use eggs_s3_core::form::{FIELDS_BYTES_MAX, FieldReader, PostForm, Policy, Success};
 use serde_json::Value;
 
 use crate::Target;
@@ -22,7 +22,7 @@ const CONTENT_TYPE: &str = "multipart/form-data; boundary=b";
 const DELIMITER: &[u8] = b"\r\n--b";
 
 /// The fields and the file, or the error code.
-type Outcome = Result<(Form, Vec<u8>), &'static str>;
+type Outcome = Result<(PostForm, Vec<u8>), &'static str>;
 
 fn check_form(input: &[u8]) -> bool {
     let Some((&piece_bytes, input)) = input.split_first() else { return false };
@@ -72,7 +72,7 @@ fn read(content_type: &str, body: &[u8], piece_bytes: usize) -> Outcome {
     Ok((form, file))
 }
 
-fn check_fields(form: &Form) {
+fn check_fields(form: &PostForm) {
     if form.signature() == Ok(None) {
         assert_eq!(form.field("policy"), None, "a form with a policy is anonymous");
     }

@@ -59,7 +59,7 @@ pub const TARGETS: &[Target] = &[
 ];
 
 /// Polls a future once and returns its result. The future must only read and write memory.
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => panic!("the future waits, but has nothing to wait for"),

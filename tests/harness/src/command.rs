@@ -17,7 +17,7 @@ pub const TOO_LONG: Duration = Duration::from_secs(120);
 pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 /// The environment variable that makes a new cluster keep deleted files for less than an hour.
 pub(crate) const GRACE_SECONDS: &str = "EGGS_TEST_GRACE_SECONDS";
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bounds of the pause between two polls in [`until`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -107,7 +107,7 @@ pub fn run(command: &mut Command, input: &[u8], limit: Duration) -> Outcome {
             let _ = child.wait();
             panic!("{shown}: not done after {limit:?}");
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     };
     writer.join().expect("writer");
     Outcome {

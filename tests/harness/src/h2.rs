@@ -20,7 +20,7 @@ const FRAME_BYTES_MAX: usize = 16 << 10;
 /// The id of the setting for a stream's initial flow-control window, and (below) its default value.
 const INITIAL_WINDOW: [u8; 2] = [0, 4];
 const WINDOW_BYTES: usize = 65_535;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A frame as it is on the wire.
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ impl Connection {
         stream.write_all(&hello).expect("send");
         let mut connection = Connection { stream, next: 1, window: WINDOW_BYTES, early: VecDeque::new() };
         // Wait for the server's settings. Its window sizes apply once they are acknowledged.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let settings = loop {
             let frame = connection.frame(deadline).expect("settings");
             if frame.kind == SETTINGS {
@@ -99,7 +99,7 @@ impl Connection {
         let mut window = self.window;
         for (n, piece) in pieces.iter().enumerate() {
             while window < piece.len() {
-                let frame = self.frame(Instant::now() + PATIENCE)?;
+                let frame = self.frame(Instant::now() + TIMEOUT)?;
                 match frame.kind {
                     WINDOW_UPDATE if frame.stream == stream => window += number(&frame.payload),
                     // The server has responded early, or is closing the stream or connection.

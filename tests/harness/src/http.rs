@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
@@ -19,8 +19,8 @@ pub struct Page {
 /// # Panics
 /// If the response is not HTTP.
 pub fn get(address: SocketAddr, path: &str) -> Page {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE).expect("connect");
-    stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).expect("connect");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").expect("send");
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).expect("receive");
@@ -81,7 +81,7 @@ pub fn problems(status: &serde_json::Value) -> Vec<String> {
 /// the connection or `patience` elapses.
 pub fn send_raw(address: SocketAddr, bytes: &[u8], patience: Duration) -> Vec<u8> {
     let mut answer = Vec::new();
-    let Ok(mut stream) = TcpStream::connect_timeout(&address, PATIENCE) else { return answer };
+    let Ok(mut stream) = TcpStream::connect_timeout(&address, TIMEOUT) else { return answer };
     let _ = stream.set_read_timeout(Some(patience));
     let _ = stream.set_write_timeout(Some(patience));
     // The peer may close the connection midway, which is also a valid outcome.

@@ -404,7 +404,7 @@ impl Bug {
 
     /// Returns whether the bug concerns shard-local directory operations that race with the coordinator. To
     /// expose these bugs, the coordinator is slowed down and clients provoke races.
-    pub(crate) fn is_of_directories(self) -> bool {
+    pub(crate) fn is_local_directory_bug(self) -> bool {
         (Bug::RemoveLockedName..=Bug::EarlyCommands).contains(&self)
     }
 }
@@ -457,7 +457,7 @@ impl Machine for BuggyShard {
         match self.bug {
             Some(Bug::PlaceholderStays) => command = as_known_at(LEVEL_PAST, &command).into(),
             Some(bug @ (Bug::NoSetOwner | Bug::HalfExchange | Bug::HalfPath)) => {
-                command = by_half(&command, bug).into();
+                command = half_of_command(&command, bug).into();
             }
             Some(Bug::EarlyEffects) if self.program == LEVEL => {
                 edit(tx, META_KEY, |meta: &mut pb::ShardMetaRow| meta.level = meta.level.max(LEVEL))?;
@@ -501,7 +501,7 @@ impl Machine for BuggyShard {
             }
         }
         if self.bug == Some(Bug::LockedIsNotEmpty) {
-            outcome.reply = local::retell(tx, &command, outcome.reply)?;
+            outcome.reply = local::rewrite_reply(tx, &command, outcome.reply)?;
         }
         // A state machine must be deterministic, so the command's time decides when the bug triggers.
         if self.bug == Some(Bug::ForgetDeadMap)
@@ -797,7 +797,7 @@ fn forget_step<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &Op) -> Result<(), Tab
 }
 
 /// Returns the command with part of its work removed.
-fn by_half(command: &[u8], bug: Bug) -> Vec<u8> {
+fn half_of_command(command: &[u8], bug: Bug) -> Vec<u8> {
     let nothing = |inode| Some(Op::SetAttributes(pb::SetAttributes { inode, ..Default::default() }));
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {

@@ -19,7 +19,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::WorkloadKind;
-use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
+use crate::kernel::{MILLISECOND, NodeId, SECOND, NetworkConditions};
 use crate::violation::Violation;
 use crate::world::{FAIR, Node, World, with_store};
 
@@ -29,15 +29,15 @@ pub(crate) enum Fault {
     Next,
     Restart(NodeId),
     /// Heals the partition.
-    Mend(Partition),
+    Heal(Partition),
     /// Toggles the partition. The number counts the remaining toggles.
     Flap(Partition, u32),
-    DiskHasRoom(NodeId, usize),
+    DiskSpaceFreed(NodeId, usize),
     /// Adds an empty disk to replace a lost one.
     NewDisk(NodeId),
-    LogHasRoom(NodeId),
+    LogSpaceFreed(NodeId),
     /// Another program frees the space that it used on a store's disk.
-    StoreHasRoom(NodeId),
+    StoreSpaceFreed(NodeId),
     /// Restores a machine's clock to its previous skew.
     ClockBack(usize, i64),
     /// The spare machine comes up.
@@ -61,23 +61,23 @@ impl World {
         match fault {
             Fault::Next | Fault::Flap(..) | Fault::ClockBack(..) if !self.chaos => {}
             Fault::Next => {
-                self.something();
+                self.inject_random_fault();
                 self.kernel.fault_after(20 * MILLISECOND..900 * MILLISECOND * self.calm(), Fault::Next);
             }
             Fault::Restart(id) => self.start(id)?,
-            Fault::Mend(partition) => self.mend(&partition),
+            Fault::Heal(partition) => self.heal(&partition),
             Fault::Flap(partition, left) => {
                 if left % 2 == 1 {
                     self.cut(&partition);
                 } else {
-                    self.mend(&partition);
+                    self.heal(&partition);
                 }
                 if left > 0 {
                     self.kernel
                         .fault_after(40 * MILLISECOND..900 * MILLISECOND, Fault::Flap(partition, left - 1));
                 }
             }
-            Fault::DiskHasRoom(host, disk) => {
+            Fault::DiskSpaceFreed(host, disk) => {
                 if let Node::Blocks(host) = &mut self.nodes[host.0] {
                     host.disks[disk].full = false;
                 }
@@ -88,12 +88,12 @@ impl World {
                 self.kernel.fault_after(SECOND..2 * SECOND, fault);
             }
             Fault::NewDisk(host) => self.add_disk(host),
-            Fault::LogHasRoom(id) => {
+            Fault::LogSpaceFreed(id) => {
                 self.set_full(id, false);
                 let kernel = &mut self.kernel;
                 with_store!(&mut self.nodes[id.0], |host| host.store.has_room(kernel, &host.me));
             }
-            Fault::StoreHasRoom(id) => self.set_almost_full(id, false),
+            Fault::StoreSpaceFreed(id) => self.set_almost_full(id, false),
             Fault::ClockBack(machine, skew) => self.set_skew(machine, skew),
             Fault::Join => {
                 for id in std::mem::take(&mut self.late) {
@@ -143,7 +143,7 @@ impl World {
         self.select(|node| with_store!(node, |host| host.me.machine) == Some(machine))
     }
 
-    fn something(&mut self) {
+    fn inject_random_fault(&mut self) {
         if self.cluster.workload == crate::WorkloadKind::Drives && self.kernel.chance(400) {
             return self.change_drives();
         }
@@ -159,7 +159,7 @@ impl World {
             290..320 => self.crash_one("crash of a client", |node| matches!(node, Node::Client(_))),
             320..360 => self.crash_machine(),
             360..375 => self.power_cut(),
-            375..410 => self.spring_later(),
+            375..410 => self.arm_ambush(),
             410..455 => self.snapshot(),
             455..470 => self.almost_full_disk(),
             470..500 => self.remember_state(),
@@ -179,7 +179,7 @@ impl World {
             940..960 => self.lose_log_file(),
             _ => {
                 self.report.fault("bad weather");
-                self.kernel.weather = Weather { lost: 100, duplicated: 100, slow: 100, broken: 20 };
+                self.kernel.weather = NetworkConditions { lost: 100, duplicated: 100, slow: 100, broken: 20 };
                 self.kernel.fault_after(100 * MILLISECOND..2 * SECOND, Fault::Calm);
             }
         }

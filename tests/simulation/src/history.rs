@@ -240,11 +240,11 @@ pub(crate) struct History {
 }
 
 /// The first operation id, chosen so that no uid used at genesis is also an operation id.
-const FIRST: u32 = 1000;
+const FIRST_OPERATION_ID: u32 = 1000;
 
 impl History {
     pub fn begin(&mut self, client: usize, what: String, invoked: u64, seen: Time) -> u32 {
-        let id = FIRST + self.operations.len() as u32;
+        let id = FIRST_OPERATION_ID + self.operations.len() as u32;
         self.operations.push(Operation {
             id,
             client,
@@ -264,12 +264,12 @@ impl History {
     }
 
     pub fn get(&self, id: u32) -> Option<&Operation> {
-        self.operations.get(id.checked_sub(FIRST)? as usize)
+        self.operations.get(id.checked_sub(FIRST_OPERATION_ID)? as usize)
     }
 
     /// Returns the operation to which [`History::begin`] assigned this id.
     pub fn begun(&mut self, id: u32) -> &mut Operation {
-        &mut self.operations[(id - FIRST) as usize]
+        &mut self.operations[(id - FIRST_OPERATION_ID) as usize]
     }
 
     /// Returns the contents of the file that an operation writes.

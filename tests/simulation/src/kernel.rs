@@ -81,7 +81,7 @@ impl PeerEnvelope {
     /// Returns a human-readable description of each message.
     pub fn says(&self) -> Vec<String> {
         use eggs_consensus_core::PeerMessage;
-        let says = self.batch.messages.iter().map(|(group, message)| {
+        let describe = self.batch.messages.iter().map(|(group, message)| {
             let kind = match message {
                 PeerMessage::Raft(raft) => format!(
                     "{:?} of term {} at {} ({} entries, commit {}, log term {}{})",
@@ -103,7 +103,7 @@ impl PeerEnvelope {
             };
             format!("{group}: {kind}")
         });
-        says.collect()
+        describe.collect()
     }
 
     /// Returns a checksum of the messages, for the trace.
@@ -163,7 +163,7 @@ pub(crate) enum Event {
 
 /// Network fault rates, in parts per thousand.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkConditions {
     pub lost: u32,
     pub duplicated: u32,
     pub slow: u32,
@@ -190,7 +190,7 @@ pub(crate) struct Kernel {
     pub now: u64,
     pub rng: ChaCha8Rng,
     pub trace: Trace,
-    pub weather: Weather,
+    pub weather: NetworkConditions,
     /// Sender and receiver pairs between which all messages are dropped.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Sender and receiver pairs between which only store-to-store messages are dropped.
@@ -211,7 +211,7 @@ impl Kernel {
             now: 0,
             rng: ChaCha8Rng::seed_from_u64(seed),
             trace,
-            weather: Weather::default(),
+            weather: NetworkConditions::default(),
             cut: BTreeSet::new(),
             peers_cut: BTreeSet::new(),
             slow_disks: BTreeMap::new(),

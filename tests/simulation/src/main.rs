@@ -76,7 +76,7 @@ fn run_all(
 }
 
 /// Maximum number of seeds for which every report is printed. Larger ranges print every hundredth.
-const TOLD_MAX: u64 = 500;
+const PRINTED_REPORTS_MAX: u64 = 500;
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -95,7 +95,7 @@ fn main() -> ExitCode {
     run_all((first, last), &options, jobs, |seed, result| match result {
         Ok(report) => {
             totals.add(&report);
-            if all <= TOLD_MAX || seed.is_multiple_of(100) {
+            if all <= PRINTED_REPORTS_MAX || seed.is_multiple_of(100) {
                 println!("{report}");
             }
             if all == 1 {

@@ -17,7 +17,7 @@ const FAILURES_MAX: usize = 20;
 
 /// An entry as it was first seen at its index and term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Seen {
+struct ObservedEntry {
     crc: u32,
     /// Term of the preceding entry, if the two were observed together.
     term_before: Option<u64>,
@@ -28,7 +28,7 @@ pub(crate) struct Oracle {
     /// The leader of each group in each term.
     leaders: BTreeMap<(GroupId, u64), StoreId>,
     newest: Option<StoreId>,
-    entries: BTreeMap<(GroupId, u64, u64), Seen>,
+    entries: BTreeMap<(GroupId, u64, u64), ObservedEntry>,
     /// Term of the committed entry at each index, and the store on which it was first seen committed.
     committed: BTreeMap<(GroupId, u64), (u64, StoreId)>,
     memberships: BTreeMap<(GroupId, u64), (Vec<StoreId>, Vec<StoreId>)>,
@@ -141,7 +141,7 @@ impl Oracle {
     pub fn log(&mut self, store: StoreId, group: GroupId, entries: &[Entry], ends: LogEnds) {
         let mut before = None;
         for entry in entries {
-            let seen = Seen { crc: crc32fast::hash(&entry.data), term_before: before };
+            let seen = ObservedEntry { crc: crc32fast::hash(&entry.data), term_before: before };
             before = Some(entry.term);
             let known = self.entries.entry((group, entry.index, entry.term)).or_insert(seen);
             let differs = known.crc != seen.crc

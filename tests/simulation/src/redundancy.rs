@@ -20,13 +20,13 @@ type BlockOnDisk = (u64, u64);
 /// The losses that each span can still tolerate.
 #[derive(Debug, Default)]
 pub(crate) struct Redundancy {
-    spans: Vec<SpanNow>,
+    spans: Vec<SpanRedundancy>,
     /// The spans that contain each block, and the block's index in them.
     of_block: BTreeMap<BlockOnDisk, Vec<(usize, usize)>>,
 }
 
 #[derive(Debug)]
-struct SpanNow {
+struct SpanRedundancy {
     /// Number of blocks that the span can still lose. It is negative when a bad copy is counted against a
     /// healthy block, which must then stay healthy.
     left: isize,
@@ -117,7 +117,7 @@ impl Redundancy {
     fn add_span(&mut self, blocks: &pb::Blocks, is_right: impl Fn(&pb::Block) -> bool) {
         let span = self.spans.len();
         let bad = vec![false; blocks.blocks.len()];
-        self.spans.push(SpanNow { left: blocks.parity as isize, bad });
+        self.spans.push(SpanRedundancy { left: blocks.parity as isize, bad });
         for (index, block) in blocks.blocks.iter().enumerate() {
             self.add_block(span, index, block, is_right(block));
         }

@@ -4,7 +4,7 @@ use eggs_consensus_core::GroupId;
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{ShardId, StoreId, pb};
 
-use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
+use crate::kernel::{MILLISECOND, NodeId, SECOND, NetworkConditions};
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World, with_store};
 
@@ -20,7 +20,7 @@ impl World {
         self.ambush = false;
         self.armed.clear();
         self.paused.clear();
-        self.kernel.weather = Weather::default();
+        self.kernel.weather = NetworkConditions::default();
         self.kernel.cut.clear();
         self.kernel.peers_cut.clear();
         self.kernel.slow_disks.clear();
@@ -63,7 +63,7 @@ impl World {
         loop {
             if self.kernel.now >= look_at {
                 look_at = self.kernel.now + 200 * MILLISECOND;
-                self.drain_right();
+                self.resend_drain_requests();
                 let Some(why) = self.unsettled().or_else(|| self.long_logs()) else { return Ok(()) };
                 if self.kernel.now > latest {
                     for store in self.map().map(|map| map.stores).unwrap_or_default() {
@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Resends drain and undrain requests that were lost.
-    fn drain_right(&mut self) {
+    fn resend_drain_requests(&mut self) {
         let Some(map) = self.map() else { return };
         for machine in 0..self.clocks.len() {
             let host = format!("host{machine}");

@@ -26,7 +26,7 @@ use rand::{Rng, RngCore};
 
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, NodeId, PeerEnvelope, Timer};
-use crate::nodes::{Cluster, Me, address, node_at, turn_delay};
+use crate::nodes::{Cluster, NodeContext, address, node_at, turn_delay};
 use crate::violation::Check;
 
 pub(crate) use crash::StateAfter;
@@ -97,7 +97,7 @@ impl Waiter {
 }
 
 /// The outcome of an offered write.
-pub(crate) enum Offered {
+pub(crate) enum ProposalOutcome {
     /// The write was proposed, and will be answered in a later turn.
     Proposed,
     /// The write is a retry. Holds the answer to the first attempt.
@@ -109,7 +109,7 @@ pub(crate) enum Offered {
 }
 
 /// The output of one half of a turn.
-pub(crate) struct Turned<E> {
+pub(crate) struct TurnOutput<E> {
     pub answers: Vec<(Option<Waiter>, Answer<E>)>,
     /// Callers whose proposals were dropped, and may or may not take effect.
     pub dropped: Vec<Waiter>,
@@ -119,7 +119,7 @@ pub(crate) struct Turned<E> {
 }
 
 /// The output of a turn before its log write, and the result of the rest of the turn.
-pub(crate) type Halves<E> = (Turned<E>, Result<Turned<E>, String>);
+pub(crate) type TurnHalves<E> = (TurnOutput<E>, Result<TurnOutput<E>, String>);
 
 impl<M: Machine + Clone + 'static> Store<M> {
     pub fn new(
@@ -225,7 +225,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Returns the report that the store sends every second. It states the current level for both the program
     /// and its directory.
-    pub fn register(&self, me: &Me, kind: pb::StoreKind) -> pb::RegisterStore {
+    pub fn register(&self, me: &NodeContext, kind: pb::StoreKind) -> pb::RegisterStore {
         pb::RegisterStore {
             id: self.id.0,
             kind: kind.into(),
@@ -244,7 +244,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     // ---- work ----
 
     /// Schedules a turn and the next tick, if the replicas need them.
-    pub fn go_on(&mut self, kernel: &mut Kernel, me: &Me) {
+    pub fn go_on(&mut self, kernel: &mut Kernel, me: &NodeContext) {
         let Some(replicas) = &self.replicas else { return };
         if (replicas.has_work() || self.ticked || self.workers_are_busy()) && !self.turn_due {
             self.turn_due = true;
@@ -276,7 +276,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Handles a tick timer, which covers several ticks if the store was idle. Also shows the logs to the
     /// oracle.
-    pub fn tick(&mut self, kernel: &mut Kernel, me: &Me, at: Duration) -> Result<(), String> {
+    pub fn tick(&mut self, kernel: &mut Kernel, me: &NodeContext, at: Duration) -> Result<(), String> {
         if self.timer_at != Some(at) {
             return Ok(());
         }
@@ -298,7 +298,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Handles a batch of messages from another store.
-    pub fn receive(&mut self, kernel: &mut Kernel, me: &Me, envelope: PeerEnvelope) -> Result<(), String> {
+    pub fn receive(&mut self, kernel: &mut Kernel, me: &NodeContext, envelope: PeerEnvelope) -> Result<(), String> {
         if envelope.to_store != self.id {
             return Ok(());
         }
@@ -317,7 +317,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Applies the cluster map as the shell does: updates addresses, founds new groups and sets the wanted
     /// members.
-    pub fn follow(&mut self, kernel: &mut Kernel, me: &Me, map: &pb::ClusterMapReply) -> Result<(), String> {
+    pub fn follow(&mut self, kernel: &mut Kernel, me: &NodeContext, map: &pb::ClusterMapReply) -> Result<(), String> {
         for store in &map.stores {
             if let Some(node) = node_at(&store.address) {
                 self.addresses.insert(StoreId(store.id), node);
@@ -361,16 +361,16 @@ impl<M: Machine + Clone + 'static> Store<M> {
         wall: Time,
         waiter: Option<Waiter>,
         prepare: impl FnOnce(&MemoryTable, Time) -> Result<Bytes, pb::Error>,
-    ) -> Result<Offered, String> {
-        let Some(replicas) = &mut self.replicas else { return Ok(Offered::NotLeader) };
-        let Some(view) = replicas.view(id) else { return Ok(Offered::NotLeader) };
+    ) -> Result<ProposalOutcome, String> {
+        let Some(replicas) = &mut self.replicas else { return Ok(ProposalOutcome::NotLeader) };
+        let Some(view) = replicas.view(id) else { return Ok(ProposalOutcome::NotLeader) };
         let applied = group::clock(view).map_err(|error| error.to_string())?;
         self.clock.observe(applied, Time::MAX);
         if session.0 != 0
             && let Some(reply) =
                 group::repeated(view, session, sequence).map_err(|error| error.to_string())?
         {
-            return Ok(Offered::Repeated(reply));
+            return Ok(ProposalOutcome::Repeated(reply));
         }
         let time = self.clock.now(wall);
         let is_waiting =
@@ -378,18 +378,18 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let command = match prepare(view, time) {
             Ok(command) => command,
             // The result of the first attempt is not known yet.
-            Err(_) if waiter.is_some_and(is_waiting) => return Ok(Offered::Busy),
-            Err(error) => return Ok(Offered::Refused(error)),
+            Err(_) if waiter.is_some_and(is_waiting) => return Ok(ProposalOutcome::Busy),
+            Err(error) => return Ok(ProposalOutcome::Refused(error)),
         };
         match replicas.propose(id, Proposal { time, session, sequence, command }) {
             Ok(proposal) => {
                 if let Some(waiter) = waiter {
                     self.waiting.insert(proposal, waiter);
                 }
-                Ok(Offered::Proposed)
+                Ok(ProposalOutcome::Proposed)
             }
-            Err(ProposeError::Busy) => Ok(Offered::Busy),
-            Err(_) => Ok(Offered::NotLeader),
+            Err(ProposeError::Busy) => Ok(ProposalOutcome::Busy),
+            Err(_) => Ok(ProposalOutcome::NotLeader),
         }
     }
 
@@ -398,7 +398,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn propose(
         &mut self,
         kernel: &mut Kernel,
-        me: &Me,
+        me: &NodeContext,
         id: GroupId,
         command: Bytes,
     ) -> Result<(), String> {
@@ -408,7 +408,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Requests permission to read a group. Returns `None` if this store does not lead it.
-    pub fn read(&mut self, kernel: &mut Kernel, me: &Me, id: GroupId) -> Option<Grant> {
+    pub fn read(&mut self, kernel: &mut Kernel, me: &NodeContext, id: GroupId) -> Option<Grant> {
         let grant = self.replicas.as_mut()?.read(id, me.now(kernel)).ok()?;
         match grant {
             Grant::Now => kernel.oracle.reads_leased += 1,
@@ -429,10 +429,10 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Runs both halves of a turn, and returns the output from before the log write and the result of the
     /// rest. Messages to other stores are sent, and answers are paired with their waiters.
-    pub fn turn(&mut self, kernel: &mut Kernel, me: &Me) -> Result<Halves<M::Effect>, String> {
+    pub fn turn(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<TurnHalves<M::Effect>, String> {
         (self.turn_due, self.ticked) = (false, false);
         self.rest(me.now(kernel))?;
-        self.look_at_disk();
+        self.update_disk_space();
         self.free_space(kernel, me)?;
         self.run_workers(kernel);
         let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
@@ -466,7 +466,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Sends the batches, and returns the stores that could not be reached.
-    fn send(&self, kernel: &mut Kernel, me: &Me, mail: Vec<(StoreId, PeerBatch)>) -> Vec<StoreId> {
+    fn send(&self, kernel: &mut Kernel, me: &NodeContext, mail: Vec<(StoreId, PeerBatch)>) -> Vec<StoreId> {
         let mut unsent = Vec::new();
         for (to, batch) in mail {
             kernel.oracle.sends(self.id, &batch);
@@ -481,9 +481,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
     fn turned(
         &mut self,
         kernel: &mut Kernel,
-        me: &Me,
+        me: &NodeContext,
         turn: Turn<M::Effect>,
-    ) -> Result<Turned<M::Effect>, String> {
+    ) -> Result<TurnOutput<M::Effect>, String> {
         let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         for &(group, role) in &turn.roles {
             kernel.note(format_args!("{} {group}: {role:?}", me.id));
@@ -516,11 +516,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let confirmed = turn.confirmed;
         let lost = turn.lost;
         let roles = turn.roles;
-        Ok(Turned { answers, dropped, confirmed, lost, roles })
+        Ok(TurnOutput { answers, dropped, confirmed, lost, roles })
     }
 
     /// Requests a snapshot of a random group.
-    pub fn request_snapshot(&mut self, kernel: &mut Kernel, me: &Me) {
+    pub fn request_snapshot(&mut self, kernel: &mut Kernel, me: &NodeContext) {
         let groups = self.groups();
         if groups.is_empty() {
             return;
@@ -528,7 +528,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.snapshot_group(groups[kernel.rng.random_range(0..groups.len())], kernel, me);
     }
 
-    pub fn snapshot_group(&mut self, group: GroupId, kernel: &mut Kernel, me: &Me) {
+    pub fn snapshot_group(&mut self, group: GroupId, kernel: &mut Kernel, me: &NodeContext) {
         if let Some(replicas) = &mut self.replicas {
             replicas.request_snapshot(group);
         }
@@ -536,7 +536,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Starts truncating the logs that could be much shorter, and returns how many there are.
-    pub fn shorten_logs(&mut self, kernel: &mut Kernel, me: &Me) -> u64 {
+    pub fn shorten_logs(&mut self, kernel: &mut Kernel, me: &NodeContext) -> u64 {
         let long = self.replicas.as_mut().map_or(0, Replicas::renew_snapshots);
         self.go_on(kernel, me);
         long

@@ -17,17 +17,17 @@ use crate::client::port::Port;
 use crate::client::workload::Common;
 use crate::faults::Fault;
 use crate::faults::disaster::Disasters;
-use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, Rpc, SECOND, Timer, Weather};
+use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, Rpc, SECOND, Timer, NetworkConditions};
 use crate::nodes::blocks::{BlockHost, Disk};
 use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
-use crate::nodes::relay::Passing;
+use crate::nodes::relay::ForwardedRequest;
 use crate::nodes::shards::ShardStore;
-use crate::nodes::{Cluster, Me, Process};
+use crate::nodes::{Cluster, NodeContext, Process};
 use crate::violation::{Check, Violation};
 
 /// The network when nothing in particular is wrong with it.
-pub(crate) const FAIR: Weather = Weather { lost: 5, duplicated: 10, slow: 10, broken: 1 };
+pub(crate) const FAIR: NetworkConditions = NetworkConditions { lost: 5, duplicated: 10, slow: 10, broken: 1 };
 /// A run that is not over by then hangs.
 const CHAOS_MAX: u64 = 3600 * SECOND;
 const EVENTS_MAX: u64 = 8_000_000;
@@ -70,7 +70,7 @@ impl Node {
         with_store!(self, |host| host.store.spoiled) == Some(true)
     }
 
-    pub fn me(&mut self) -> &mut Me {
+    pub fn me(&mut self) -> &mut NodeContext {
         match self {
             Node::Registry(node) => &mut node.me,
             Node::Shards(node) => &mut node.me,
@@ -111,7 +111,7 @@ pub(crate) struct World {
     /// Nodes that do nothing until then, and then go on as if nothing had been.
     pub(crate) paused: BTreeMap<NodeId, u64>,
     /// Requests that stores pass on, by store and tag.
-    pub(crate) passing: BTreeMap<(NodeId, u64), Passing>,
+    pub(crate) passing: BTreeMap<(NodeId, u64), ForwardedRequest>,
     /// The nodes whose requests were passed on.
     pub(crate) passed_for: BTreeSet<NodeId>,
     /// The next leader that is elected is cut off, and those that voted crash.
@@ -294,7 +294,7 @@ impl World {
                     return Ok(());
                 }
                 if matches!(timer, Timer::RaftTick(_)) {
-                    self.give_up_passing(id);
+                    self.cancel_stale_forwards(id);
                 }
                 let result = self.nodes[id.0].process().on_timer(&mut self.kernel, timer);
                 self.stopped(id, result)?;

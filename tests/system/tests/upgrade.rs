@@ -141,7 +141,7 @@ impl Upgrade {
         let load = Load::start_while_upgraded(&runtime, &options);
         let old_clients = OldClients::start(&hosts.ctl().with_programs(old), "/old", OLD_CLIENTS);
         let upgrade = Upgrade { hosts, runtime, load, old_clients };
-        upgrade.goes_on();
+        upgrade.wait_for_progress();
         upgrade
     }
 
@@ -153,7 +153,7 @@ impl Upgrade {
         self.load.phase(phase);
         install(&mut self.hosts, host, programs);
         self.load.phase("calm");
-        self.goes_on();
+        self.wait_for_progress();
     }
 
     /// Stops the clients, and verifies every operation that was acknowledged to them.
@@ -173,7 +173,7 @@ impl Upgrade {
     }
 
     /// Waits until clients of both versions have made progress.
-    fn goes_on(&self) {
+    fn wait_for_progress(&self) {
         let answers = self.load.acknowledged();
         let rounds = self.old_clients.rounds();
         until("work of clients of both versions", 2 * TOO_LONG, || {

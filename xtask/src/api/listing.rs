@@ -31,14 +31,14 @@ const COMPARED_BY_SEMVER_CHECKS: [&str; 11] =
 
 /// An item, with the JSON of its crate.
 #[derive(Clone, Copy)]
-struct Item<'a> {
+struct RustdocItem<'a> {
     krate: &'a Value,
     json: &'a Value,
 }
 
-impl<'a> Item<'a> {
-    fn root(krate: &'a Value) -> Item<'a> {
-        Item { krate, json: &krate["index"][krate["root"].to_string()] }
+impl<'a> RustdocItem<'a> {
+    fn root(krate: &'a Value) -> RustdocItem<'a> {
+        RustdocItem { krate, json: &krate["index"][krate["root"].to_string()] }
     }
 
     fn name(self) -> &'a str {
@@ -46,15 +46,15 @@ impl<'a> Item<'a> {
     }
 
     /// Returns the public items among those with the given IDs.
-    fn children(self, ids: &'a Value) -> impl Iterator<Item = Item<'a>> {
+    fn children(self, ids: &'a Value) -> impl Iterator<Item = RustdocItem<'a>> {
         let found = list(ids).iter().filter_map(move |id| self.krate["index"].get(id.to_string()));
-        found.map(move |json| Item { json, ..self })
+        found.map(move |json| RustdocItem { json, ..self })
     }
 }
 
-struct Listing<'a> {
+struct ApiListingBuilder<'a> {
     /// All items of the crates, by the path at which they are defined.
-    defined: BTreeMap<String, Item<'a>>,
+    defined: BTreeMap<String, RustdocItem<'a>>,
     /// Definition paths of the types that the lines mention.
     exposed: Vec<String>,
     /// The names of the offered crates.
@@ -65,7 +65,7 @@ struct Listing<'a> {
     hidden: BTreeSet<String>,
 }
 
-pub struct Listed {
+pub struct ApiListing {
     /// All lines. The listings of releases up to 0.5.0 are complete, so they are compared with this text.
     pub text: String,
     /// Only the lines whose facts cargo-semver-checks cannot see.
@@ -74,22 +74,22 @@ pub struct Listed {
     pub hidden: BTreeSet<String>,
 }
 
-pub fn of(offered: &[Value], exposed: &[Value]) -> Result<Listed> {
+pub fn of(offered: &[Value], exposed: &[Value]) -> Result<ApiListing> {
     let crates = offered.iter().chain(exposed);
-    let mut listing = Listing {
+    let mut listing = ApiListingBuilder {
         defined: BTreeMap::new(),
         exposed: Vec::new(),
-        offered: offered.iter().map(|krate| Item::root(krate).name()).collect(),
+        offered: offered.iter().map(|krate| RustdocItem::root(krate).name()).collect(),
         lines: BTreeSet::new(),
         redundant: BTreeSet::new(),
         hidden: BTreeSet::new(),
     };
     for krate in crates.clone() {
         let items = krate["index"].as_object().context("no index")?.values();
-        let defined = items.filter_map(|json| Some((definition(krate, &json["id"])?, Item { krate, json })));
+        let defined = items.filter_map(|json| Some((definition(krate, &json["id"])?, RustdocItem { krate, json })));
         listing.defined.extend(defined);
     }
-    let roots: Vec<Item<'_>> = crates.map(Item::root).collect();
+    let roots: Vec<RustdocItem<'_>> = crates.map(RustdocItem::root).collect();
     let exports = roots.iter().map(|root| listing.exports(root.name(), *root)).collect::<Result<Vec<_>>>()?;
     for (path, item) in exports[..offered.len()].iter().flatten() {
         listing.describe(path, *item);
@@ -111,7 +111,7 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<Listed> {
     let text = listing.lines.iter().map(|line| format!("{line}\n")).collect();
     let beyond_semver_checks =
         listing.lines.difference(&listing.redundant).map(|line| format!("{line}\n")).collect();
-    Ok(Listed { text, beyond_semver_checks, hidden: listing.hidden })
+    Ok(ApiListing { text, beyond_semver_checks, hidden: listing.hidden })
 }
 
 /// Returns the path at which an item is defined. Unlike IDs, this path is the same in the JSON of every
@@ -121,8 +121,8 @@ fn definition(krate: &Value, id: &Value) -> Option<String> {
     Some(path.iter().map(text).collect::<Vec<_>>().join("::"))
 }
 
-impl<'a> Listing<'a> {
-    fn find(&self, definition: &str) -> Result<Item<'a>> {
+impl<'a> ApiListingBuilder<'a> {
+    fn find(&self, definition: &str) -> Result<RustdocItem<'a>> {
         let missing = || {
             format!("the API exposes {definition}: hide it, or add its crate to EXPOSED in xtask/src/api.rs")
         };
@@ -130,7 +130,7 @@ impl<'a> Listing<'a> {
     }
 
     /// Returns all public paths below a module.
-    fn exports(&self, path: &str, module: Item<'a>) -> Result<Vec<(String, Item<'a>)>> {
+    fn exports(&self, path: &str, module: RustdocItem<'a>) -> Result<Vec<(String, RustdocItem<'a>)>> {
         let mut found = Vec::new();
         for mut item in module.children(&module.json["inner"]["module"]["items"]) {
             let mut path_of_item = format!("{path}::{}", item.name());
@@ -158,8 +158,8 @@ impl<'a> Listing<'a> {
 
     /// Adds a line with a fact that cargo-semver-checks verifies if it can see the item. It sees only items
     /// that an offered crate defines itself, and that have a public path there.
-    fn add_shape(&mut self, path: &str, item: Item<'a>, line: String) {
-        let krate = Item::root(item.krate).name();
+    fn add_shape(&mut self, path: &str, item: RustdocItem<'a>, line: String) {
+        let krate = RustdocItem::root(item.krate).name();
         let is_defined_there = path.split("::").next() == Some(krate);
         if self.offered.contains(&krate) && is_defined_there && !path.contains("::?::") {
             self.redundant.insert(line.clone());
@@ -167,7 +167,7 @@ impl<'a> Listing<'a> {
         self.lines.insert(line);
     }
 
-    fn describe(&mut self, path: &str, item: Item<'a>) {
+    fn describe(&mut self, path: &str, item: RustdocItem<'a>) {
         if LEFT_OUT.iter().any(|&left| path == left || left.ends_with("::") && path.starts_with(left)) {
             return;
         }
@@ -207,7 +207,7 @@ impl<'a> Listing<'a> {
 
     /// Lists fields or variants. If callers can name all of them in a literal or a pattern, one line has all
     /// their names.
-    fn members(&mut self, path: &str, separator: &str, item: Item<'a>, ids: &'a Value, has_private: bool) {
+    fn members(&mut self, path: &str, separator: &str, item: RustdocItem<'a>, ids: &'a Value, has_private: bool) {
         for member in item.children(ids) {
             self.describe(&format!("{path}{separator}{}", member.name()), member);
         }
@@ -218,7 +218,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn trait_items(&mut self, path: &str, item: Item<'a>, ids: &'a Value) {
+    fn trait_items(&mut self, path: &str, item: RustdocItem<'a>, ids: &'a Value) {
         for member in item.children(ids) {
             self.describe(&format!("{path}::{}", member.name()), member);
         }
@@ -230,7 +230,7 @@ impl<'a> Listing<'a> {
         self.add_shape(path, item, format!("{path}: requires only {}", names(required)));
     }
 
-    fn implementation(&mut self, path: &str, block: Item<'a>) {
+    fn implementation(&mut self, path: &str, block: RustdocItem<'a>) {
         let inner = &block.json["inner"]["impl"];
         if inner["trait"].is_null() {
             for member in block.children(&inner["items"]) {
@@ -266,8 +266,8 @@ impl<'a> Listing<'a> {
     }
 }
 
-fn names<'a>(items: impl Iterator<Item = Item<'a>>) -> String {
-    let mut names: Vec<&str> = items.map(Item::name).collect();
+fn names<'a>(items: impl Iterator<Item = RustdocItem<'a>>) -> String {
+    let mut names: Vec<&str> = items.map(RustdocItem::name).collect();
     names.sort_unstable();
     if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
 }

@@ -47,13 +47,13 @@ impl Items {
 }
 
 #[derive(Debug, Deserialize)]
-struct Metadata {
-    packages: Vec<Package>,
+struct CargoMetadata {
+    packages: Vec<DocumentedPackage>,
     resolve: Resolve,
 }
 
 #[derive(Debug, Deserialize)]
-struct Package {
+struct DocumentedPackage {
     id: String,
     name: String,
     version: String,
@@ -62,17 +62,17 @@ struct Package {
 
 #[derive(Debug, Deserialize)]
 struct Resolve {
-    nodes: Vec<Node>,
+    nodes: Vec<ResolveNode>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Node {
+struct ResolveNode {
     id: String,
-    deps: Vec<Dependency>,
+    deps: Vec<ResolvedDependency>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Dependency {
+struct ResolvedDependency {
     /// The name by which the depending crate imports it.
     name: String,
     pkg: String,
@@ -89,13 +89,13 @@ struct DependencyKind {
 #[derive(Debug, Deserialize)]
 struct Artifact {
     package_id: String,
-    target: Target,
+    target: ArtifactTarget,
     features: Vec<String>,
     filenames: Vec<PathBuf>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Target {
+struct ArtifactTarget {
     name: String,
     kind: Vec<String>,
     src_path: PathBuf,
@@ -114,7 +114,7 @@ impl Artifact {
 
 /// The libraries of the development build.
 struct Build {
-    metadata: Metadata,
+    metadata: CargoMetadata,
     artifacts: BTreeMap<String, Vec<Artifact>>,
 }
 
@@ -213,7 +213,7 @@ impl Build {
         Ok(fs::rename(file(unfinished.path(), name), json)?)
     }
 
-    fn extern_flags(&self, package: &Package, user: &Artifact) -> Result<Vec<String>> {
+    fn extern_flags(&self, package: &DocumentedPackage, user: &Artifact) -> Result<Vec<String>> {
         let node = self.metadata.resolve.nodes.iter().find(|node| node.id == package.id);
         let node = node.with_context(|| format!("cargo metadata did not resolve {}", package.name))?;
         let mut flags = Vec::new();

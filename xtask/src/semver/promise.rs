@@ -52,11 +52,11 @@ const INTERNAL_AFTER_0_3_0: [&str; 32] = [
 #[derive(Debug, Clone, Copy)]
 pub struct Promise {
     pub package: &'static str,
-    scope: Scope,
+    scope: PromisedScope,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Scope {
+enum PromisedScope {
     /// All public items but [`LEFT_OUT`]. Other hidden items are older names that programs still use.
     Offered,
     /// All public items that are not hidden.
@@ -71,15 +71,15 @@ pub fn of(release: &str) -> Vec<Promise> {
     };
     match release {
         "0.1.0" | "0.2.0" => {
-            [all(&["eggs-client"], Scope::Offered), all(&[PROTO], Scope::Documented)].concat()
+            [all(&["eggs-client"], PromisedScope::Offered), all(&[PROTO], PromisedScope::Documented)].concat()
         }
         "0.3.0" => [
-            all(&OFFERED, Scope::Offered),
-            all(&[PROTO], Scope::Documented),
-            all(&INTERNAL_AFTER_0_3_0, Scope::Documented),
+            all(&OFFERED, PromisedScope::Offered),
+            all(&[PROTO], PromisedScope::Documented),
+            all(&INTERNAL_AFTER_0_3_0, PromisedScope::Documented),
         ]
         .concat(),
-        _ => [all(&OFFERED, Scope::Offered), all(&[PROTO], Scope::Messages)].concat(),
+        _ => [all(&OFFERED, PromisedScope::Offered), all(&[PROTO], PromisedScope::Messages)].concat(),
     }
 }
 
@@ -89,9 +89,9 @@ impl Promise {
         // An item that has become hidden still compiles.
         items(new).for_each(unhide);
         match self.scope {
-            Scope::Offered => items(old).filter(|item| !is_left_out(item)).for_each(unhide),
-            Scope::Documented => {}
-            Scope::Messages => hide_all_but_messages(old),
+            PromisedScope::Offered => items(old).filter(|item| !is_left_out(item)).for_each(unhide),
+            PromisedScope::Documented => {}
+            PromisedScope::Messages => hide_all_but_messages(old),
         }
         if self.package == PROTO {
             let_messages_grow(old);

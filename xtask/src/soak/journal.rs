@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 
 /// The smallest part of a soak that has a result, such as one test or one range of seeds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Check {
+pub struct SoakCheck {
     pub stage: String,
     pub name: String,
 }
 
 /// One line of the journal's file.
 #[derive(Debug, Serialize, Deserialize)]
-struct Entry {
+struct SoakJournalEntry {
     #[serde(flatten)]
-    check: Check,
+    check: SoakCheck,
     has_passed: bool,
     commit: String,
     /// The duration of the check.
@@ -51,7 +51,7 @@ pub struct Journal {
     path: PathBuf,
     /// The commit that is being tested.
     commit: String,
-    entries: Vec<Entry>,
+    entries: Vec<SoakJournalEntry>,
     last_entry_at: Instant,
 }
 
@@ -88,10 +88,10 @@ impl Journal {
         (*commit != self.commit).then_some(commit)
     }
 
-    pub fn record(&mut self, check: Check, has_passed: bool, seconds: f64) -> Result<()> {
+    pub fn record(&mut self, check: SoakCheck, has_passed: bool, seconds: f64) -> Result<()> {
         let elapsed_seconds = self.last_entry_at.elapsed().as_secs_f64();
         self.last_entry_at = Instant::now();
-        let entry = Entry { check, has_passed, commit: self.commit.clone(), seconds, elapsed_seconds };
+        let entry = SoakJournalEntry { check, has_passed, commit: self.commit.clone(), seconds, elapsed_seconds };
         // The line break comes first, so that it ends a torn line.
         let line = format!("\n{}", serde_json::to_string(&entry)?);
         fs::create_dir_all(self.path.parent().context("the journal has no folder")?)?;
@@ -101,7 +101,7 @@ impl Journal {
         Ok(())
     }
 
-    pub fn state(&self, check: &Check) -> CheckState {
+    pub fn state(&self, check: &SoakCheck) -> CheckState {
         let entries = self.entries.iter().filter(|entry| entry.check == *check);
         let results = entries.map(|entry| entry.has_passed).collect::<Vec<_>>();
         match results.last() {
@@ -113,8 +113,8 @@ impl Journal {
     }
 
     /// Returns a table of the stages, and the names of all checks that have ever failed.
-    pub fn summary(&self, checks: &[Check]) -> String {
-        let mut stages = BTreeMap::<&str, Vec<&Check>>::new();
+    pub fn summary(&self, checks: &[SoakCheck]) -> String {
+        let mut stages = BTreeMap::<&str, Vec<&SoakCheck>>::new();
         for check in checks {
             stages.entry(&check.stage).or_default().push(check);
         }
@@ -135,7 +135,7 @@ impl Journal {
         text
     }
 
-    fn row(&self, title: &str, checks: &[&Check]) -> String {
+    fn row(&self, title: &str, checks: &[&SoakCheck]) -> String {
         use CheckState::{Failed, NotRun, Passed, PassedAfterFailure};
         let count = |state| checks.iter().filter(|check| self.state(check) == state).count();
         let [passed, later, failed, not_run] = [Passed, PassedAfterFailure, Failed, NotRun].map(count);
@@ -149,8 +149,8 @@ impl Journal {
 mod tests {
     use super::*;
 
-    fn check(name: &str) -> Check {
-        Check { stage: "tests".to_owned(), name: name.to_owned() }
+    fn check(name: &str) -> SoakCheck {
+        SoakCheck { stage: "tests".to_owned(), name: name.to_owned() }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::fmt;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
-use super::journal::Check;
+use super::journal::SoakCheck;
 use crate::old::{self, Release};
 use crate::test::listing::TestId;
 use crate::test::{LongTests, Suite, UPGRADES};
@@ -92,32 +92,32 @@ impl fmt::Display for SoakStage {
 
 /// One command that the soak runs.
 #[derive(Debug)]
-pub struct Job {
+pub struct SoakJob {
     pub stage: SoakStage,
-    pub work: Work,
+    pub work: SoakWork,
 }
 
 #[derive(Debug)]
-pub enum Work {
+pub enum SoakWork {
     Tests { tests: Vec<TestId>, variables: &'static [Variable] },
     Seeds { workload: &'static str, seeds: &'static str },
     Fuzz,
     Semver(Release),
 }
 
-impl Job {
+impl SoakJob {
     /// Returns the checks that get a result from this job: one for each test, or one for the whole job.
-    pub fn checks(&self) -> Vec<Check> {
+    pub fn checks(&self) -> Vec<SoakCheck> {
         match &self.work {
-            Work::Tests { tests, .. } => tests.iter().map(|test| self.check(test)).collect(),
-            Work::Seeds { workload, seeds } => vec![self.check(format!("{workload} {seeds}"))],
-            Work::Fuzz => vec![self.check("all targets")],
-            Work::Semver(release) => vec![self.check(&release.name)],
+            SoakWork::Tests { tests, .. } => tests.iter().map(|test| self.check(test)).collect(),
+            SoakWork::Seeds { workload, seeds } => vec![self.check(format!("{workload} {seeds}"))],
+            SoakWork::Fuzz => vec![self.check("all targets")],
+            SoakWork::Semver(release) => vec![self.check(&release.name)],
         }
     }
 
-    pub fn check(&self, name: impl fmt::Display) -> Check {
-        Check { stage: self.stage.to_string(), name: name.to_string() }
+    pub fn check(&self, name: impl fmt::Display) -> SoakCheck {
+        SoakCheck { stage: self.stage.to_string(), name: name.to_string() }
     }
 }
 
@@ -138,11 +138,11 @@ pub fn targets(long: &LongTests) -> Vec<String> {
 
 /// Returns all jobs, in the order in which they run. `on_kernel` is the filter for the tests that run on
 /// Debian's kernel.
-pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Job>> {
+pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<SoakJob>> {
     let tests = |stage, filter: &str, variables| {
         let tests = suite.list(filter)?.into_iter().map(|test| test.id).collect::<Vec<_>>();
         ensure!(!tests.is_empty(), "no test matches {filter}");
-        Ok(Job { stage, work: Work::Tests { tests, variables } })
+        Ok(SoakJob { stage, work: SoakWork::Tests { tests, variables } })
     };
     let mut jobs =
         vec![tests(SoakStage::Tests, &long.filter(), &[])?, tests(SoakStage::Upgrades, UPGRADES, &[])?];
@@ -154,10 +154,10 @@ pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Job>
     jobs.push(tests(SoakStage::Ignored, &ignored, SIZE_OF_IGNORED)?);
     jobs.push(tests(SoakStage::Kernel, on_kernel, &[])?);
     jobs.extend(
-        SEEDS.map(|(workload, seeds)| Job { stage: SoakStage::Seeds, work: Work::Seeds { workload, seeds } }),
+        SEEDS.map(|(workload, seeds)| SoakJob { stage: SoakStage::Seeds, work: SoakWork::Seeds { workload, seeds } }),
     );
-    jobs.push(Job { stage: SoakStage::Fuzz, work: Work::Fuzz });
+    jobs.push(SoakJob { stage: SoakStage::Fuzz, work: SoakWork::Fuzz });
     let releases = old::releases()?.into_iter();
-    jobs.extend(releases.map(|release| Job { stage: SoakStage::Semver, work: Work::Semver(release) }));
+    jobs.extend(releases.map(|release| SoakJob { stage: SoakStage::Semver, work: SoakWork::Semver(release) }));
     Ok(jobs)
 }

@@ -13,7 +13,7 @@ use crate::steps::root;
 
 #[derive(Debug)]
 pub struct Need {
-    what: &'static str,
+    description: &'static str,
     /// A shell script that checks for the prerequisite. It runs in an empty directory, and `$0` is the path
     /// of the checkout.
     probe: &'static str,
@@ -26,7 +26,7 @@ pub const OF_NEW_KERNEL: &str = "^root::mount::following::a_mapping_is_stored_wh
 
 pub const OF_SUITE: &[Need] = &[
     Need {
-        what: "root with the right to mount",
+        description: "root with the right to mount",
         probe: "touch file; chown 54321 file; unshare --mount mount -t tmpfs probe .",
         tests: &[
             "^(root|upgrade)::",
@@ -39,7 +39,7 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "FUSE mounts",
+        description: "FUSE mounts",
         probe: "exec 3<>/dev/fuse; unshare --mount mount -t fusectl probe .",
         tests: &[
             "^upgrade::",
@@ -54,7 +54,7 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "ext4 on a loop device",
+        description: "ext4 on a loop device",
         probe: "truncate -s 16M image; mkfs.ext4 -qF image; mkdir disk; unshare --mount mount -o loop image disk",
         tests: &[
             "^upgrade::",
@@ -67,18 +67,18 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "ext4, XFS and btrfs on loop devices",
+        description: "ext4, XFS and btrfs on loop devices",
         probe: "mkdir disk; for kind in ext4 xfs btrfs; do \
                 truncate -s 300M $kind; mkfs.$kind -q $kind; unshare --mount mount -o loop $kind disk; done",
         tests: &["^root::file_systems::", "^root::drives::model::"],
     },
     Need {
-        what: "mergerfs",
+        description: "mergerfs",
         probe: "exec 3<>/dev/fuse; command -v mergerfs",
         tests: &["^root::file_systems::a_mergerfs"],
     },
     Need {
-        what: "network namespaces, ip and tc",
+        description: "network namespaces, ip and tc",
         probe: "unshare --net sh -ec 'ip link add switch type bridge; \
                 ip link add left type veth peer name right; tc qdisc add dev left clsact'",
         tests: &[
@@ -90,30 +90,30 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "process namespaces and overlay mounts",
+        description: "process namespaces and overlay mounts",
         probe: "mkdir upper work merged; unshare --mount --uts --pid --fork --mount-proc \
                 mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe merged",
         tests: &["^root::(containers|mount::overlay|setup)::"],
     },
-    Need { what: "strace", probe: "strace --quiet=exit true", tests: &["^root::idle_drives::"] },
+    Need { description: "strace", probe: "strace --quiet=exit true", tests: &["^root::idle_drives::"] },
     Need {
-        what: "Linux 6.16",
+        description: "Linux 6.16",
         probe: "{ echo 6.16; uname -r; } | sort --version-sort --check",
         tests: &[OF_NEW_KERNEL],
     },
     Need {
-        what: "the right to create cgroups with the memory controller",
+        description: "the right to create cgroups with the memory controller",
         probe: "cd /sys/fs/cgroup; test -w memory/cgroup.procs || \
                 { test -w cgroup.procs; grep -qw memory cgroup.subtree_control; }",
         tests: &["::little_memory::", "^root::limits::.*small_cgroup"],
     },
     Need {
-        what: "extended attributes in the temporary directory",
+        description: "extended attributes in the temporary directory",
         probe: r#"python3 -c 'import os; os.setxattr(".", "user.probe", bytes(1500))'"#,
         tests: &["^hosts::xattrs::", "^xattrs::tests::attributes_go_there_and_back"],
     },
     Need {
-        what: "curl and openssl",
+        description: "curl and openssl",
         probe: "curl --version; openssl version",
         tests: &[
             "^hosts::dashboard::",
@@ -123,7 +123,7 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "Python 3",
+        description: "Python 3",
         probe: "python3 -c 'import sqlite3'",
         tests: &[
             "^hosts::leases::.*terminals",
@@ -132,12 +132,12 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "a Python environment with packages from PyPI",
+        description: "a Python environment with packages from PyPI",
         probe: "python3 -m venv venv; venv/bin/pip download --retries 1 --no-deps grpcio-tools==1.86.0",
         tests: &["^root::access::python::"],
     },
     Need {
-        what: "git, vim and perl",
+        description: "git, vim and perl",
         probe: "git --version; vim --version; perl --version",
         tests: &[
             "^root::mount::(links::cp_tar_and_git|writing::git_and_vim)",
@@ -145,32 +145,32 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "fusermount3",
+        description: "fusermount3",
         probe: "fusermount3 --version",
         tests: &["^root::(chaos::mounts|mount::ends|mount::restarts)::"],
     },
     Need {
-        what: "NTFS and FAT through FUSE",
+        description: "NTFS and FAT through FUSE",
         probe: "truncate -s 16M image; mkntfs -FQq image; mkfs.vfat image; command -v ntfs-3g; command -v fusefat",
         tests: &["^root::sync::disks_without_owners"],
     },
     Need {
-        what: "Samba with its modules, and smbclient",
+        description: "Samba with its modules, and smbclient",
         probe: r#"smbclient --version; test -e "$(smbd -b | sed -n 's/^ *MODULESDIR: //p')/vfs/shadow_copy2.so""#,
         tests: &["^root::mount::samba::"],
     },
     Need {
-        what: "fsx and pjdfstest",
+        description: "fsx and pjdfstest",
         probe: "fsx --version; pjdfstest --version",
         tests: &["^root::(chaos|mount)::suites::", "^hosts::loans::fsx::"],
     },
     Need {
-        what: "helm, docker-compose and Python's yaml",
+        description: "helm, docker-compose and Python's yaml",
         probe: "helm version; docker-compose version; python3 -c 'import yaml'",
         tests: &["^root::containers::"],
     },
     Need {
-        what: "MinIO, Garage, Azurite and rclone",
+        description: "MinIO, Garage, Azurite and rclone",
         probe: "minio --version; garage --version; command -v azurite-blob; rclone version",
         tests: &[
             "^foreign::cloud::(attributes|backups|compat|copies|encrypted|export|holds|janitors|needs|others|peers|reach|sync|tiers|versions)::",
@@ -179,67 +179,67 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
-        what: "rclone and restic",
+        description: "rclone and restic",
         probe: "rclone version; restic version",
         tests: &["^foreign::s3::(programs::|sdk::lists_of_versions)"],
     },
     Need {
-        what: "the AWS CLI 1.29 or 2.13",
+        description: "the AWS CLI 1.29 or 2.13",
         probe: r"aws --version | grep -E '^aws-cli/(1\.(29|[3-9][0-9])|2\.(1[3-9]|[2-9][0-9]))'",
         tests: &["^foreign::manual::(s3|from_minio)", "^foreign::s3::clients::command_lines"],
     },
     Need {
-        what: "MinIO's mc, and s3cmd",
+        description: "MinIO's mc, and s3cmd",
         probe: "mc --version | grep MinIO; s3cmd --version",
         tests: &["^foreign::cloud::versions::", "^foreign::s3::clients::command_lines"],
     },
     Need {
-        what: "s3fs",
+        description: "s3fs",
         probe: "s3fs --version",
         tests: &["^foreign::cloud::others::.*s3fs", "^foreign::s3::clients::s3fs"],
     },
     Need {
-        what: "ACLs in the temporary directory, setfattr and rsync",
+        description: "ACLs in the temporary directory, setfattr and rsync",
         probe: "setfacl -m u:0:r .; setfattr -n user.probe .; rsync --version",
         tests: &["^root::mount::(acls|overlay)::", "^foreign::s3::doors::"],
     },
     Need {
-        what: "Node.js, and the AWS SDK in EGGS_TEST_NODE_MODULES",
+        description: "Node.js, and the AWS SDK in EGGS_TEST_NODE_MODULES",
         probe: r#"node --version; ls "${EGGS_TEST_NODE_MODULES?}/@aws-sdk/lib-storage""#,
         tests: &["^foreign::s3::clients::javascript"],
     },
     Need {
-        what: "the JSON format of rustdoc 1.95",
+        description: "the JSON format of rustdoc 1.95",
         probe: r#"touch probe.rs; "$0/xtask/src/api/rustdoc.sh" -Zunstable-options --output-format json probe.rs
                   grep -q '"format_version":57' doc/probe.json"#,
         tests: &["^api::tests::(what_breaks_callers|the_rest_may_grow)"],
     },
-    Need { what: "faketime", probe: "faketime -f +0 true", tests: &["^foreign::cloud::mishaps::"] },
+    Need { description: "faketime", probe: "faketime -f +0 true", tests: &["^foreign::cloud::mishaps::"] },
     Need {
-        what: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
+        description: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
         tests: &[
             "^foreign::s3::(beside_minio::|browsers::|clients::command_lines|crowd::|doors::|guard::|sdk::|suites::s3tests)",
         ],
     },
     Need {
-        what: "a Python with s3fs in EGGS_TEST_S3FS_PYTHON",
+        description: "a Python with s3fs in EGGS_TEST_S3FS_PYTHON",
         probe: r#""${EGGS_TEST_S3FS_PYTHON?}" -c 'import s3fs'"#,
         tests: &["^foreign::s3::sdk::lists_of_versions"],
     },
     Need {
-        what: "Node.js, Chromium and `npm ci` in gateways/dashboard/web",
+        description: "Node.js, Chromium and `npm ci` in gateways/dashboard/web",
         probe: r#"node --version; chromium --version; ls "$0/gateways/dashboard/web/node_modules/playwright-core""#,
         tests: &["^foreign::chromium::"],
     },
-    Need { what: "Chromium", probe: "chromium --version", tests: &["^foreign::s3::browsers::"] },
+    Need { description: "Chromium", probe: "chromium --version", tests: &["^foreign::s3::browsers::"] },
     Need {
-        what: "bash, zsh and fish",
+        description: "bash, zsh and fish",
         probe: "bash --version; zsh --version; fish --version",
         tests: &["^foreign::completion::shells_"],
     },
     Need {
-        what: "qemu-user",
+        description: "qemu-user",
         probe: "qemu-x86_64 --version",
         tests: &["^foreign::old_processor::so_they_are"],
     },
@@ -247,7 +247,7 @@ pub const OF_SUITE: &[Need] = &[
 
 /// The needs of ignored tests, which only the soak runs. `.ci/tools --soak` installs these tools.
 pub const OF_SOAK: &[Need] =
-    &[Need { what: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] }];
+    &[Need { description: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] }];
 
 /// A need whose probe has failed.
 #[derive(Debug)]
@@ -258,7 +258,7 @@ pub struct Missing {
 
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "LEFT OUT: the tests that need {} ({})", self.need.what, self.why)?;
+        write!(f, "LEFT OUT: the tests that need {} ({})", self.need.description, self.why)?;
         self.need.tests.iter().try_for_each(|tests| write!(f, "\n    {tests}"))
     }
 }
@@ -297,8 +297,8 @@ mod tests {
     #[test]
     fn the_tests_of_a_failed_probe_are_left_out_and_named() {
         const NEEDS: &[Need] = &[
-            Need { what: "a directory", probe: "touch file", tests: &["^kept::"] },
-            Need { what: "a tool", probe: "echo no tool >&2; false; true", tests: &["^a::", "^b::"] },
+            Need { description: "a directory", probe: "touch file", tests: &["^kept::"] },
+            Need { description: "a tool", probe: "echo no tool >&2; false; true", tests: &["^a::", "^b::"] },
         ];
         let missing = probe(NEEDS).unwrap();
         assert_eq!(without("all()", &missing), "(all()) - test(/^a::/) - test(/^b::/)");

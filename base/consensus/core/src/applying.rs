@@ -11,7 +11,7 @@ use eggs_proto::StoreId;
 use raft::eraftpb::Entry;
 
 use crate::jobs::{self, ApplyJob, ApplyPool, FinishedJob, changes_members};
-use crate::replica::Replica;
+use crate::replica::GroupReplica;
 use crate::replicas::{Answer, GroupError, Replicas};
 use crate::storage::{GroupCommit, GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
@@ -151,7 +151,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// long log has been applied (CO-19).
     pub fn is_ahead_of_all(&self, id: GroupId) -> bool {
         let Some(replica) = self.replicas.get(&id) else { return false };
-        let is_fit = |&store: &StoreId| store != replica.me && self.peers.is_staying(store);
+        let is_fit = |&store: &StoreId| store != replica.me && self.peers.is_available(store);
         replica.is_raft_leader() && !replica.is_alone() && !replica.membership().voters.iter().any(is_fit)
     }
 
@@ -170,7 +170,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
         self.jobs.turn_bytes = 0;
         let replicas = &self.replicas;
-        let is_led = |id: GroupId| replicas.get(&id).is_some_and(Replica::leads_as_told);
+        let is_led = |id: GroupId| replicas.get(&id).is_some_and(GroupReplica::is_reported_leader);
         let finished = self.jobs.finished.extract_if(.., |job| is_led(job.group)).collect();
         let is_awaited = |(id, entries): &mut (GroupId, Vec<Entry>)| {
             is_led(*id) && !entries.is_empty() && !entries.iter().any(changes_members)
@@ -302,8 +302,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             replica.node.advance_apply_to(index);
             replica.node.mut_store().applied(index);
         }
-        if replica.leads_as_told() {
-            replica.take_readable(&mut self.told.confirmed);
+        if replica.is_reported_leader() {
+            replica.take_readable(&mut self.unreported.confirmed);
         }
         if replica.committed > index {
             self.jobs.behind.insert(id)
@@ -322,13 +322,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             // members rely on its log.
             let gone = self.replicas.get(&id).is_some_and(|replica| {
                 !replica.is_member()
-                    && replica.is_known_to_be_gone()
+                    && replica.is_removal_known()
                     && !replica.may_be_added_after(replica.membership().index)
             });
             if let Some(replica) = self.replicas.get_mut(&id)
                 && replica.is_alone()
                 && !replica.is_raft_leader()
-                && replica.has_a_say()
+                && replica.may_vote()
             {
                 replica.campaign().map_err(|error| GroupError { group: id, error })?;
                 self.dirty.insert(id);

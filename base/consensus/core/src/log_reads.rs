@@ -17,7 +17,7 @@ use raft::eraftpb::{Entry, EntryType};
 use crate::held_logs::ReadableLogStart;
 use crate::open::FOUNDED;
 use crate::peer::Now;
-use crate::replica::Replica;
+use crate::replica::GroupReplica;
 use crate::replicas::{Grant, GroupError, ProposeError, ReadTicket, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
@@ -164,7 +164,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         // Keep only the cursors of groups that this store leads, because a reader reports its progress only
         // to a group's leader.
-        cursors.retain(|id, _| self.replicas.get(id).is_some_and(Replica::leads));
+        cursors.retain(|id, _| self.replicas.get(id).is_some_and(GroupReplica::leads));
     }
 
     fn log_parts(

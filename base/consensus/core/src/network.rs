@@ -8,8 +8,8 @@ use raft::eraftpb::{self, MessageType};
 use raft::{SnapshotStatus, StateRole};
 
 use crate::peer::{Now, PeerBatch, PeerMessage};
-use crate::peers::Heard;
-use crate::replica::Replica;
+use crate::peers::HeartbeatEvent;
+use crate::replica::GroupReplica;
 use crate::replicas::{ELECTION_TICKS, GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 use crate::wanted::{LeaderAction, MemberHealth, next_step};
@@ -69,9 +69,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Processes a batch of messages from another store, which the caller has authenticated.
     pub fn receive(&mut self, from: StoreId, batch: PeerBatch, now: Now) -> Result<(), GroupError> {
         match self.peers.heard(from, &batch.heartbeat, self.ticks, now) {
-            Heard::AsEver => {}
-            Heard::Back => self.on_peer_returned(from, false),
-            Heard::Restarted => self.on_peer_returned(from, true),
+            HeartbeatEvent::Unchanged => {}
+            HeartbeatEvent::Reconnected => self.on_peer_returned(from, false),
+            HeartbeatEvent::Restarted => self.on_peer_returned(from, true),
         }
         for (group, message) in batch.messages {
             self.receive_one(from, group, message).map_err(|error| GroupError { group, error })?;
@@ -138,7 +138,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.restoring) else {
             return Ok(());
         };
-        if vote && !replica.has_a_say() {
+        if vote && !replica.may_vote() {
             // An earlier log of this replica may have acknowledged entries that the candidate lacks.
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         }
         let may_lead = self.peers.clock_is_good() && !self.peers.is_leaving();
-        if kind == MessageType::MsgTimeoutNow && !(may_lead && replica.has_a_say()) {
+        if kind == MessageType::MsgTimeoutNow && !(may_lead && replica.may_vote()) {
             return Ok(());
         }
         if vote && replica.leader() == Some(from) && message.term > replica.node.raft.term {
@@ -193,7 +193,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Advances time by one tick. Call this once per [`TICK`](crate::TICK).
     pub fn tick(&mut self) -> Result<(), GroupError> {
         self.ticks += 1;
-        let fallen = self.peers.fallen_silent(self.ticks, SILENT_TICKS);
+        let fallen = self.peers.newly_silent(self.ticks, SILENT_TICKS);
         for store in fallen {
             self.on_peer_unresponsive(store);
         }
@@ -223,7 +223,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             let progress = replicas.get(&group).and_then(|replica| replica.node.raft.prs().get(to.0));
             progress.is_some_and(|progress| progress.state == raft::ProgressState::Snapshot)
         });
-        for (group, to) in self.transfers.given_up(self.ticks) {
+        for (group, to) in self.transfers.take_timed_out(self.ticks) {
             self.snapshot_not_sent(group, to);
         }
         Ok(())
@@ -243,7 +243,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if replica.restoring || replica.is_falling_asleep() {
             return Ok(());
         }
-        if replica.is_raft_leader() && !replica.is_member() && replica.is_known_to_be_gone() {
+        if replica.is_raft_leader() && !replica.is_member() && replica.is_removal_known() {
             self.remove(id)?;
             self.members_changed();
             return Ok(());
@@ -253,7 +253,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         // A candidate does not campaign again, because that would invalidate the votes that are in flight to
         // it.
         let leaderless = replica.leader().is_none() && replica.node.raft.state != StateRole::Candidate;
-        let votes = replica.membership().voters.contains(&me) && replica.has_a_say();
+        let votes = replica.membership().voters.contains(&me) && replica.may_vote();
         if leaderless && preferred && votes && may_lead && self.ticks.is_multiple_of(3) {
             replica.campaign()?;
         }
@@ -289,10 +289,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 continue;
             };
             let peers = &self.peers;
-            replica.listen_to_learners(peers);
+            replica.check_learners(peers);
             let member = |store| MemberHealth {
                 caught_up: replica.is_caught_up(store),
-                alive: peers.is_staying(store),
+                alive: peers.is_available(store),
                 on_time: peers.may_lead(store),
                 lost: replica.is_lost(store),
             };
@@ -340,11 +340,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Returns a voter that could take over the group's leadership from this store.
-    pub(crate) fn successor(&self, replica: &Replica<M, L>) -> Option<StoreId> {
+    pub(crate) fn successor(&self, replica: &GroupReplica<M, L>) -> Option<StoreId> {
         let fit = |&&store: &&StoreId| {
             store != self.options.store
                 && replica.is_caught_up(store)
-                && self.peers.is_staying(store)
+                && self.peers.is_available(store)
                 && self.peers.may_lead(store)
         };
         replica.membership().voters.iter().find(fit).copied()
@@ -411,7 +411,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             let heard = |&&voter: &&StoreId| voter == self.options.store || !self.peers.is_silent(voter);
             let quorum = members.voters.iter().filter(heard).count() >= members.quorum();
             if replica.is_raft_leader() && members.contains(store) && !quorum {
-                replica.give_up();
+                replica.step_down();
                 replica.busy();
                 self.dirty.insert(id);
                 self.awake.insert(id);

@@ -12,7 +12,7 @@ use raft::eraftpb::HardState;
 use crate::group_log::GroupLog;
 use crate::held_logs::ReadableLogStart;
 use crate::membership::Membership;
-use crate::replica::{Replica, raft_failed};
+use crate::replica::{GroupReplica, raft_failed};
 use crate::replicas::Replicas;
 use crate::restoring::Restoring;
 use crate::storage::{
@@ -132,7 +132,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         machine: M,
         log_state: LogState,
         is_restored: bool,
-    ) -> Result<Replica<M, L>, StorageError> {
+    ) -> Result<GroupReplica<M, L>, StorageError> {
         let DurableGroupData { mut log_state, snapshot, before } = self.load_durable(id, log_state)?;
         let usable = if log_state.last == 0 {
             // The replica is waiting for its first snapshot. Any stored state is left over from an earlier
@@ -174,7 +174,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         );
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&self.raft_config(applied.index), log, &logger).map_err(raft_failed)?;
-        let mut replica = Replica::new(id, self.options.store, machine, node, applied);
+        let mut replica = GroupReplica::new(id, self.options.store, machine, node, applied);
         replica.snapshot = snapshot;
         replica.floor = floor;
         (replica.log_bytes, replica.is_log_estimated) = (log_bytes, log_bytes > 0);

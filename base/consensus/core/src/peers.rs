@@ -16,22 +16,22 @@ const DEAF_AFTER: Duration = Duration::from_secs(1);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of tracked stores that share no group with this one. Such stores send messages because they
 /// are adding this store to a group.
-const STRANGERS_MAX: usize = 64;
+const UNKNOWN_PEERS_MAX: usize = 64;
 /// After this many ticks, a new measurement replaces the best one, even if its round trip was longer.
 const OFFSET_TICKS: u64 = 100;
 
 /// The change in a peer's status that its heartbeat reveals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Heard {
-    AsEver,
+pub(crate) enum HeartbeatEvent {
+    Unchanged,
     /// The peer was silent before, or was not receiving this store's messages.
-    Back,
+    Reconnected,
     /// The peer has restarted, so it no longer leads any of the groups it led.
     Restarted,
 }
 
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerStoreState {
     boot: u64,
     heard_at: u64,
     silent: bool,
@@ -41,15 +41,15 @@ struct Peer {
     /// heartbeats.
     stranger: bool,
     leaving: bool,
-    told_at: u64,
+    last_sent_at: u64,
     /// The send time (by the peer's clock) and arrival time (by ours) of the peer's last heartbeat.
     echo: Option<(u64, Duration)>,
-    offset: Option<Offset>,
+    offset: Option<PeerClockOffset>,
 }
 
 /// A measurement of how far a peer's wall clock is ahead of ours. The round trip bounds its error.
 #[derive(Debug, Clone, Copy)]
-struct Offset {
+struct PeerClockOffset {
     nanos: i64,
     round_trip: Duration,
     at: u64,
@@ -57,25 +57,25 @@ struct Offset {
 
 /// The state of all peers, and the outgoing messages queued for them.
 #[derive(Debug, Default)]
-pub(crate) struct Peers {
+pub(crate) struct PeerTracker {
     boot: u64,
     leaving: bool,
     starting: bool,
     lagging: bool,
-    peers: BTreeMap<StoreId, Peer>,
+    peers: BTreeMap<StoreId, PeerStoreState>,
     outbox: BTreeMap<StoreId, Vec<(GroupId, PeerMessage)>>,
 }
 
-impl Peers {
+impl PeerTracker {
     pub(crate) fn new(boot: u64) -> Self {
-        Peers { boot: boot | 1, ..Peers::default() }
+        PeerTracker { boot: boot | 1, ..PeerTracker::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.peers.is_empty()
     }
 
-    pub(crate) fn has_mail(&self) -> bool {
+    pub(crate) fn has_outgoing(&self) -> bool {
         !self.outbox.is_empty()
     }
 
@@ -84,7 +84,7 @@ impl Peers {
         self.peers.retain(|store, peer| peer.stranger || stores.contains(store));
         for &store in stores {
             // Give a new peer time to send a heartbeat before it counts as silent.
-            let peer = self.peers.entry(store).or_insert_with(|| Peer { heard_at: tick, ..Peer::default() });
+            let peer = self.peers.entry(store).or_insert_with(|| PeerStoreState { heard_at: tick, ..PeerStoreState::default() });
             peer.stranger = false;
         }
     }
@@ -100,15 +100,15 @@ impl Peers {
         heartbeat: &pb::PeerHeartbeat,
         tick: u64,
         now: Now,
-    ) -> Heard {
+    ) -> HeartbeatEvent {
         if !self.peers.contains_key(&from) {
             let strangers = self.peers.values().filter(|peer| peer.stranger).count();
-            if strangers >= STRANGERS_MAX {
-                return Heard::AsEver;
+            if strangers >= UNKNOWN_PEERS_MAX {
+                return HeartbeatEvent::Unchanged;
             }
-            self.peers.insert(from, Peer { stranger: true, ..Peer::default() });
+            self.peers.insert(from, PeerStoreState { stranger: true, ..PeerStoreState::default() });
         }
-        let Some(peer) = self.peers.get_mut(&from) else { return Heard::AsEver };
+        let Some(peer) = self.peers.get_mut(&from) else { return HeartbeatEvent::Unchanged };
         let restarted = peer.boot != 0 && peer.boot != heartbeat.boot;
         let deaf = heartbeat.echo_sent_at == 0 || heartbeat.echo_age > nanos(DEAF_AFTER);
         let back = std::mem::take(&mut peer.silent) || (peer.deaf && !deaf);
@@ -121,16 +121,16 @@ impl Peers {
             peer.measure(heartbeat, tick, now);
         }
         match (restarted, back) {
-            (true, _) => Heard::Restarted,
-            (false, true) => Heard::Back,
-            (false, false) => Heard::AsEver,
+            (true, _) => HeartbeatEvent::Restarted,
+            (false, true) => HeartbeatEvent::Reconnected,
+            (false, false) => HeartbeatEvent::Unchanged,
         }
     }
 
     /// Returns the peers that have now been silent for `ticks`, each only once.
-    pub(crate) fn fallen_silent(&mut self, tick: u64, ticks: u64) -> Vec<StoreId> {
+    pub(crate) fn newly_silent(&mut self, tick: u64, ticks: u64) -> Vec<StoreId> {
         self.peers.retain(|_, peer| !peer.stranger || tick.saturating_sub(peer.heard_at) < ticks);
-        let fallen = |(&store, peer): (&StoreId, &mut Peer)| {
+        let fallen = |(&store, peer): (&StoreId, &mut PeerStoreState)| {
             let fallen = !peer.silent && tick.saturating_sub(peer.heard_at) >= ticks;
             peer.silent |= fallen;
             fallen.then_some(store)
@@ -149,7 +149,7 @@ impl Peers {
     /// Returns whether a store is fit to take over a group: messages pass in both directions, and it is not
     /// starting, lagging or about to stop. A leader accepts no writes during a leadership transfer, so it
     /// must not attempt one with a store that does not receive its messages.
-    pub(crate) fn is_staying(&self, store: StoreId) -> bool {
+    pub(crate) fn is_available(&self, store: StoreId) -> bool {
         self.peers.get(&store).is_none_or(|peer| !peer.silent && !peer.deaf && !peer.leaving)
     }
 
@@ -206,13 +206,13 @@ impl Peers {
 
     /// Returns the number of ticks until the next heartbeat must be sent.
     pub(crate) fn heartbeat_in(&self, tick: u64) -> u64 {
-        let due = self.peers.values().map(|peer| (peer.told_at + HEARTBEAT_TICKS).saturating_sub(tick));
+        let due = self.peers.values().map(|peer| (peer.last_sent_at + HEARTBEAT_TICKS).saturating_sub(tick));
         due.min().unwrap_or(HEARTBEAT_TICKS)
     }
 
     /// Makes the next heartbeats due one tick sooner.
     pub(crate) fn hasten_heartbeats(&mut self) {
-        self.peers.values_mut().for_each(|peer| peer.told_at = peer.told_at.saturating_sub(1));
+        self.peers.values_mut().for_each(|peer| peer.last_sent_at = peer.last_sent_at.saturating_sub(1));
     }
 
     /// Sends posted messages, and heartbeats to peers that were sent nothing for a while.
@@ -221,7 +221,7 @@ impl Peers {
         for (store, messages) in std::mem::take(&mut self.outbox) {
             let heartbeat = match self.peers.get_mut(&store) {
                 Some(peer) => peer.heartbeat((self.boot, is_unfit), tick, now),
-                None => Peer::default().heartbeat((self.boot, is_unfit), tick, now),
+                None => PeerStoreState::default().heartbeat((self.boot, is_unfit), tick, now),
             };
             send(store, PeerBatch { heartbeat, messages });
         }
@@ -229,7 +229,7 @@ impl Peers {
         // then on all are due together.
         let is_due = self.heartbeat_in(tick) == 0;
         for (&store, peer) in &mut self.peers {
-            if is_due && peer.told_at < tick {
+            if is_due && peer.last_sent_at < tick {
                 let heartbeat = peer.heartbeat((self.boot, is_unfit), tick, now);
                 send(store, PeerBatch { heartbeat, messages: Vec::new() });
             }
@@ -237,9 +237,9 @@ impl Peers {
     }
 }
 
-impl Peer {
+impl PeerStoreState {
     fn heartbeat(&mut self, (boot, leaving): (u64, bool), tick: u64, now: Now) -> pb::PeerHeartbeat {
-        self.told_at = tick;
+        self.last_sent_at = tick;
         let (echo_sent_at, echo_age) = match self.echo {
             Some((sent_at, came_at)) => (sent_at, nanos(now.monotonic.saturating_sub(came_at))),
             None => (0, 0),
@@ -261,7 +261,7 @@ impl Peer {
             let theirs = i128::from(heartbeat.wall) + i128::from(nanos(round_trip) / 2);
             let ahead = theirs - i128::from(now.wall.0);
             let nanos = i64::try_from(ahead).unwrap_or(if ahead > 0 { i64::MAX } else { i64::MIN });
-            self.offset = Some(Offset { nanos, round_trip, at: tick });
+            self.offset = Some(PeerClockOffset { nanos, round_trip, at: tick });
         }
     }
 }

@@ -4,9 +4,9 @@ use crate::storage::GroupId;
 
 /// A FIFO queue of groups without duplicates. A store has a few hundred groups at most.
 #[derive(Debug, Default)]
-pub(crate) struct Queue(Vec<GroupId>);
+pub(crate) struct GroupQueue(Vec<GroupId>);
 
-impl Queue {
+impl GroupQueue {
     /// Appends a group. A group that is already queued keeps its position.
     pub(crate) fn insert(&mut self, id: GroupId) {
         if !self.0.contains(&id) {
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn who_came_first_is_first_however_often_it_comes_again() {
-        let mut queue = Queue::default();
+        let mut queue = GroupQueue::default();
         for id in [7, 3, 5, 3, 7] {
             queue.insert(GroupId(id));
         }

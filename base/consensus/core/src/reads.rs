@@ -210,19 +210,19 @@ mod tests {
     use super::*;
 
     /// A mock store that leads some groups. Confirmations of group 2 are always deferred.
-    struct Store {
+    struct MockReadStore {
         led: BTreeSet<GroupId>,
         tickets: u64,
     }
 
     /// A mock read that accesses one more of `groups` on each run.
     #[derive(Debug, PartialEq)]
-    struct Read {
+    struct MockGroupRead {
         groups: Vec<GroupId>,
         runs: usize,
     }
 
-    impl Readable<Read> for Store {
+    impl Readable<MockGroupRead> for MockReadStore {
         fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
             if !self.led.contains(&group) {
                 return Err(ProposeError::NotLeader);
@@ -234,18 +234,18 @@ mod tests {
             Ok(Grant::Later(ReadTicket(self.tickets)))
         }
 
-        fn run(&mut self, read: &mut Read) -> BTreeSet<GroupId> {
+        fn run(&mut self, read: &mut MockGroupRead) -> BTreeSet<GroupId> {
             read.runs += 1;
             read.groups.iter().take(read.runs).copied().collect()
         }
     }
 
-    fn store(led: &[u16]) -> Store {
-        Store { led: led.iter().copied().map(GroupId).collect(), tickets: 0 }
+    fn store(led: &[u16]) -> MockReadStore {
+        MockReadStore { led: led.iter().copied().map(GroupId).collect(), tickets: 0 }
     }
 
-    fn read(groups: &[u16]) -> Waiting<Read> {
-        Waiting::new(Read { groups: groups.iter().copied().map(GroupId).collect(), runs: 0 })
+    fn read(groups: &[u16]) -> Waiting<MockGroupRead> {
+        Waiting::new(MockGroupRead { groups: groups.iter().copied().map(GroupId).collect(), runs: 0 })
     }
 
     #[test]
@@ -258,7 +258,7 @@ mod tests {
                 .is_some_and(|ended| ended.read.runs == 1)
         );
         // This read accesses group 2 on its first run, so it has to wait for confirmation.
-        let both = Waiting::new(Read { groups: vec![GroupId(2)], runs: 0 });
+        let both = Waiting::new(MockGroupRead { groups: vec![GroupId(2)], runs: 0 });
         assert!(reads.go_on(both, vec![GroupId(1)], &mut store).is_none());
         assert_eq!(reads.len(), 1);
         assert!(reads.confirmed(&[ReadTicket(9)]).is_empty());

@@ -14,7 +14,7 @@ use raft::{ProgressState, RawNode, StateRole, Storage as _};
 use crate::group_log::GroupLog;
 use crate::jobs::CommandRun;
 use crate::membership::Membership;
-use crate::peers::Peers;
+use crate::peers::PeerTracker;
 use crate::replicas::{
     Answer, ELECTION_TICKS, LEASE, Progress, ProposalId, ReadTicket, Role, SLEEP_AFTER_TICKS,
     SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR,
@@ -27,7 +27,7 @@ const CAUGHT_UP_ENTRIES: u64 = 256;
 /// A replica that should not lead campaigns anyway if no leader has been elected for this long.
 const LAST_RESORT_TICKS: usize = 10 * ELECTION_TICKS;
 /// Number of consecutive checks without a reply after which a learner counts as lost.
-const LOST_LOOKS: u32 = 30;
+const LEARNER_LOST_CHECKS: u32 = 30;
 /// Bytes of the log that are scanned in one batch.
 const SCANNED_BYTES: u64 = 1 << 20;
 /// Maximum number of read rounds in flight per group. Further reads wait for the next round.
@@ -37,7 +37,7 @@ const READ_ROUNDS_MAX: usize = 16;
 const REMOVING_LOG_BYTES: u64 = 4 << 10;
 const REMOVING_SHARE: u64 = 256;
 
-pub(crate) struct Replica<M, L: LogStore> {
+pub(crate) struct GroupReplica<M, L: LogStore> {
     pub(crate) id: GroupId,
     pub(crate) me: StoreId,
     pub(crate) machine: M,
@@ -68,7 +68,7 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) floor: (u64, u64),
     /// The role that was last reported.
     pub(crate) role: Role,
-    pub(crate) reads: Reads,
+    pub(crate) reads: PendingReadRounds,
     /// The read lease as (term, expiry). Until it expires, reads need no confirmation round.
     lease: (u64, Duration),
     /// The term in which a leadership transfer began. The new leader does not wait for a lease to expire, so
@@ -77,7 +77,7 @@ pub(crate) struct Replica<M, L: LogStore> {
     /// The state is being built from a snapshot; raft gets no messages meanwhile.
     pub(crate) restoring: bool,
     /// The learners that do not reply to this leader, each with its number of consecutive failed checks.
-    unheard: BTreeMap<StoreId, u32>,
+    unresponsive_learners: BTreeMap<StoreId, u32>,
     /// Set while the state comes from a snapshot that raft has not yet accepted.
     pub(crate) restored: Option<AppliedRow>,
     pub(crate) asleep: bool,
@@ -89,7 +89,7 @@ pub(crate) struct Replica<M, L: LogStore> {
 
 /// Reads that wait to be confirmed.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct PendingReadRounds {
     /// The round that has not been passed to raft yet.
     asked: Option<ReadTicket>,
     /// Rounds in flight, as (ticket, start time).
@@ -98,19 +98,19 @@ pub(crate) struct Reads {
     confirmed: Vec<(u64, ReadTicket)>,
 }
 
-impl Reads {
+impl PendingReadRounds {
     pub(crate) fn is_empty(&self) -> bool {
         self.asked.is_none() && self.issued.is_empty() && self.confirmed.is_empty()
     }
 
     fn take_all(&mut self) -> Vec<ReadTicket> {
-        let Reads { asked, issued, confirmed } = std::mem::take(self);
+        let PendingReadRounds { asked, issued, confirmed } = std::mem::take(self);
         let issued = issued.into_iter().map(|(ticket, _)| ticket);
         asked.into_iter().chain(issued).chain(confirmed.into_iter().map(|(_, ticket)| ticket)).collect()
     }
 }
 
-impl<M: Machine, L: LogStore> Replica<M, L> {
+impl<M: Machine, L: LogStore> GroupReplica<M, L> {
     pub(crate) fn new(
         id: GroupId,
         me: StoreId,
@@ -118,7 +118,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         node: RawNode<GroupLog<L>>,
         applied: AppliedRow,
     ) -> Self {
-        let mut replica = Replica {
+        let mut replica = GroupReplica {
             id,
             me,
             machine,
@@ -137,11 +137,11 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             change: None,
             floor: (0, 0),
             role: Role::Follower { leader: None },
-            reads: Reads::default(),
+            reads: PendingReadRounds::default(),
             lease: (0, Duration::ZERO),
             lease_barred: 0,
             restoring: false,
-            unheard: BTreeMap::new(),
+            unresponsive_learners: BTreeMap::new(),
             restored: None,
             asleep: false,
             idle_ticks: 0,
@@ -162,7 +162,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// Returns whether this replica may vote and campaign: it has state, and its log contains everything that
     /// an earlier log on this store acknowledged (CO-8).
-    pub(crate) fn has_a_say(&self) -> bool {
+    pub(crate) fn may_vote(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.applied.index > 0 && (log.last_term(), log.last_index()) >= self.floor
     }
@@ -183,7 +183,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     }
 
     /// Returns whether this replica is the leader and has already reported that role.
-    pub(crate) fn leads_as_told(&self) -> bool {
+    pub(crate) fn is_reported_leader(&self) -> bool {
         self.leads() && self.role == Role::Leader { term: self.node.raft.term }
     }
 
@@ -193,7 +193,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// Returns whether the group no longer needs this removed replica: another replica leads, or a quorum
     /// knows of the removal. Until then, the others might be unable to elect a leader without its vote.
-    pub(crate) fn is_known_to_be_gone(&self) -> bool {
+    pub(crate) fn is_removal_known(&self) -> bool {
         let members = self.membership();
         let raft = &self.node.raft;
         let knows = |voter: &&StoreId| {
@@ -279,7 +279,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         // case it campaigns, so that it can then transfer leadership.
         let raft = &self.node.raft;
         let needed = raft.election_elapsed >= LAST_RESORT_TICKS + raft.randomized_election_timeout();
-        let stands = (may_lead || needed) && self.has_a_say();
+        let stands = (may_lead || needed) && self.may_vote();
         if !stands && !self.is_raft_leader() {
             // This replica does not campaign, but its election timer still runs, so that it does not keep
             // following a dead leader.
@@ -325,7 +325,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// Steps down, because this leader has lost contact with a quorum. The others may still receive its
     /// messages, so it campaigns to let them know that it has stepped down.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, 0);
         if self.membership().voters.contains(&self.me) {
@@ -352,7 +352,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// Puts the group to sleep if this leader is idle and its followers are up to date. Silent followers are
     /// ignored, unless the quorum needs them. Returns the (term, index, hash) to send to the followers.
-    pub(crate) fn sleep(&mut self, peers: &Peers) -> Option<(u64, u64, StateHash)> {
+    pub(crate) fn sleep(&mut self, peers: &PeerTracker) -> Option<(u64, u64, StateHash)> {
         let last = self.last_index();
         let quiet = self.idle_ticks >= SLEEP_AFTER_TICKS
             && self.leads()
@@ -509,9 +509,9 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     }
 
     /// Checks which learners are replying. Called periodically.
-    pub(crate) fn listen_to_learners(&mut self, peers: &Peers) {
+    pub(crate) fn check_learners(&mut self, peers: &PeerTracker) {
         let progress = self.node.raft.prs();
-        let unheard = |&&store: &&StoreId| {
+        let unresponsive_learners = |&&store: &&StoreId| {
             !peers.is_silent(store)
                 && progress.get(store.0).is_some_and(|progress| {
                     !progress.recent_active
@@ -519,14 +519,14 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
                         && progress.state != ProgressState::Snapshot
                 })
         };
-        let learners = self.applied.membership.learners.iter().filter(unheard);
-        self.unheard = learners
-            .map(|&store| (store, self.unheard.get(&store).map_or(1, |looks| looks.saturating_add(1))))
+        let learners = self.applied.membership.learners.iter().filter(unresponsive_learners);
+        self.unresponsive_learners = learners
+            .map(|&store| (store, self.unresponsive_learners.get(&store).map_or(1, |checks| checks.saturating_add(1))))
             .collect();
     }
 
     pub(crate) fn is_lost(&self, store: StoreId) -> bool {
-        self.unheard.get(&store).is_some_and(|&looks| looks >= LOST_LOOKS)
+        self.unresponsive_learners.get(&store).is_some_and(|&checks| checks >= LEARNER_LOST_CHECKS)
     }
 
     /// Returns whether entries after `known` may make this replica a member. `known` is the index of a

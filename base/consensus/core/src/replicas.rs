@@ -16,14 +16,14 @@ use crate::held_logs::HeldLogs;
 use crate::log_reads::LogReads;
 use crate::membership::Membership;
 use crate::peer::Now;
-use crate::peers::Peers;
-use crate::queue::Queue;
-use crate::replica::Replica;
-use crate::restoring::{Restore, Restoring};
+use crate::peers::PeerTracker;
+use crate::queue::GroupQueue;
+use crate::replica::GroupReplica;
+use crate::restoring::{PendingRestore, Restoring};
 use crate::space::Needs;
 use crate::starting::Starting;
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
-use crate::transfers::Transfers;
+use crate::transfers::SnapshotTransfers;
 use crate::wanted::Wanted;
 
 /// The length of one tick, the unit of all replica timers.
@@ -203,7 +203,7 @@ pub(crate) type MachineOf<M> = Box<dyn Fn(GroupId) -> Option<M> + Send>;
 pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) options: ReplicasOptions,
     pub(crate) machine_of: MachineOf<M>,
-    pub(crate) replicas: BTreeMap<GroupId, Replica<M, L>>,
+    pub(crate) replicas: BTreeMap<GroupId, GroupReplica<M, L>>,
     pub(crate) log: Arc<L>,
     pub(crate) state: S,
     pub(crate) snapshots: P,
@@ -214,13 +214,13 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     /// Groups whose members or leader may not be the wanted ones.
     pub(crate) unsettled: BTreeSet<GroupId>,
     pub(crate) wanted: BTreeMap<GroupId, Wanted>,
-    pub(crate) peers: Peers,
-    pub(crate) transfers: Transfers,
+    pub(crate) peers: PeerTracker,
+    pub(crate) transfers: SnapshotTransfers,
     /// Groups that need a new snapshot, usually because their log has outgrown the last one. They are served
     /// in FIFO order, because the log that all groups share is freed from its beginning.
-    pub(crate) outgrown: Queue,
+    pub(crate) outgrown: GroupQueue,
     /// Groups whose state is being restored from a snapshot.
-    pub(crate) restoring: BTreeMap<GroupId, Restore>,
+    pub(crate) restoring: BTreeMap<GroupId, PendingRestore>,
     /// Groups whose rows are being deleted.
     pub(crate) discarding: BTreeMap<GroupId, Restoring>,
     /// The index of each snapshot that is not durable yet.
@@ -239,12 +239,12 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) ticks: u64,
     /// Whether this host's clock was good at the last tick.
     pub(crate) clock_is_good: bool,
-    pub(crate) told: Told,
+    pub(crate) unreported: PendingTurnResults,
 }
 
 /// Events that the next [`Turn`] will report.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct PendingTurnResults {
     pub(crate) dropped: Vec<ProposalId>,
     pub(crate) confirmed: Vec<ReadTicket>,
     pub(crate) lost: Vec<ReadTicket>,
@@ -282,9 +282,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             awake: BTreeSet::new(),
             unsettled: BTreeSet::new(),
             wanted: BTreeMap::new(),
-            peers: Peers::new(options.seed),
-            transfers: Transfers::new(options.snapshot_bytes_per_second / ticks_per_second),
-            outgrown: Queue::default(),
+            peers: PeerTracker::new(options.seed),
+            transfers: SnapshotTransfers::new(options.snapshot_bytes_per_second / ticks_per_second),
+            outgrown: GroupQueue::default(),
             restoring: BTreeMap::new(),
             discarding: BTreeMap::new(),
             taking: BTreeMap::new(),
@@ -300,7 +300,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             next_ticket: 1,
             ticks: 1,
             clock_is_good: true,
-            told: Told::default(),
+            unreported: PendingTurnResults::default(),
         };
         let groups = all.log.groups().map_err(|error| GroupError { group: GroupId(0), error })?;
         for id in groups {
@@ -311,12 +311,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Adds a replica that was just opened.
-    pub(crate) fn insert(&mut self, mut replica: Replica<M, L>) -> Result<(), StorageError> {
+    pub(crate) fn insert(&mut self, mut replica: GroupReplica<M, L>) -> Result<(), StorageError> {
         let id = replica.id;
-        if replica.is_alone() && replica.has_a_say() {
+        if replica.is_alone() && replica.may_vote() {
             replica.campaign()?;
         }
-        self.told.roles.push((id, replica.role));
+        self.unreported.roles.push((id, replica.role));
         self.replicas.insert(id, replica);
         self.dirty.insert(id);
         self.wake(id);
@@ -405,7 +405,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     pub fn role(&self, id: GroupId) -> Role {
-        self.replicas.get(&id).map_or(Role::Removed, Replica::role_now)
+        self.replicas.get(&id).map_or(Role::Removed, GroupReplica::role_now)
     }
 
     /// Returns whether the next turn has work to do, or needs to poll the snapshot store.
@@ -428,8 +428,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         !self.dirty.is_empty()
             || self.restoring.keys().next().is_some_and(can_store)
             || self.discarding.keys().next().is_some_and(can_store)
-            || self.peers.has_mail()
-            || !self.told.roles.is_empty()
+            || self.peers.has_outgoing()
+            || !self.unreported.roles.is_empty()
             || self.log_reads.has_work()
             || self.unblocked().next().is_some()
             || self.has_starting_work()
@@ -601,7 +601,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Requests a snapshot for each replica that `of` selects. The second argument of `of` is whether the
     /// group's snapshot is being sent.
-    fn request_snapshots(&mut self, of: impl Fn(&Replica<M, L>, bool) -> bool) -> u64 {
+    fn request_snapshots(&mut self, of: impl Fn(&GroupReplica<M, L>, bool) -> bool) -> u64 {
         let replicas = self.replicas.values().filter(|replica| !self.is_taking(replica.id));
         let wanted = replicas.filter(|replica| of(replica, self.transfers.is_sending(replica.id)));
         let wanted: Vec<GroupId> = wanted.map(|replica| replica.id).collect();
@@ -623,9 +623,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Removes a replica that is no longer a member of its group.
     pub(crate) fn remove(&mut self, id: GroupId) -> Result<(), StorageError> {
         let Some(mut replica) = self.replicas.remove(&id) else { return Ok(()) };
-        self.told.dropped.extend(replica.waiting.drain(..).map(|(_, _, proposal)| proposal));
-        self.told.lost.extend(replica.take_lost_reads());
-        self.told.roles.push((id, Role::Removed));
+        self.unreported.dropped.extend(replica.waiting.drain(..).map(|(_, _, proposal)| proposal));
+        self.unreported.lost.extend(replica.take_lost_reads());
+        self.unreported.roles.push((id, Role::Removed));
         self.forget(id);
         let mut hard = replica.node.raft.hard_state();
         hard.commit = 0;

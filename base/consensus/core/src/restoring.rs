@@ -27,7 +27,7 @@ pub(crate) struct Restoring {
 }
 
 /// The restore in progress for one replica, which accepts no messages until it has its new state.
-pub(crate) struct Restore {
+pub(crate) struct PendingRestore {
     /// `None` until the first step.
     restoring: Option<Restoring>,
     /// The message that announced the leader's snapshot, to be passed to raft. If `None`, the replica is
@@ -89,7 +89,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         replica.restoring = true;
         self.discarding.remove(&id);
-        self.restoring.insert(id, Restore { restoring: None, announcement });
+        self.restoring.insert(id, PendingRestore { restoring: None, announcement });
     }
 
     /// Runs one step of a replica's restore.

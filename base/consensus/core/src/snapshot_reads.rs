@@ -26,7 +26,7 @@ const ROW_BYTES: usize = 16;
 
 /// The position at which a part of a snapshot begins.
 #[derive(Debug, Clone, Copy, Default)]
-struct Position {
+struct SnapshotReadPosition {
     page: u64,
     /// Index of the row within the page.
     row: u64,
@@ -34,7 +34,7 @@ struct Position {
     offset: u64,
 }
 
-impl Position {
+impl SnapshotReadPosition {
     /// Encodes the three fields in little-endian order, followed by a hash of them and of `snapshot`.
     fn encode(self, snapshot: &[u8]) -> Bytes {
         let numbers = [self.page, self.row, self.offset].map(u64::to_le_bytes).concat();
@@ -44,10 +44,10 @@ impl Position {
     }
 
     /// Decodes a position. Returns `None` unless the bytes encode a position in `snapshot`.
-    fn decode(bytes: &[u8], snapshot: &[u8]) -> Option<Position> {
+    fn decode(bytes: &[u8], snapshot: &[u8]) -> Option<SnapshotReadPosition> {
         let &[page, row, offset, ..] = bytes.as_chunks::<8>().0 else { return None };
         let [page, row, offset] = [page, row, offset].map(u64::from_le_bytes);
-        let position = Position { page, row, offset };
+        let position = SnapshotReadPosition { page, row, offset };
         (position.encode(snapshot)[..] == *bytes).then_some(position)
     }
 }
@@ -108,7 +108,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         // each start.
         let name = [self.options.store.0, self.options.seed, id.0.into(), meta.index, meta.term];
         let name = name.map(u64::to_le_bytes).concat();
-        let known = Position::decode(position, &name);
+        let known = SnapshotReadPosition::decode(position, &name);
         let mut part = pb::SnapshotPart {
             index: meta.index,
             term: meta.term,
@@ -125,29 +125,29 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn read_rows(
         &self,
         id: GroupId,
-        mut at: Position,
+        mut at: SnapshotReadPosition,
         into: &mut Vec<pb::StoredRow>,
-    ) -> Result<Option<Position>, StorageError> {
-        let mut room = REPLY_BYTES;
+    ) -> Result<Option<SnapshotReadPosition>, StorageError> {
+        let mut bytes_left = REPLY_BYTES;
         loop {
             let (rows, next) = self.snapshots.page(id, at.page)?;
             for (key, value) in rows.into_iter().skip(at.row as usize) {
                 let value = value.slice((at.offset as usize).min(value.len())..);
                 let bytes = ROW_BYTES + key.len() + value.len();
-                if bytes > room && !into.is_empty() {
+                if bytes > bytes_left && !into.is_empty() {
                     return Ok(Some(at));
                 }
                 if value.len() > REPLY_BYTES {
                     into.push(pb::StoredRow { key, value: value.slice(..REPLY_BYTES) });
-                    return Ok(Some(Position { offset: at.offset + REPLY_BYTES as u64, ..at }));
+                    return Ok(Some(SnapshotReadPosition { offset: at.offset + REPLY_BYTES as u64, ..at }));
                 }
                 into.push(pb::StoredRow { key, value });
-                room = room.saturating_sub(bytes);
-                at = Position { row: at.row + 1, offset: 0, ..at };
+                bytes_left = bytes_left.saturating_sub(bytes);
+                at = SnapshotReadPosition { row: at.row + 1, offset: 0, ..at };
             }
             let Some(page) = next else { return Ok(None) };
-            at = Position { page, ..Position::default() };
-            if REPLY_BYTES - room >= PART_BYTES {
+            at = SnapshotReadPosition { page, ..SnapshotReadPosition::default() };
+            if REPLY_BYTES - bytes_left >= PART_BYTES {
                 return Ok(Some(at));
             }
         }

@@ -16,7 +16,7 @@ pub const STATE_FACTOR: u64 = 8;
 pub const COPY_FACTOR: u64 = 4;
 /// Freeing continues for this many checks after the disk was last tight. Snapshots and the log rewrite free
 /// space before the state copy is due, and that copy frees the most.
-const LOOKS_AFTER_TIGHT: u8 = 10;
+const CHECKS_AFTER_TIGHT: u8 = 10;
 
 /// Space usage of a store's file system, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,20 +36,20 @@ impl Disk {
     }
 
     /// Returns the space that only the log may use.
-    fn last_bytes(self) -> u64 {
+    fn log_reserve(self) -> u64 {
         self.spare() / 8
     }
 
     /// Returns the size of the ballast that the store holds unless the disk is full. The size grows in steps,
     /// so that the file has few extents.
     pub fn ballast(self) -> u64 {
-        BALLAST_BYTES_MAX.min((self.spare() + self.stored) / 4 / self.last_bytes() * self.last_bytes())
+        BALLAST_BYTES_MAX.min((self.spare() + self.stored) / 4 / self.log_reserve() * self.log_reserve())
     }
 
     /// Returns whether the store must release its ballast and refuse writes that add data. Leaving the full
     /// state takes a little more free space than entering it.
     pub fn is_full(self, was_full: bool) -> bool {
-        self.free < self.ballast() + self.spare() + if was_full { self.last_bytes() } else { 0 }
+        self.free < self.ballast() + self.spare() + if was_full { self.log_reserve() } else { 0 }
     }
 
     /// Returns whether the store should free all the space it can. Freeing begins before the disk is full,
@@ -61,7 +61,7 @@ impl Disk {
     /// Returns whether `bytes` of state or snapshots may be written. Ordinary writes must leave half of the
     /// ballast's space for writes that free space, for which `frees` is true.
     pub fn has_room(self, bytes: u64, frees: bool) -> bool {
-        self.free >= bytes.saturating_add(if frees { self.last_bytes() } else { self.ballast() / 2 })
+        self.free >= bytes.saturating_add(if frees { self.log_reserve() } else { self.ballast() / 2 })
     }
 }
 
@@ -96,7 +96,7 @@ pub enum Remedy {
 /// Remembers what was tried, so that no step is repeated in vain.
 #[derive(Debug, Default)]
 pub struct Freeing {
-    looks_left: u8,
+    checks_left: u8,
     /// The lowest free space seen since snapshots were last retried.
     least_free: Option<u64>,
     /// [`Needs::truncations`] at the last rewrite of the log, and at the last copy of the state.
@@ -109,7 +109,7 @@ pub struct Freeing {
 impl Freeing {
     /// Returns whether another step may become due even if nothing is written.
     pub fn goes_on(&self) -> bool {
-        self.looks_left > 0
+        self.checks_left > 0
     }
 
     /// Resets the recorded truncation counts. Called when the replicas are reopened and count from 0 again.
@@ -129,10 +129,10 @@ impl Freeing {
         let least = *self.least_free.insert(self.least_free.unwrap_or(u64::MAX).min(disk.free));
         let held = if disk.is_full(false) { 0 } else { disk.ballast() };
         self.rebuilt_with.take_if(|_| !disk.is_tight());
-        self.looks_left = if disk.is_tight() { LOOKS_AFTER_TIGHT } else { self.looks_left.saturating_sub(1) };
-        let is_long = state >= STATE_FACTOR * rows + disk.last_bytes();
+        self.checks_left = if disk.is_tight() { CHECKS_AFTER_TIGHT } else { self.checks_left.saturating_sub(1) };
+        let is_long = state >= STATE_FACTOR * rows + disk.log_reserve();
         let fits = disk.has_room(COPY_FACTOR * rows, false);
-        if disk.free - least > least / 4 + disk.last_bytes() {
+        if disk.free - least > least / 4 + disk.log_reserve() {
             self.least_free = None;
             Some(Remedy::RetrySnapshots)
         } else if !self.goes_on() {
@@ -141,8 +141,8 @@ impl Freeing {
             // Copy the state first, because the next two steps keep becoming due as long as anything is
             // written.
             Some(Remedy::CopyState)
-        } else if log > 2 * needs.log_bytes + disk.last_bytes()
-            && disk.free > held + needs.log_bytes + disk.last_bytes() / 8
+        } else if log > 2 * needs.log_bytes + disk.log_reserve()
+            && disk.free > held + needs.log_bytes + disk.log_reserve() / 8
             && std::mem::replace(&mut self.rewritten_at, now) != now
         {
             Some(Remedy::RewriteLog)

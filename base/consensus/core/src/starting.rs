@@ -19,7 +19,7 @@ const SMALL_BYTES: u64 = 16 << 20;
 /// Groups that callers are waiting for may start with this many times the usual concurrency.
 const WANTED_FACTOR: usize = 2;
 
-enum Stage {
+enum GroupStartStage {
     Checking,
     Rebuilding(Restoring),
     /// The replica is open, and applies its log up to this index.
@@ -27,7 +27,7 @@ enum Stage {
 }
 
 #[derive(Clone, Copy)]
-struct Waiting {
+struct StartingGroup {
     id: GroupId,
     bytes: u64,
     is_wanted: bool,
@@ -36,8 +36,8 @@ struct Waiting {
 /// The groups that are not in service yet.
 pub(crate) struct Starting {
     /// Groups that have not begun to start. Groups that callers are waiting for come first.
-    waiting: VecDeque<Waiting>,
-    under_way: BTreeMap<GroupId, (Waiting, Stage)>,
+    waiting: VecDeque<StartingGroup>,
+    under_way: BTreeMap<GroupId, (StartingGroup, GroupStartStage)>,
     /// How many large groups may start concurrently.
     at_once: usize,
 }
@@ -56,8 +56,8 @@ impl Starting {
     fn may_begin(&self) -> bool {
         let Some(next) = self.waiting.front() else { return false };
         let bytes: u64 = self.under_way.values().map(|(group, _)| group.bytes).sum();
-        let most = if next.is_wanted { WANTED_FACTOR * self.at_once } else { self.at_once };
-        self.under_way.len() < most || bytes < SMALL_BYTES
+        let max = if next.is_wanted { WANTED_FACTOR * self.at_once } else { self.at_once };
+        self.under_way.len() < max || bytes < SMALL_BYTES
     }
 }
 
@@ -86,7 +86,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let wanted = waiting.iter().take_while(|group| group.is_wanted).count();
         let at = waiting.iter().position(|group| group.id == id && !group.is_wanted);
         if let Some(group) = at.and_then(|at| waiting.remove(at)) {
-            waiting.insert(wanted, Waiting { is_wanted: true, ..group });
+            waiting.insert(wanted, StartingGroup { is_wanted: true, ..group });
         }
     }
 
@@ -97,18 +97,18 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         // This detects damage in the log now, before any group can vote.
         let bytes = self.stored_bytes(id)?;
-        self.starting.waiting.push_back(Waiting { id, bytes, is_wanted: false });
+        self.starting.waiting.push_back(StartingGroup { id, bytes, is_wanted: false });
         self.peers.set_starting(true);
         Ok(())
     }
 
     pub(crate) fn has_starting_work(&self) -> bool {
-        let can_go_on = |(&id, (_, stage)): (&GroupId, &(Waiting, Stage))| match stage {
-            Stage::Checking => self.state.is_checked(id),
-            Stage::Rebuilding(_) => !self.state.is_congested(id),
-            Stage::CatchingUp(index) => self.has_caught_up(id, *index),
+        let can_proceed = |(&id, (_, stage)): (&GroupId, &(StartingGroup, GroupStartStage))| match stage {
+            GroupStartStage::Checking => self.state.is_checked(id),
+            GroupStartStage::Rebuilding(_) => !self.state.is_congested(id),
+            GroupStartStage::CatchingUp(index) => self.has_caught_up(id, *index),
         };
-        self.starting.may_begin() || self.starting.under_way.iter().any(can_go_on)
+        self.starting.may_begin() || self.starting.under_way.iter().any(can_proceed)
     }
 
     /// Advances each starting group that can make progress by one step, restoring at most one snapshot page
@@ -121,13 +121,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             && let Some(group) = self.starting.waiting.pop_front()
         {
             self.state.check(group.id).map_err(|error| GroupError { group: group.id, error })?;
-            self.starting.under_way.insert(group.id, (group, Stage::Checking));
+            self.starting.under_way.insert(group.id, (group, GroupStartStage::Checking));
         }
-        let mut groups: Vec<Waiting> = self.starting.under_way.values().map(|(group, _)| *group).collect();
+        let mut groups: Vec<StartingGroup> = self.starting.under_way.values().map(|(group, _)| *group).collect();
         groups.sort_by_key(|group| !group.is_wanted);
         let mut may_rebuild = self.restoring.is_empty() && self.discarding.is_empty();
         let open_before = self.replicas.len();
-        for Waiting { id, .. } in groups {
+        for StartingGroup { id, .. } in groups {
             let Some((group, stage)) = self.starting.under_way.remove(&id) else { continue };
             let next = self.next_stage(id, stage, &mut may_rebuild);
             let next = next.map_err(|error| GroupError { group: id, error })?;
@@ -144,36 +144,36 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn next_stage(
         &mut self,
         id: GroupId,
-        stage: Stage,
+        stage: GroupStartStage,
         may_rebuild: &mut bool,
-    ) -> Result<Option<Stage>, StorageError> {
+    ) -> Result<Option<GroupStartStage>, StorageError> {
         match stage {
-            Stage::Checking if self.state.is_checked(id) => match self.needed_rebuild(id)? {
-                Some(restoring) => Ok(Some(Stage::Rebuilding(restoring))),
+            GroupStartStage::Checking if self.state.is_checked(id) => match self.needed_rebuild(id)? {
+                Some(restoring) => Ok(Some(GroupStartStage::Rebuilding(restoring))),
                 None => self.open_checked(id),
             },
-            Stage::Rebuilding(mut restoring) if *may_rebuild && !self.state.is_congested(id) => {
+            GroupStartStage::Rebuilding(mut restoring) if *may_rebuild && !self.state.is_congested(id) => {
                 *may_rebuild = false;
                 match restoring.step(id, &mut self.state, &self.snapshots)? {
                     Some(_) => self.open_checked(id),
-                    None => Ok(Some(Stage::Rebuilding(restoring))),
+                    None => Ok(Some(GroupStartStage::Rebuilding(restoring))),
                 }
             }
-            Stage::CatchingUp(index) if self.has_caught_up(id, index) => Ok(None),
+            GroupStartStage::CatchingUp(index) if self.has_caught_up(id, index) => Ok(None),
             stage => Ok(Some(stage)),
         }
     }
 
-    fn open_checked(&mut self, id: GroupId) -> Result<Option<Stage>, StorageError> {
+    fn open_checked(&mut self, id: GroupId) -> Result<Option<GroupStartStage>, StorageError> {
         self.open_group(id, true)?;
-        Ok(self.replicas.get(&id).map(|replica| Stage::CatchingUp(replica.node.raft.raft_log.committed)))
+        Ok(self.replicas.get(&id).map(|replica| GroupStartStage::CatchingUp(replica.node.raft.raft_log.committed)))
     }
 
     /// Returns whether a replica has applied its log up to `index`. A sole voter must also have become
     /// leader, which requires applying its whole log.
     fn has_caught_up(&self, id: GroupId, index: u64) -> bool {
         self.replicas.get(&id).is_none_or(|replica| {
-            let leads_soon = replica.is_alone() && replica.is_raft_leader() && !replica.leads_as_told();
+            let leads_soon = replica.is_alone() && replica.is_raft_leader() && !replica.is_reported_leader();
             replica.applied.index >= index && !leads_soon
         })
     }

@@ -19,12 +19,12 @@ pub use eggs_proto::GroupId;
 #[error("{what}")]
 pub struct StorageError {
     what: String,
-    kind: Kind,
+    kind: StorageErrorKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Truth,
+enum StorageErrorKind {
+    Authoritative,
     Lost,
     State,
 }
@@ -32,27 +32,27 @@ enum Kind {
 impl StorageError {
     /// Creates an error in the log or the snapshots, which are the source of truth.
     pub fn new(what: impl Into<String>) -> Self {
-        StorageError { what: what.into(), kind: Kind::Truth }
+        StorageError { what: what.into(), kind: StorageErrorKind::Authoritative }
     }
 
     /// Creates an error for a log or snapshot that has lost data acknowledged to other stores. The store must
     /// no longer take part in its groups (CO-8).
     pub fn damaged(what: impl Into<String>) -> Self {
-        StorageError { what: what.into(), kind: Kind::Lost }
+        StorageError { what: what.into(), kind: StorageErrorKind::Lost }
     }
 
     /// Creates an error in the state, which can be rebuilt from the log and snapshots.
     pub fn of_state(what: impl Into<String>) -> Self {
-        StorageError { what: what.into(), kind: Kind::State }
+        StorageError { what: what.into(), kind: StorageErrorKind::State }
     }
 
     /// Whether only the state is affected.
     pub fn is_of_state(&self) -> bool {
-        self.kind == Kind::State
+        self.kind == StorageErrorKind::State
     }
 
     pub fn is_damage(&self) -> bool {
-        self.kind == Kind::Lost
+        self.kind == StorageErrorKind::Lost
     }
 }
 

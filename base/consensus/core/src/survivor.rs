@@ -89,10 +89,10 @@ impl Survivor {
         let voters = &self.membership.voters;
         let left: Vec<StoreId> = voters.iter().copied().filter(|voter| !lost.contains(voter)).collect();
         // CO-8: a replica below its floor may have promised or acknowledged entries that it no longer has.
-        let has_a_say = (self.term, self.index) >= self.floor;
+        let may_vote = (self.term, self.index) >= self.floor;
         if left.len() >= self.membership.quorum() {
             Fate::Lives
-        } else if !left.contains(&me) || !has_a_say {
+        } else if !left.contains(&me) || !may_vote {
             Fate::NoVote
         } else if left == [me] {
             Fate::Alone

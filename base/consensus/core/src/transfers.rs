@@ -8,7 +8,7 @@ use eggs_proto::{GroupId, StoreId};
 use raft::eraftpb;
 
 use crate::peer::PeerMessage;
-use crate::peers::Peers;
+use crate::peers::PeerTracker;
 use crate::replicas::GroupError;
 use crate::storage::{Piece, SnapshotMeta, SnapshotStore, StorageError};
 
@@ -17,12 +17,12 @@ const PIECE_BYTES: usize = 256 << 10;
 /// Maximum number of snapshots that are fetched concurrently. Further ones wait.
 const FETCHES_MAX: usize = 8;
 /// A piece that has not arrived after this many ticks is requested again.
-const ASK_AGAIN_TICKS: u64 = 20;
+const PIECE_RETRY_TICKS: u64 = 20;
 /// A transfer is abandoned after this many ticks without progress.
-const GIVE_UP_TICKS: u64 = 100;
+const TRANSFER_TIMEOUT_TICKS: u64 = 100;
 
 /// A snapshot that this store fetches from another.
-struct Fetch {
+struct SnapshotDownload {
     from: StoreId,
     at: (u64, u64),
     /// The announcement, which is passed to raft once the snapshot has arrived.
@@ -36,27 +36,27 @@ struct Fetch {
 }
 
 /// A snapshot that another store fetches from this one.
-struct Sending {
+struct SnapshotUpload {
     sent: u64,
     total: u64,
     heard_at: u64,
 }
 
 /// All transfers of a store.
-pub(crate) struct Transfers {
-    fetches: BTreeMap<GroupId, Fetch>,
+pub(crate) struct SnapshotTransfers {
+    fetches: BTreeMap<GroupId, SnapshotDownload>,
     installing: Option<GroupId>,
-    sendings: BTreeMap<(GroupId, StoreId), Sending>,
+    sendings: BTreeMap<(GroupId, StoreId), SnapshotUpload>,
     /// Pieces that were requested but must wait for the rate limit: (to, group, at, offset).
     asked: VecDeque<(StoreId, GroupId, (u64, u64), u64)>,
     bytes_per_tick: u64,
     budget: u64,
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     pub(crate) fn new(bytes_per_tick: u64) -> Self {
         let bytes_per_tick = bytes_per_tick.max(PIECE_BYTES as u64);
-        Transfers {
+        SnapshotTransfers {
             fetches: BTreeMap::new(),
             installing: None,
             sendings: BTreeMap::new(),
@@ -101,7 +101,7 @@ impl Transfers {
             }
         }
         let fetch =
-            Fetch { from, at, message, offset: 0, total: 0, asked_at: 0, heard_at: tick, complete: false };
+            SnapshotDownload { from, at, message, offset: 0, total: 0, asked_at: 0, heard_at: tick, complete: false };
         self.fetches.insert(group, fetch);
     }
 
@@ -116,17 +116,17 @@ impl Transfers {
     pub(crate) fn ask(
         &mut self,
         snapshots: &impl SnapshotStore,
-        peers: &mut Peers,
+        peers: &mut PeerTracker,
         tick: u64,
     ) -> Result<(), StorageError> {
         self.fetches.retain(|&group, fetch| {
             self.installing == Some(group)
                 || fetch.complete
-                || tick.saturating_sub(fetch.heard_at) < GIVE_UP_TICKS
+                || tick.saturating_sub(fetch.heard_at) < TRANSFER_TIMEOUT_TICKS
         });
         let active = self.fetches.iter_mut().filter(|(_, fetch)| !fetch.complete).take(FETCHES_MAX);
         for (&group, fetch) in active {
-            let due = fetch.asked_at == 0 || tick.saturating_sub(fetch.asked_at) >= ASK_AGAIN_TICKS;
+            let due = fetch.asked_at == 0 || tick.saturating_sub(fetch.asked_at) >= PIECE_RETRY_TICKS;
             if due {
                 if fetch.asked_at == 0 {
                     fetch.offset = snapshots.received(group, fetch.at)?;
@@ -145,7 +145,7 @@ impl Transfers {
         at: (u64, u64),
         (offset, total, bytes): (u64, u64, &Bytes),
         snapshots: &mut impl SnapshotStore,
-        (peers, tick): (&mut Peers, u64),
+        (peers, tick): (&mut PeerTracker, u64),
     ) -> Result<(), StorageError> {
         let Some(fetch) = self.fetches.get_mut(&group) else { return Ok(()) };
         if fetch.from != from || fetch.at != at || fetch.complete || fetch.offset != offset {
@@ -171,11 +171,11 @@ impl Transfers {
     }
 
     /// Runs one step of making a fetched snapshot durable. Returns the group's new snapshot, and the message
-    /// that announced it. `unfit` returns whether a group no longer needs its snapshot.
+    /// that announced it. `is_obsolete` returns whether a group no longer needs its snapshot.
     pub(crate) fn install(
         &mut self,
         snapshots: &mut impl SnapshotStore,
-        unfit: impl Fn(GroupId, (u64, u64)) -> bool,
+        is_obsolete: impl Fn(GroupId, (u64, u64)) -> bool,
     ) -> Result<Option<(GroupId, SnapshotMeta, eraftpb::Message)>, GroupError> {
         let group = match self.installing {
             Some(group) => group,
@@ -183,7 +183,7 @@ impl Transfers {
                 let Some((&group, fetch)) = self.fetches.iter().find(|(_, fetch)| fetch.complete) else {
                     return Ok(None);
                 };
-                if unfit(group, fetch.at) {
+                if is_obsolete(group, fetch.at) {
                     self.fetches.remove(&group);
                     return Ok(None);
                 }
@@ -217,7 +217,7 @@ impl Transfers {
 
     /// Records that raft has sent the message that makes the follower fetch the snapshot.
     pub(crate) fn announced(&mut self, group: GroupId, to: StoreId, tick: u64) {
-        self.sendings.insert((group, to), Sending { sent: 0, total: 0, heard_at: tick });
+        self.sendings.insert((group, to), SnapshotUpload { sent: 0, total: 0, heard_at: tick });
     }
 
     pub(crate) fn is_sending(&self, group: GroupId) -> bool {
@@ -235,12 +235,12 @@ impl Transfers {
     }
 
     /// Removes and returns the outgoing transfers that have timed out.
-    pub(crate) fn given_up(&mut self, tick: u64) -> Vec<(GroupId, StoreId)> {
-        let old = |sending: &Sending| tick.saturating_sub(sending.heard_at) >= GIVE_UP_TICKS;
-        let given_up: Vec<_> =
+    pub(crate) fn take_timed_out(&mut self, tick: u64) -> Vec<(GroupId, StoreId)> {
+        let old = |sending: &SnapshotUpload| tick.saturating_sub(sending.heard_at) >= TRANSFER_TIMEOUT_TICKS;
+        let take_timed_out: Vec<_> =
             self.sendings.iter().filter(|(_, sending)| old(sending)).map(|(&of, _)| of).collect();
         self.sendings.retain(|_, sending| !old(sending));
-        given_up
+        take_timed_out
     }
 
     /// Queues a follower's request for a piece. The piece is sent when the rate limit allows.
@@ -260,7 +260,7 @@ impl Transfers {
     pub(crate) fn serve(
         &mut self,
         snapshots: &impl SnapshotStore,
-        peers: &mut Peers,
+        peers: &mut PeerTracker,
     ) -> Result<Vec<(GroupId, StoreId)>, StorageError> {
         let mut gone = Vec::new();
         while self.budget > 0
@@ -287,8 +287,8 @@ impl Transfers {
     }
 }
 
-impl Fetch {
-    fn want(&mut self, group: GroupId, peers: &mut Peers, tick: u64) {
+impl SnapshotDownload {
+    fn want(&mut self, group: GroupId, peers: &mut PeerTracker, tick: u64) {
         self.asked_at = tick.max(1);
         let (index, term) = self.at;
         peers.post(self.from, group, PeerMessage::Want { index, term, offset: self.offset });

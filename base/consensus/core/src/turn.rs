@@ -12,11 +12,11 @@ use raft::eraftpb::{self, Entry, MessageType};
 use crate::applying::BACKLOG_BYTES;
 use crate::jobs::changes_members;
 use crate::peer::{Now, PeerBatch, PeerMessage};
-use crate::peers::Peers;
-use crate::replica::Replica;
-use crate::replicas::{APPLY_BYTES_PER_TURN, GroupError, Replicas, Role, SNAPSHOT_LOG_BYTES_MIN, Told, Turn};
+use crate::peers::PeerTracker;
+use crate::replica::GroupReplica;
+use crate::replicas::{APPLY_BYTES_PER_TURN, GroupError, Replicas, Role, SNAPSHOT_LOG_BYTES_MIN, PendingTurnResults, Turn};
 use crate::storage::{GroupId, LogChange, LogStore, LogWrite, SnapshotStore, StateStore};
-use crate::transfers::Transfers;
+use crate::transfers::SnapshotTransfers;
 
 /// Bytes of an entry in the log besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 48;
@@ -93,7 +93,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             self.peers.flush(self.ticks, now, send);
         }
         let answers = self.apply_led(&mut begun.committed)?;
-        let confirmed = std::mem::take(&mut self.told.confirmed);
+        let confirmed = std::mem::take(&mut self.unreported.confirmed);
         self.log_reads.settle(&confirmed, &[]);
         Ok((Turn { answers, confirmed, ..Turn::default() }, begun))
     }
@@ -108,7 +108,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     ) -> Result<Turn<M::Effect>, GroupError> {
         let BegunTurn { dirty, writes, written, readies, mut committed, members_change: _ } = begun;
         let written = written.unwrap_or_else(|| write_log(&*self.log, writes))?;
-        self.go_on_after_write(written, readies, &mut committed)?;
+        self.continue_after_write(written, readies, &mut committed)?;
         // Send now, so that the other stores do not wait for the entries to be applied here.
         self.peers.flush(self.ticks, now, send);
         let answers = self.apply_rest(&dirty, committed)?;
@@ -125,7 +125,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.step_snapshots()?;
         self.release_logs(now.monotonic);
         self.peers.flush(self.ticks, now, send);
-        let Told { dropped, confirmed, lost, roles } = std::mem::take(&mut self.told);
+        let PendingTurnResults { dropped, confirmed, lost, roles } = std::mem::take(&mut self.unreported);
         self.log_reads.settle(&confirmed, &lost);
         Ok(Turn { answers, dropped, confirmed, lost, roles })
     }
@@ -193,7 +193,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Does the work that had to wait until the write was durable (CO-1).
-    fn go_on_after_write(
+    fn continue_after_write(
         &mut self,
         written: Appended,
         readies: Vec<(GroupId, Ready, Vec<eraftpb::Message>)>,
@@ -254,13 +254,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 self.dirty.insert(id);
             }
             let role = replica.role_now();
-            self.told.dropped.extend(replica.take_dropped());
+            self.unreported.dropped.extend(replica.take_dropped());
             if role != replica.role {
                 if !matches!(role, Role::Leader { .. }) || matches!(replica.role, Role::Leader { .. }) {
-                    self.told.lost.extend(replica.take_lost_reads());
+                    self.unreported.lost.extend(replica.take_lost_reads());
                 }
                 replica.role = role;
-                self.told.roles.push((id, role));
+                self.unreported.roles.push((id, role));
                 if self.wanted.contains_key(&id) {
                     self.unsettled.insert(id);
                 }
@@ -274,7 +274,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                     self.awake.remove(&id);
                 }
             }
-            replica.take_readable(&mut self.told.confirmed);
+            replica.take_readable(&mut self.unreported.confirmed);
             if replica.follow_to_sleep().is_err() {
                 diverged.push(id);
             } else if replica.asleep {
@@ -294,12 +294,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 }
 
 /// Fails if raft asked for entries that could not be read, because raft's output since then is invalid.
-fn reading_failed<M: Machine, L: LogStore>(id: GroupId, replica: &Replica<M, L>) -> Result<(), GroupError> {
+fn reading_failed<M: Machine, L: LogStore>(id: GroupId, replica: &GroupReplica<M, L>) -> Result<(), GroupError> {
     replica.node.store().take_failure().map_or(Ok(()), |error| Err(GroupError { group: id, error }))
 }
 
 /// Puts a raft message into the outbox.
-fn post(peers: &mut Peers, transfers: &mut Transfers, tick: u64, id: GroupId, message: eraftpb::Message) {
+fn post(peers: &mut PeerTracker, transfers: &mut SnapshotTransfers, tick: u64, id: GroupId, message: eraftpb::Message) {
     let to = StoreId(message.to);
     if message.get_msg_type() == MessageType::MsgSnapshot {
         transfers.announced(id, to, tick);

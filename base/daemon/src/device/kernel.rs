@@ -252,12 +252,12 @@ mod tests {
     use super::*;
 
     /// A temporary directory tree that mocks `/sys`, `/proc` and `/run`. It has no `/dev`.
-    struct Machine(tempfile::TempDir);
+    struct MockMachine(tempfile::TempDir);
 
-    impl Machine {
+    impl MockMachine {
         /// Creates a machine with two partitioned drives.
-        fn new() -> Machine {
-            let machine = Machine(tempfile::tempdir().unwrap());
+        fn new() -> MockMachine {
+            let machine = MockMachine(tempfile::tempdir().unwrap());
             for (number, name) in [("908:0", "sda"), ("908:16", "sdb")] {
                 machine.add(number, name, &[]);
             }
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn layers_are_followed_down_to_their_drives() {
-        let machine = Machine::new();
+        let machine = MockMachine::new();
         machine.add("953:0", "dm-0", &["sda1", "sda2"]);
         machine.add("953:1", "dm-1", &["dm-0"]);
         machine.add("953:2", "dm-2", &["dm-2"]);
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn nvme_namespaces_count_as_their_controller() {
-        let machine = Machine::new();
+        let machine = MockMachine::new();
         // With native multipath, the parent of a namespace is its subsystem.
         for (number, parent, name) in [
             ("959:0", "nvme0", "nvme0n1"),
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn btrfs_is_followed_to_its_drives_without_device_nodes() {
-        let machine = Machine::new();
+        let machine = MockMachine::new();
         machine.add("953:0", "dm-0", &["sda2"]);
         machine.write("sys/devices/dm-0/dm/name", "vault");
         machine.add("908:32", "sdc", &[]);
@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn zfs_datasets_and_volumes_count_as_their_pool() {
-        let machine = Machine::new();
+        let machine = MockMachine::new();
         machine.write(
             "proc/self/mountinfo",
             "3 1 0:40 / /none/a rw - zfs tank/a rw\n\

@@ -65,7 +65,7 @@ pub struct Fitted {
 
 /// Why no layout fits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shortage {
+pub enum LayoutShortage {
     /// Too few drives accept blocks, regardless of their free space.
     Drives {
         needed: u32,
@@ -76,7 +76,7 @@ pub enum Shortage {
 
 impl Hardware {
     /// Returns the widest layout for which there is enough free space.
-    pub fn fit(&self, request: &FitRequest<'_>) -> Result<Fitted, Shortage> {
+    pub fn fit(&self, request: &FitRequest<'_>) -> Result<Fitted, LayoutShortage> {
         let protection = self.protection(request.pool(), request.fitting.parity_min);
         let takes = |disk: &DiskModel, bytes: u64| {
             let has_room = disk.available_bytes >= bytes && (disk.has_reserve() || !request.keeps_reserve);
@@ -86,9 +86,9 @@ impl Hardware {
             let alive = self.drives_alive(request.pool());
             let needed = protection.parity.saturating_add(request.fitting.data_min.max(1));
             return Err(if alive < needed {
-                Shortage::Drives { needed, alive }
+                LayoutShortage::Drives { needed, alive }
             } else {
-                Shortage::Room(protection)
+                LayoutShortage::Room(protection)
             });
         };
         if !request.spares_slow || !self.disks.iter().any(|disk| disk.is_slow) {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{pb, policy};
 
-use super::{DiskModel, DiskPool, FLASH, FaultTolerance, FitRequest, HDD, Hardware, Shortage, drives};
+use super::{DiskModel, DiskPool, FLASH, FaultTolerance, FitRequest, HDD, Hardware, LayoutShortage, drives};
 
 /// Storage classes are kept separate as long as that leaves at most 1/`UNUSED_PARTS` of the capacity unused.
 const UNUSED_PARTS: u64 = 20;
@@ -24,7 +24,7 @@ pub struct Storable {
     /// The value that `bytes` would have if the disks were empty.
     pub capacity_bytes: u64,
     /// The layout that the next full-length span would get.
-    pub layout: Result<pb::SpanLayout, Shortage>,
+    pub layout: Result<pb::SpanLayout, LayoutShortage>,
 }
 
 impl Storable {
@@ -79,9 +79,9 @@ impl Hardware {
         let alive = disks().count() as u32;
         let roomy = disks().filter(|disk| disk.available_bytes >= size.div_ceil(layout.data).into());
         let next = if alive < needed {
-            Err(Shortage::Drives { needed, alive })
+            Err(LayoutShortage::Drives { needed, alive })
         } else if roomy.count() < needed as usize {
-            Err(Shortage::Room(FaultTolerance { parity: layout.parity, survives_domain: false }))
+            Err(LayoutShortage::Room(FaultTolerance { parity: layout.parity, survives_domain: false }))
         } else {
             Ok(layout)
         };

@@ -158,14 +158,14 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     /// A test cluster in which each drive is specified by a host and a size in GiB.
-    struct Cluster {
+    struct TestDriveCluster {
         disks: Vec<pb::BlockServiceInfo>,
         targets: Vec<pb::PoolTarget>,
     }
 
-    impl Cluster {
-        fn new(drives: &[(u32, u64)]) -> Cluster {
-            let mut cluster = Cluster { disks: Vec::new(), targets: Vec::new() };
+    impl TestDriveCluster {
+        fn new(drives: &[(u32, u64)]) -> TestDriveCluster {
+            let mut cluster = TestDriveCluster { disks: Vec::new(), targets: Vec::new() };
             drives.iter().for_each(|&(host, gib)| cluster.add(host, gib));
             cluster.targets = cluster.hardware().default_targets();
             cluster
@@ -203,12 +203,12 @@ mod tests {
     #[test]
     fn added_drive_raises_parity_only_as_similar_sized_second_drive() {
         for (gib, parity) in [(100, 0), (300, 1), (400, 1), (500, 1), (4000, 0)] {
-            let mut cluster = Cluster::new(&[(0, 400)]);
+            let mut cluster = TestDriveCluster::new(&[(0, 400)]);
             cluster.add(0, gib);
             assert_eq!(cluster.goal().0, parity, "{gib} GiB");
         }
         for (host, gib) in [(0, 100), (0, 400), (1, 4000)] {
-            let mut cluster = Cluster::new(&[(0, 400); 3]);
+            let mut cluster = TestDriveCluster::new(&[(0, 400); 3]);
             let before = cluster.hardware().free_bytes(DiskPool::Mixed);
             cluster.add(host, gib);
             assert_eq!(cluster.goal().0, 1);
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn third_host_enables_domain_tolerance_only_at_no_space_cost() {
-        let mut cluster = Cluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
+        let mut cluster = TestDriveCluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
         cluster.add(2, 40);
         assert_eq!(cluster.goal(), (2, false));
         assert!(cluster.hardware().with_losses(None).goal(DiskPool::Mixed).survives_domain);
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn drain_lowers_target_until_undone_or_drive_is_replaced() {
-        let mut cluster = Cluster::new(&[(0, 400); 4]);
+        let mut cluster = TestDriveCluster::new(&[(0, 400); 4]);
         cluster.set_flags(0, flags::DECOMMISSIONED | flags::WRITTEN_OFF | flags::LOST);
         assert_eq!(cluster.goal().0, 2, "a write-off lowers nothing");
         cluster.set_flags(0, flags::DECOMMISSIONED);

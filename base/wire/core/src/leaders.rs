@@ -171,8 +171,8 @@ impl Leaders {
         // Only a member can lead the registry, but the configured addresses are tried too, because the map
         // may be stale. If all members are unreachable, they may have been replaced since the map was
         // fetched, and any registry store can name their replacements.
-        let are_away = !self.members(group).iter().any(|member| self.is_trusted(member));
-        let others = if are_away { &self.registries[..] } else { &[][..] };
+        let all_unreachable = !self.members(group).iter().any(|member| self.is_trusted(member));
+        let others = if all_unreachable { &self.registries[..] } else { &[][..] };
         let registries = self.given.iter().chain(others).filter(|_| group == GroupId::SHUCKLE);
         let mut places: Vec<Arc<str>> = Vec::new();
         for address in self.leader(group).into_iter().chain(mapped).chain(registries) {

@@ -13,7 +13,7 @@ use crate::ask::{Outcome, shortened};
 
 /// In all services, errors with lower codes concern the sender or the host, so any replica may return them.
 /// Errors from this code on concern the requested operation, and only the leader returns them.
-const OF_THE_LEADER: u32 = 20;
+const FIRST_LEADER_ERROR_CODE: u32 = 20;
 
 /// A final result: either a successful reply or a definitive error.
 pub type Answer<A> = Result<A, pb::Error>;
@@ -31,7 +31,7 @@ pub fn of_shard(
     let refusal = match ShardError::from_code(error.code) {
         // These errors concern the shard itself, not the requested operation.
         Some(ShardError::NotLeader | ShardError::Busy) => refused::<ShardError>(error),
-        Some(ShardError::ClockAhead) => disbelieved(&error, reply.header.as_ref(), clock, at),
+        Some(ShardError::ClockAhead) => clock_rejected(&error, reply.header.as_ref(), clock, at),
         Some(ShardError::WrongCluster | ShardError::UnsupportedVersion) => refuses_all(error),
         _ => settled(error),
     };
@@ -49,7 +49,7 @@ pub fn of_crossdir(
         answer => return Some(Outcome::Done(Ok(answer)).by(reply.header)),
     };
     let refusal = match CrossdirError::from_code(error.code) {
-        Some(CrossdirError::ClockAhead) => disbelieved(&error, reply.header.as_ref(), clock, at),
+        Some(CrossdirError::ClockAhead) => clock_rejected(&error, reply.header.as_ref(), clock, at),
         Some(CrossdirError::WrongCluster | CrossdirError::UnsupportedVersion) => refuses_all(error),
         _ => refused::<CrossdirError>(error),
     };
@@ -100,8 +100,8 @@ pub fn refused_by_registry(error: pb::Error) -> Outcome<pb::Error> {
     match RegistryError::from_code(error.code) {
         // Another replica may lead by now.
         Some(RegistryError::NotLeader | RegistryError::Busy) => {
-            let words = shortened(&error.message);
-            Outcome::Elsewhere(Some(error.leader).filter(|leader| !leader.is_empty()), words)
+            let message = shortened(&error.message);
+            Outcome::Elsewhere(Some(error.leader).filter(|leader| !leader.is_empty()), message)
         }
         // If the secret is wrong, all replicas refuse it. If only one does, its own secret is wrong.
         Some(
@@ -117,14 +117,14 @@ fn refused<E: ServiceError>(error: pb::Error) -> Outcome<pb::Error> {
 
 /// Treats the error as the final answer.
 fn settled(error: pb::Error) -> Outcome<pb::Error> {
-    if error.code < OF_THE_LEADER { Outcome::Refused(error) } else { Outcome::Done(error) }
+    if error.code < FIRST_LEADER_ERROR_CODE { Outcome::Refused(error) } else { Outcome::Done(error) }
 }
 
 /// Treats the replica as unusable, because it belongs to another cluster or runs another version. The other
 /// replicas may still be usable.
 fn refuses_all(error: pb::Error) -> Outcome<pb::Error> {
-    let words = shortened(&error.message);
-    Outcome::Hopeless(error, words)
+    let message = shortened(&error.message);
+    Outcome::Hopeless(error, message)
 }
 
 fn observe(header: Option<&pb::ReplyHeader>, clock: &mut ClientClock, at: Duration) {
@@ -135,7 +135,7 @@ fn observe(header: Option<&pb::ReplyHeader>, clock: &mut ClientClock, at: Durati
 
 /// Handles a server's rejection of a time that the client learned from another server. The client forgets
 /// that time and retries.
-fn disbelieved(
+fn clock_rejected(
     error: &pb::Error,
     header: Option<&pb::ReplyHeader>,
     clock: &mut ClientClock,
@@ -187,7 +187,7 @@ mod tests {
         assert!(matches!(shard(ShardError::NotFound, 1, &mut clock), Outcome::Done(Err(_))));
         assert!(matches!(shard(ShardError::Unauthorized, 1, &mut clock), Outcome::Refused(Err(_))));
         assert!(matches!(shard(ShardError::WrongCluster, 1, &mut clock), Outcome::Hopeless(Err(_), _)));
-        for code in 1..OF_THE_LEADER {
+        for code in 1..FIRST_LEADER_ERROR_CODE {
             let names = [
                 ShardError::from_code(code).map(|error| format!("{error:?}")),
                 CrossdirError::from_code(code).map(|error| format!("{error:?}")),

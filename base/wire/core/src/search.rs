@@ -21,10 +21,10 @@ pub const STRANGERS_MAX: usize = 3;
 pub const NAMED_AGAIN_MAX: u32 = 4;
 /// Once a replica has been silent for the `patience` interval, the other replicas are polled this many times
 /// per further interval, because the leader may change at any moment.
-const ASKED_AGAIN: u32 = 2;
+const RECHECKS_PER_PATIENCE: u32 = 2;
 /// After this many "later" replies, the search tries the other replicas too, because a replica that is
 /// shutting down replies "later" until it is gone.
-const LATER_ROUND: u32 = 4;
+const BUSY_REPLIES_PER_ROUND: u32 = 4;
 
 /// The next action in a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub enum Said {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct InFlightAttempt {
     address: Arc<str>,
     trusted: bool,
     at: Duration,
@@ -65,7 +65,7 @@ pub struct Search {
     /// Whether each attempt runs to completion before the next begins, even for a replica that was recently
     /// unreachable.
     one_by_one: bool,
-    in_flight: Vec<Asked>,
+    in_flight: Vec<InFlightAttempt>,
     /// The replicas that were tried in this round.
     round: BTreeSet<Arc<str>>,
     /// The replicas that replied in this round that they are not the leader.
@@ -126,18 +126,18 @@ impl Search {
             let patience = if self.one_by_one || (trusted && alone) {
                 self.patience
             } else if trusted {
-                self.patience / ASKED_AGAIN
+                self.patience / RECHECKS_PER_PATIENCE
             } else {
                 self.backoff.pause(entropy)
             };
             self.wake = now.saturating_add(patience);
             self.round.insert(address.clone());
-            self.in_flight.push(Asked { address: address.clone(), trusted, at: now });
+            self.in_flight.push(InFlightAttempt { address: address.clone(), trusted, at: now });
             return Next::Ask(address);
         }
         let waiting = self.in_flight.iter().any(|asked| asked.trusted) && !self.electing;
         self.begin_round();
-        let pause = if waiting { self.patience / ASKED_AGAIN } else { self.backoff.pause(entropy) };
+        let pause = if waiting { self.patience / RECHECKS_PER_PATIENCE } else { self.backoff.pause(entropy) };
         self.wake = now.saturating_add(pause);
         Next::Pause(self.wake)
     }
@@ -207,7 +207,7 @@ impl Search {
             Said::Elsewhere(Some(hint)) if self.is_waited_for(&hint) => {
                 // The hint names a replica whose reply is still pending, so keep waiting for it.
                 self.begin_round();
-                self.wake = now.saturating_add(self.patience / ASKED_AGAIN);
+                self.wake = now.saturating_add(self.patience / RECHECKS_PER_PATIENCE);
             }
             Said::Elsewhere(hint) => {
                 self.followers.insert(address.into());
@@ -217,7 +217,7 @@ impl Search {
             }
             Said::Later => {
                 self.later += 1;
-                if !self.later.is_multiple_of(LATER_ROUND) {
+                if !self.later.is_multiple_of(BUSY_REPLIES_PER_ROUND) {
                     self.round.remove(address);
                 }
                 self.wake = now + self.backoff.pause(entropy);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{Call, World};
-use crate::dice::Purpose;
-use crate::past::{Change, Former, Overwritten, Part};
+use crate::dice::RandomDrawPurpose;
+use crate::past::{RecordedChange, Former, Overwritten, CachedPart};
 use crate::{Attributes, Lock, Op, Preset};
 
 /// A file has at most this many locks.
@@ -37,7 +37,7 @@ impl World {
         let Some((change, former)) = self.behind(call, attributes) else { return truth };
         let mut seen = truth.clone();
         seen.resize(former.size.saturating_sub(offset).min(size as u64) as usize, 0);
-        self.past.of((call.file, Part::File)).undo(call.client, offset, &mut seen);
+        self.past.of((call.file, CachedPart::File)).undo(call.client, offset, &mut seen);
         let answer = if seen.len() == truth.len() {
             "the former bytes".to_owned()
         } else {
@@ -74,14 +74,14 @@ impl World {
         if !self.may_be_missed(call) {
             return;
         }
-        let subject = (call.file, Part::File);
+        let subject = (call.file, CachedPart::File);
         let Some(overwritten) = overwritten else {
             self.past.reveal(subject, self.clients());
             return self.remark(
                 "the former bytes cannot be kept: the changes of this file are visible early".to_owned(),
             );
         };
-        let delay = self.time(call, call.file, Purpose::Delay, self.write_delay(call));
+        let delay = self.time(call, call.file, RandomDrawPurpose::Delay, self.write_delay(call));
         self.record(subject, call.change(call.file, Former::File(former), delay), overwritten);
         if call.op != Op::Write {
             self.flush(call);
@@ -105,7 +105,7 @@ impl World {
     /// locks.
     pub fn flush(&mut self, call: &Call<'_>) {
         if self.knobs(call.client).preset.is_nfs() {
-            self.past.of((call.file, Part::File)).flush(call.client, call.now);
+            self.past.of((call.file, CachedPart::File)).flush(call.client, call.now);
         }
     }
 
@@ -121,15 +121,15 @@ impl World {
 
     /// Gives the client a lock that has no [`World::conflict`]. Returns false if the file has too many.
     pub fn lock(&mut self, call: &Call<'_>, lock: Lock) -> bool {
-        let has_room = self.locks.on(call.file).len() < LOCKS_MAX;
-        if has_room {
+        let is_below_limit = self.locks.on(call.file).len() < LOCKS_MAX;
+        if is_below_limit {
             self.locks.set(call.file, lock);
             self.flush(call);
             if self.preset(call).is_nfs() {
                 self.refresh(call);
             }
         }
-        has_room
+        is_below_limit
     }
 
     /// Unlocks a range for its owner.
@@ -146,7 +146,7 @@ impl World {
     }
 
     fn refresh(&mut self, call: &Call<'_>) {
-        self.past.of((call.file, Part::File)).cache(call.client, Duration::ZERO);
+        self.past.of((call.file, CachedPart::File)).cache(call.client, Duration::ZERO);
     }
 
     fn write_delay(&self, call: &Call<'_>) -> Duration {
@@ -155,18 +155,18 @@ impl World {
 
     /// Returns whether another client might not see this call's change to its file immediately.
     fn may_be_missed(&self, call: &Call<'_>) -> bool {
-        let is_watched = self.past.is_watched(&(call.file, Part::File), call.client, call.now);
+        let is_watched = self.past.is_watched(&(call.file, CachedPart::File), call.client, call.now);
         self.clients.len() > 1 && (is_watched || !self.write_delay(call).is_zero())
     }
 
     /// Revalidates the call's file. Returns the first change that the client has not seen, and the attributes
     /// before that change.
-    fn behind(&mut self, call: &Call<'_>, truth: &Attributes) -> Option<(Change, Attributes)> {
+    fn behind(&mut self, call: &Call<'_>, truth: &Attributes) -> Option<(RecordedChange, Attributes)> {
         let knobs = self.knobs(call.client);
-        let subject = (call.file, Part::File);
+        let subject = (call.file, CachedPart::File);
         let ttl = if truth.is_directory() { knobs.directory_ttl } else { knobs.file_ttl };
         // A program that sees a directory's timestamp change may expect a fresh listing.
-        if self.look(call, &subject, ttl) && truth.is_directory() {
+        if self.revalidate(call, &subject, ttl) && truth.is_directory() {
             self.refresh_directory(call, call.file);
         }
         let change = self.past.of(subject).unseen(call.client)?;
@@ -175,14 +175,14 @@ impl World {
     }
 
     /// Notes why the client gets a stale answer. If that cause is turned off, the client catches up instead.
-    fn stays_behind(&mut self, call: &Call<'_>, change: &Change, answer: &str, cached: &str) -> bool {
+    fn stays_behind(&mut self, call: &Call<'_>, change: &RecordedChange, answer: &str, cached: &str) -> bool {
         let did = match change.op {
             Op::Write => "wrote to it".to_owned(),
             Op::Truncate => "truncated it".to_owned(),
             op => format!("changed it by {op}"),
         };
-        let subject = (call.file, Part::File);
-        let story = self.story(call, &subject, change, &did, cached);
+        let subject = (call.file, CachedPart::File);
+        let story = self.describe_staleness(call, &subject, change, &did, cached);
         let is_on = self.explain(call, "file", call.file.0, format!("{answer}, but {story}"));
         if !is_on {
             self.past.of(subject).catch_up(call.client);

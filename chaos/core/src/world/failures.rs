@@ -2,9 +2,9 @@
 //! be kept.
 
 use super::{Call, World};
-use crate::dice::{Purpose, fraction, mix};
-use crate::faults::When;
-use crate::past::{Former, Part};
+use crate::dice::{RandomDrawPurpose, fraction, mix};
+use crate::faults::FaultTrigger;
+use crate::past::{Former, CachedPart};
 use crate::{Attributes, FileId, Op, Preset};
 
 /// The probability that the reply to a change is lost under the `nfs-soft` preset.
@@ -40,7 +40,7 @@ impl World {
         if !is_covered || (knobs.faults.is_empty() && knobs.drop_prob == 0.0 && preset != Preset::NfsSoft) {
             return None;
         }
-        let throw = self.dice.throw(knobs.seed, call.client, call.op, call.file, Purpose::Failure);
+        let throw = self.dice.throw(knobs.seed, call.client, call.op, call.file, RandomDrawPurpose::Failure);
         let hits = |rule: usize, chance: f64| fraction(mix(throw, rule as u64)) < chance;
         let mut found = None;
         if preset == Preset::NfsSoft && call.op.is_change() && hits(0, SOFT_CHANCE) {
@@ -56,8 +56,8 @@ impl World {
             }
             *matched += 1;
             let is_due = match fault.when {
-                When::Chance(chance) => hits(2 + rule, chance),
-                When::Nth(nth) => *matched == nth,
+                FaultTrigger::Chance(chance) => hits(2 + rule, chance),
+                FaultTrigger::Nth(nth) => *matched == nth,
             };
             if is_due {
                 found =
@@ -85,7 +85,7 @@ impl World {
             return false;
         };
         let is_nfs = self.preset(call).is_nfs();
-        let is_cached = !self.past.of((file, Part::File)).cached_for(call.client, call.now).is_zero();
+        let is_cached = !self.past.of((file, CachedPart::File)).cached_for(call.client, call.now).is_zero();
         // Unless the NFS rules apply, a client may still read a removed file. Writes to it must fail, because
         // they would be lost (CH-1).
         if (call.op == Op::Stat && is_cached) || !(is_nfs || reach == Reach::PathToChange) {

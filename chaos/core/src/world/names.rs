@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use super::{Call, World};
-use crate::dice::Purpose;
-use crate::past::{Change, Former, Overwritten, Part, Subject};
+use crate::dice::RandomDrawPurpose;
+use crate::past::{RecordedChange, Former, Overwritten, CachedPart, Subject};
 use crate::{Attributes, Entry, FileId, Listing};
 
 /// One name that a call has changed in the backing.
@@ -21,8 +21,8 @@ pub struct NameChange<'a> {
 impl World {
     /// Looks up a name in the call's directory, as the client sees it. `truth` is the entry in the backing.
     pub fn lookup(&mut self, call: &Call<'_>, name: &OsStr, truth: Option<Entry>) -> Option<Entry> {
-        let subject = (call.file, Part::Name(name.to_owned()));
-        self.look(call, &subject, self.knobs(call.client).directory_ttl);
+        let subject = (call.file, CachedPart::Name(name.to_owned()));
+        self.revalidate(call, &subject, self.knobs(call.client).directory_ttl);
         let Some(change) = self.past.of(subject.clone()).unseen(call.client) else { return truth };
         let Former::Name(seen) = change.former else { return truth };
         let (answer, did, cached) = match (seen, truth) {
@@ -34,7 +34,7 @@ impl World {
         // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`, but FUSE does not say what
         // a lookup is for.
         let must_ask = truth.is_none() && self.preset(call).is_nfs();
-        let story = self.story(call, &subject, &change, did, cached);
+        let story = self.describe_staleness(call, &subject, &change, did, cached);
         if !must_ask && self.explain(call, cached, change.file.0, format!("{answer}, but {story}")) {
             return seen;
         }
@@ -45,14 +45,14 @@ impl World {
     /// The names that the client sees in the directory of the call.
     pub fn list(&mut self, call: &Call<'_>, mut names: Listing) -> Listing {
         let client = call.client;
-        let listing = (call.file, Part::Listing);
+        let listing = (call.file, CachedPart::Listing);
         if !self.is_covered(call) || self.past.of(listing.clone()).cached_for(client, call.now).is_zero() {
-            self.look(call, &listing, self.knobs(client).directory_ttl);
+            self.revalidate(call, &listing, self.knobs(client).directory_ttl);
             self.past.names(call.file).for_each(|(_, history)| _ = history.fetch(client, call.now));
         }
         let mut stale = Vec::new();
         for (name, history) in self.past.names(call.file) {
-            if let Some(change @ Change { former: Former::Name(seen), .. }) = history.unseen(client)
+            if let Some(change @ RecordedChange { former: Former::Name(seen), .. }) = history.unseen(client)
                 && seen != names.get(name).copied()
             {
                 stale.push((name.clone(), seen, change));
@@ -65,7 +65,7 @@ impl World {
             (_, true) => ("has the former", "replaced it"),
         };
         let mut text =
-            format!("{answer} {name:?}, but {}", self.story(call, &listing, change, did, "listing"));
+            format!("{answer} {name:?}, but {}", self.describe_staleness(call, &listing, change, did, "listing"));
         if stale.len() > 1 {
             text += &format!("; {} more names differ", stale.len() - 1);
         }
@@ -83,7 +83,7 @@ impl World {
     /// Updates the client's view of a name because the server has revealed it, for example by refusing to
     /// create it again.
     pub fn learn(&mut self, call: &Call<'_>, directory: FileId, name: &OsStr) {
-        self.past.of((directory, Part::Name(name.to_owned()))).catch_up(call.client);
+        self.past.of((directory, CachedPart::Name(name.to_owned()))).catch_up(call.client);
     }
 
     /// Records the names that a call has changed. `relinked` lists the files whose link count changed, each
@@ -97,13 +97,13 @@ impl World {
         let file_of =
             |name: &NameChange<'_>| name.present.or(name.former).map_or(call.file, |entry| entry.file);
         let first = names.first().map_or(call.file, file_of);
-        let delay = self.time(call, first, Purpose::Delay, self.knobs(call.client).rename_delay);
+        let delay = self.time(call, first, RandomDrawPurpose::Delay, self.knobs(call.client).rename_delay);
         for (index, name) in names.iter().enumerate() {
             let (directory, attributes) = name.directory;
-            let subject = (directory, Part::Name(name.name.to_owned()));
+            let subject = (directory, CachedPart::Name(name.name.to_owned()));
             self.keep(call, subject, file_of(name), Former::Name(name.former), delay);
             if names[..index].iter().all(|earlier| earlier.directory.0 != directory) {
-                self.keep(call, (directory, Part::File), directory, Former::File(attributes), delay);
+                self.keep(call, (directory, CachedPart::File), directory, Former::File(attributes), delay);
                 // The server's answer shows whether others have changed the directory, too.
                 if self.preset(call).is_nfs() {
                     self.refresh_directory(call, directory);
@@ -111,7 +111,7 @@ impl World {
             }
         }
         for &(file, attributes, has_names) in relinked {
-            self.keep(call, (file, Part::File), file, Former::File(attributes), delay);
+            self.keep(call, (file, CachedPart::File), file, Former::File(attributes), delay);
             if !has_names {
                 self.removed.insert(file, (call.client, call.now));
             }
@@ -119,8 +119,8 @@ impl World {
     }
 
     fn keep(&mut self, call: &Call<'_>, subject: Subject, file: FileId, former: Former, delay: Duration) {
-        let is_listed = subject.1 != Part::File
-            && self.past.is_watched(&(subject.0, Part::Listing), call.client, call.now);
+        let is_listed = subject.1 != CachedPart::File
+            && self.past.is_watched(&(subject.0, CachedPart::Listing), call.client, call.now);
         if self.clients.len() > 1
             && (!delay.is_zero() || is_listed || self.past.is_watched(&subject, call.client, call.now))
         {
@@ -130,7 +130,7 @@ impl World {
 
     /// The client drops the listing of a directory, and the names in it that have changed.
     pub(super) fn refresh_directory(&mut self, call: &Call<'_>, directory: FileId) {
-        self.past.of((directory, Part::Listing)).cache(call.client, Duration::ZERO);
+        self.past.of((directory, CachedPart::Listing)).cache(call.client, Duration::ZERO);
         self.past.names(directory).for_each(|(_, history)| _ = history.fetch(call.client, call.now));
     }
 }

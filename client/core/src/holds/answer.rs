@@ -9,7 +9,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb, policy};
 
-use super::Sequence;
+use super::HoldSequence;
 use super::name_cache::{CachedName, ListingProgress, NameCache};
 
 impl NameCache {
@@ -93,8 +93,8 @@ impl NameCache {
                 break;
             }
             // A hard link always needs its attributes, because only they say which file it points to.
-            let is_described = (list.want_attributes || target.is_link()) && target.shard() == inode.shard();
-            let attributes = if is_described { Some(self.attributes(target)?.clone()) } else { None };
+            let needs_attributes = (list.want_attributes || target.is_link()) && target.shard() == inode.shard();
+            let attributes = if needs_attributes { Some(self.attributes(target)?.clone()) } else { None };
             reply.entries.push(pb::Entry {
                 name: name.clone(),
                 target: target.0,
@@ -108,7 +108,7 @@ impl NameCache {
     }
 
     /// Returns the last queued change that a read could observe, or `None` if it could observe any of them.
-    pub fn seen_by(&self, op: &Op) -> Option<Sequence> {
+    pub fn seen_by(&self, op: &Op) -> Option<HoldSequence> {
         match op {
             Op::Stat(pb::Stat { inode, at: 0 })
             | Op::List(pb::List { directory: inode, at: 0, .. })
@@ -123,7 +123,7 @@ impl NameCache {
                     None => self.changed(InodeId(walk.start)),
                 })
             }
-            Op::AwaitChange(_) | Op::TestLock(_) => Some(Sequence::default()),
+            Op::AwaitChange(_) | Op::TestLock(_) => Some(HoldSequence::default()),
             _ => None,
         }
     }

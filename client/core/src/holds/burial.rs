@@ -12,14 +12,14 @@ use eggs_proto::{InodeId, pb};
 
 /// Chooses the directory for a burial. All ids are the ones that programs have seen.
 #[derive(Debug, Default)]
-pub(super) struct Destinations {
+pub(super) struct BurialDestinations {
     parents: BTreeMap<InodeId, InodeId>,
     /// Directories that were removed or never created, each with the one to try instead. The map has no
     /// cycles.
     substitutes: BTreeMap<InodeId, InodeId>,
 }
 
-impl Destinations {
+impl BurialDestinations {
     pub fn learn_parent(&mut self, directory: InodeId, parent: InodeId) {
         self.parents.insert(directory, parent);
     }
@@ -35,7 +35,7 @@ impl Destinations {
         directory
     }
 
-    /// Records that the result of [`Destinations::directory_for`] does not exist. Returns whether there is
+    /// Records that the result of [`BurialDestinations::directory_for`] does not exist. Returns whether there is
     /// another directory to try.
     pub fn go_up(&mut self, directory: InodeId, top: Option<InodeId>) -> bool {
         let missing = self.directory_for(directory);
@@ -75,7 +75,7 @@ pub(super) fn operations(mut op: Op, inode: InodeId, destination: InodeId) -> Op
 
 /// Returns the fallback layout for contents whose own layout is refused. This layout needs the fewest disks
 /// that still survive the loss of one.
-pub(super) fn last_layout() -> pb::SpanPolicy {
+pub(super) fn fallback_layout() -> pb::SpanPolicy {
     pb::SpanPolicy { rules: vec![pb::SpanRule { max_size: DEFAULT_SPAN_BYTES, data: 1, parity: 1 }] }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn parents_are_tried_then_the_top_and_then_the_root() {
         let [own, parent, top] = [11, 12, 13].map(InodeId);
-        let mut burials = Destinations::default();
+        let mut burials = BurialDestinations::default();
         burials.learn_parent(own, parent);
         burials.learn_parent(parent, own);
         for next in [parent, top, InodeId::ROOT] {

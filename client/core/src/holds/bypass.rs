@@ -11,13 +11,13 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, pb};
 
-use super::holder::Holder;
+use super::holder::ShardHolder;
 use super::name_cache::{CachedName, ListingProgress, NameCache};
-use super::{Bypass, Holds, Place, Sequence, SharedState};
+use super::{Bypass, Holds, Place, HoldSequence, SharedState};
 
 /// The effect of a write on names, if it succeeds.
 #[derive(Debug)]
-enum Effect {
+enum BypassEffect {
     Publishes(Place),
     Removes(Place),
     RemovesDirectory(Place, InodeId),
@@ -31,7 +31,7 @@ enum Effect {
 /// The state saved before a write that is needed to interpret its result.
 #[derive(Debug)]
 pub(super) struct Expectation {
-    effect: Effect,
+    effect: BypassEffect,
     /// The held directories that contain the write's names, with their attributes if those were cached.
     directories: Vec<(InodeId, Option<pb::Attributes>)>,
     /// The attributes of the version that the write publishes, if they can be derived from the write.
@@ -40,7 +40,7 @@ pub(super) struct Expectation {
 
 /// The changes that a completed write has made.
 #[derive(Debug, Default)]
-struct Outcome {
+struct BypassOutcome {
     names: Vec<(Place, CachedName)>,
     /// Directories whose times were set by the write. `untouched` lists the ones whose times did not change.
     touched: Vec<InodeId>,
@@ -49,8 +49,8 @@ struct Outcome {
     removed_directory: Option<InodeId>,
 }
 
-impl Effect {
-    fn of(op: &Op, known: &mut NameCache) -> Option<Effect> {
+impl BypassEffect {
+    fn of(op: &Op, known: &mut NameCache) -> Option<BypassEffect> {
         let place = |directory: &u64, name: &bytes::Bytes| (InodeId(*directory), name.clone());
         Some(match op {
             Op::PutSmall(pb::PutSmall { directory, name, expected, .. })
@@ -59,47 +59,47 @@ impl Effect {
                 // unchanged.
                 let is_plain =
                     *expected == 0 || known.name(*directory, name).plain() == Some(InodeId(*expected));
-                is_plain.then(|| Effect::Publishes(place(directory, name)))?
+                is_plain.then(|| BypassEffect::Publishes(place(directory, name)))?
             }
-            Op::Unlink(op) => Effect::Removes(place(&op.directory, &op.name)),
-            Op::LocalRmdir(op) => Effect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target)),
-            Op::LocalMkdir(op) => Effect::MakesDirectory(place(&op.parent, op.names.first()?)),
+            Op::Unlink(op) => BypassEffect::Removes(place(&op.directory, &op.name)),
+            Op::LocalRmdir(op) => BypassEffect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target)),
+            Op::LocalMkdir(op) => BypassEffect::MakesDirectory(place(&op.parent, op.names.first()?)),
             // An object lock moves with a rename to the other name of its key.
             Op::Rename(op) if other_of_key(&op.old_name).is_some_and(|other| op.new_name == other) => {
                 return None;
             }
             Op::Rename(op) if op.old_name != op.new_name => {
-                Effect::Moves(place(&op.directory, &op.old_name), place(&op.directory, &op.new_name))
+                BypassEffect::Moves(place(&op.directory, &op.old_name), place(&op.directory, &op.new_name))
             }
             Op::LocalMove(op) => {
-                Effect::Moves(place(&op.old_directory, &op.old_name), place(&op.new_directory, &op.new_name))
+                BypassEffect::Moves(place(&op.old_directory, &op.old_name), place(&op.new_directory, &op.new_name))
             }
-            Op::HardLink(op) => Effect::Links(InodeId(op.directory), place(&op.new_directory, &op.new_name)),
+            Op::HardLink(op) => BypassEffect::Links(InodeId(op.directory), place(&op.new_directory, &op.new_name)),
             _ => return None,
         })
     }
 
     fn directories(&self) -> [InodeId; 2] {
         match self {
-            Effect::Publishes((directory, _))
-            | Effect::Removes((directory, _))
-            | Effect::RemovesDirectory((directory, _), _)
-            | Effect::MakesDirectory((directory, _)) => [*directory, InodeId::NULL],
-            Effect::Moves((from, _), (to, _)) | Effect::Links(from, (to, _)) => [*from, *to],
+            BypassEffect::Publishes((directory, _))
+            | BypassEffect::Removes((directory, _))
+            | BypassEffect::RemovesDirectory((directory, _), _)
+            | BypassEffect::MakesDirectory((directory, _)) => [*directory, InodeId::NULL],
+            BypassEffect::Moves((from, _), (to, _)) | BypassEffect::Links(from, (to, _)) => [*from, *to],
         }
     }
 
     /// Derives the outcome from the write's result. Returns `None` if the write was refused.
-    fn outcome(self, result: &pb::WriteResult) -> Option<Outcome> {
+    fn outcome(self, result: &pb::WriteResult) -> Option<BypassOutcome> {
         let created_at = result.time;
         let present = |target, is_placeholder| CachedName::Present {
             target: InodeId(target),
             created_at,
             is_placeholder,
         };
-        let mut outcome = Outcome { touched: self.directories().to_vec(), ..Outcome::default() };
+        let mut outcome = BypassOutcome { touched: self.directories().to_vec(), ..BypassOutcome::default() };
         outcome.names = match (self, result.result.as_ref()?) {
-            (Effect::Publishes(place), Written::Link(reply)) => {
+            (BypassEffect::Publishes(place), Written::Link(reply)) => {
                 let new = InodeId(reply.inode);
                 let old = InodeId(reply.replaced);
                 if !old.is_null() {
@@ -111,20 +111,20 @@ impl Effect {
                 outcome.new_file = Some(new);
                 vec![(place, present(reply.inode, None))]
             }
-            (Effect::Removes(place), Written::Done(_) | Written::Link(_)) => {
+            (BypassEffect::Removes(place), Written::Done(_) | Written::Link(_)) => {
                 vec![(place, CachedName::Absent)]
             }
-            (Effect::RemovesDirectory(place, target), Written::Done(_)) => {
+            (BypassEffect::RemovesDirectory(place, target), Written::Done(_)) => {
                 outcome.removed_directory = Some(target);
                 vec![(place, CachedName::Absent)]
             }
-            (Effect::MakesDirectory(place), Written::LocalMkdir(reply)) => {
+            (BypassEffect::MakesDirectory(place), Written::LocalMkdir(reply)) => {
                 vec![(place, present(reply.inode, Some(false)))]
             }
-            (Effect::Moves(from, to), Written::Link(reply)) => {
+            (BypassEffect::Moves(from, to), Written::Link(reply)) => {
                 vec![(from, CachedName::Absent), (to, present(reply.inode, Some(false)))]
             }
-            (Effect::Links(from, to), Written::HardLink(reply)) => {
+            (BypassEffect::Links(from, to), Written::HardLink(reply)) => {
                 outcome.touched = vec![to.0];
                 outcome.untouched = vec![from];
                 vec![(to, present(reply.link, Some(false)))]
@@ -135,14 +135,14 @@ impl Effect {
     }
 }
 
-impl Holder {
+impl ShardHolder {
     /// Saves the state needed to interpret a write's result. Call this before the write's names are dropped
     /// from the cache.
     pub(super) fn expect(&mut self, op: &Op, now: Duration) -> Option<Box<Expectation>> {
         if !self.is_trusted(now) {
             return None;
         }
-        let effect = Effect::of(op, &mut self.known)?;
+        let effect = BypassEffect::of(op, &mut self.known)?;
         let known = &self.known;
         let is_held = |inode: &InodeId| {
             known.directories.get(inode).is_some_and(|it| it.listed != ListingProgress::Nothing)
@@ -162,7 +162,7 @@ impl Holder {
 
     /// Removes from an outcome everything that was changed or released since the write was requested at
     /// `asked`.
-    fn keep_current(&self, outcome: &mut Outcome, asked: Sequence, shared: &SharedState) {
+    fn keep_current(&self, outcome: &mut BypassOutcome, asked: HoldSequence, shared: &SharedState) {
         outcome.names.retain(|(place, _)| {
             let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));
             last == Some(&(CachedName::Unknown, asked)) && shared.passing.get(place) == Some(&1)
@@ -173,9 +173,9 @@ impl Holder {
 
     fn learn_outcome(
         &mut self,
-        outcome: Outcome,
+        outcome: BypassOutcome,
         directories: Vec<(InodeId, Option<pb::Attributes>)>,
-        (time, sequence): (u64, Sequence),
+        (time, sequence): (u64, HoldSequence),
         now: Duration,
     ) {
         for ((inode, name), found) in outcome.names {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardId};
 
-use super::holder::Holder;
+use super::holder::ShardHolder;
 use super::{Holds, REMEMBERED_MAX, scope};
 
 /// A directory is held once it has had this many changes within [`BURST`].
@@ -20,7 +20,7 @@ const OWN_MAX: usize = 1 << 16;
 
 /// The key under which changes are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Counted {
+enum ActivityKey {
     Directory(InodeId),
     /// All directories that this client created on a shard, counted together. git fills 256 directories in
     /// turn, each of them slowly.
@@ -28,20 +28,20 @@ enum Counted {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Activity {
+pub(super) struct DirectoryActivity {
     /// How many changes there were, and since when.
-    changes: BTreeMap<Counted, (u32, Duration)>,
+    changes: BTreeMap<ActivityKey, (u32, Duration)>,
     /// Directories that this client has created, and that no other client has requested.
     own: BTreeSet<InodeId>,
 }
 
-impl Activity {
+impl DirectoryActivity {
     pub fn disown(&mut self, directory: InodeId) {
         self.own.remove(&directory);
     }
 
     /// Counts a change, and returns whether it is part of a burst.
-    fn count(&mut self, counted: Counted, now: Duration) -> bool {
+    fn count(&mut self, counted: ActivityKey, now: Duration) -> bool {
         if self.changes.len() >= REMEMBERED_MAX {
             self.changes.clear();
         }
@@ -85,13 +85,13 @@ impl Holds {
             return;
         }
         let is_own = self.shared.activity.own.contains(&directory);
-        let counted = if is_own { Counted::OwnDirectories(shard) } else { Counted::Directory(directory) };
+        let counted = if is_own { ActivityKey::OwnDirectories(shard) } else { ActivityKey::Directory(directory) };
         let is_busy = self.shared.activity.count(counted, now);
         // If the client already has a lease, taking a hold costs no more than sending a change.
         let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers || is_own));
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
             let shared = &mut self.shared;
-            let holder = self.holders.entry(shard).or_insert_with(|| Holder::new(shard, now, shared));
+            let holder = self.holders.entry(shard).or_insert_with(|| ShardHolder::new(shard, now, shared));
             holder.take(directory, now, shared);
         }
     }

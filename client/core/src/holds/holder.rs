@@ -11,13 +11,13 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
-use super::burial::Destinations;
+use super::burial::BurialDestinations;
 use super::jobs::HolderJobKind;
 use super::name_cache::{CachedDirectory, ListingProgress, NameCache};
 use super::predict::{NewInodeKind, Prediction, Predictor, as_move};
 use super::replay::{Late, ReplayStep, first_step};
 use super::scope::{self, WriteScope};
-use super::{Change, Now, Place, Sequence, SharedState, Urgency};
+use super::{Change, Now, Place, HoldSequence, SharedState, Urgency};
 use crate::lease::Tenure;
 
 /// Queue limits. Beyond any of them, changes are acknowledged only once they are durable. This bounds what a
@@ -29,7 +29,7 @@ const KINDS: [NewInodeKind; 4] =
     [NewInodeKind::Inline, NewInodeKind::WithBlocks, NewInodeKind::Directory, NewInodeKind::Symlink];
 
 #[derive(Debug)]
-pub(super) enum Phase {
+pub(super) enum HolderPhase {
     Holding,
     /// No more requests are answered or queued. The lease ends when the queue is empty.
     Ending,
@@ -40,16 +40,16 @@ pub(super) enum Phase {
 
 /// An operation in the queue.
 #[derive(Debug)]
-pub(super) struct Item {
-    pub sequence: Sequence,
+pub(super) struct HolderQueueItem {
+    pub sequence: HoldSequence,
     pub op: Op,
     pub queued_at: Duration,
-    pub what: What,
+    pub what: HolderQueueItemKind,
 }
 
 #[derive(Debug)]
-pub(super) enum What {
-    Change(Box<Queued>),
+pub(super) enum HolderQueueItemKind {
+    Change(Box<QueuedChange>),
     /// The operation takes or releases holds.
     Holds,
     Reserves(NewInodeKind),
@@ -57,11 +57,11 @@ pub(super) enum What {
 
 /// A change whose result was predicted.
 #[derive(Debug)]
-pub(super) struct Queued {
+pub(super) struct QueuedChange {
     pub result: pb::WriteResult,
     /// See [`Prediction::inode`].
     pub inode: InodeId,
-    pub caller: Caller,
+    pub caller: ChangeCallerState,
     /// The policies for storing the contents, set while they still need blocks.
     pub unstored: Option<pb::Policies>,
     /// The operation and policies as they were before the contents were stored in blocks.
@@ -79,26 +79,26 @@ pub(super) struct Queued {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(super) enum ChangeCallerState {
     /// The change was already acknowledged to the caller.
     Answered,
     Waits,
     Gone,
 }
 
-impl Item {
-    pub fn change(&self) -> Option<&Queued> {
-        if let What::Change(change) = &self.what { Some(change) } else { None }
+impl HolderQueueItem {
+    pub fn change(&self) -> Option<&QueuedChange> {
+        if let HolderQueueItemKind::Change(change) = &self.what { Some(change) } else { None }
     }
 
-    pub fn change_mut(&mut self) -> Option<&mut Queued> {
-        if let What::Change(change) = &mut self.what { Some(change) } else { None }
+    pub fn change_mut(&mut self) -> Option<&mut QueuedChange> {
+        if let HolderQueueItemKind::Change(change) = &mut self.what { Some(change) } else { None }
     }
 
     /// Discards the blocks that were written for the item's contents, if any, so that the contents are stored
     /// again.
     pub fn store_again(&mut self) {
-        if let What::Change(change) = &mut self.what
+        if let HolderQueueItemKind::Change(change) = &mut self.what
             && let Some((put, policies)) = change.stored_from.take()
         {
             self.op = Op::PutSmall(put);
@@ -111,7 +111,7 @@ impl Item {
     /// to lose.
     pub fn is_promised(&self) -> bool {
         let is_placeholder = matches!(&self.op, Op::PutSmall(op) if op.placeholder);
-        !is_placeholder && self.change().is_some_and(|change| change.caller == Caller::Answered)
+        !is_placeholder && self.change().is_some_and(|change| change.caller == ChangeCallerState::Answered)
     }
 
     /// Returns the name that this item creates or changes.
@@ -128,38 +128,38 @@ impl Item {
 
 /// Reserved ids of one kind.
 #[derive(Debug, Default)]
-pub(super) struct Ids {
+pub(super) struct ReservedInodeIds {
     pub ranges: VecDeque<Range<u64>>,
     pub is_asking: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Holder {
+pub(super) struct ShardHolder {
     pub shard: ShardId,
     /// The sequence at which this holder was created, which distinguishes its jobs from the jobs of earlier
     /// holders.
-    pub began: Sequence,
+    pub began: HoldSequence,
     pub token: u64,
-    pub phase: Phase,
+    pub phase: HolderPhase,
     pub lease: Option<(u64, Tenure)>,
     /// The version of the most recent recalls that were received.
     pub seen: u64,
     pub running: BTreeSet<HolderJobKind>,
     pub known: NameCache,
-    pub burials: Destinations,
-    pub queue: VecDeque<Item>,
+    pub burials: BurialDestinations,
+    pub queue: VecDeque<HolderQueueItem>,
     pub bytes: usize,
-    pub ids: BTreeMap<usize, Ids>,
+    pub ids: BTreeMap<usize, ReservedInodeIds>,
     /// The placement of new directories, as last reported by the shard.
     pub placing: pb::Placing,
     /// The last change in the queue. `floor` is the last change before a directory was released, on which
     /// uncached data may depend.
-    last_change: Sequence,
-    floor: Sequence,
+    last_change: HoldSequence,
+    floor: HoldSequence,
     /// The sequence up to which some request is waiting for the queue.
-    pub awaited: Sequence,
+    pub awaited: HoldSequence,
     /// The last item that was sent.
-    pub sent: Sequence,
+    pub sent: HoldSequence,
     /// The attributes that the target of the last queued hard link had before that link.
     linked: Option<pb::Attributes>,
     /// The queued links of files in reserved places, with their names.
@@ -170,26 +170,26 @@ pub(super) struct Holder {
     pub pruned_at: Duration,
 }
 
-impl Holder {
-    pub fn new(shard: ShardId, now: Duration, shared: &mut SharedState) -> Holder {
-        let mut holder = Holder {
+impl ShardHolder {
+    pub fn new(shard: ShardId, now: Duration, shared: &mut SharedState) -> ShardHolder {
+        let mut holder = ShardHolder {
             shard,
             began: shared.next_sequence(),
             token: shared.token,
-            phase: Phase::Holding,
+            phase: HolderPhase::Holding,
             lease: None,
             seen: 0,
             running: BTreeSet::new(),
             known: NameCache::default(),
-            burials: Destinations::default(),
+            burials: BurialDestinations::default(),
             queue: VecDeque::new(),
             bytes: 0,
             ids: BTreeMap::new(),
             placing: pb::Placing::Stays,
-            last_change: Sequence::default(),
-            floor: Sequence::default(),
-            awaited: Sequence::default(),
-            sent: Sequence::default(),
+            last_change: HoldSequence::default(),
+            floor: HoldSequence::default(),
+            awaited: HoldSequence::default(),
+            sent: HoldSequence::default(),
             linked: None,
             reserved: BTreeMap::new(),
             used_at: now,
@@ -202,7 +202,7 @@ impl Holder {
 
     /// Returns whether the lease is valid, so that the cache may be used (HO-3).
     pub fn is_trusted(&self, now: Duration) -> bool {
-        matches!(self.phase, Phase::Holding) && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
+        matches!(self.phase, HolderPhase::Holding) && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
     }
 
     pub fn has(&self, directory: InodeId) -> bool {
@@ -220,20 +220,20 @@ impl Holder {
         !self.has_passed(self.last_change)
     }
 
-    pub fn has_passed(&self, sequence: Sequence) -> bool {
+    pub fn has_passed(&self, sequence: HoldSequence) -> bool {
         self.queue.front().is_none_or(|front| front.sequence > sequence)
     }
 
     pub fn is_over(&self) -> bool {
-        matches!(self.phase, Phase::Over)
+        matches!(self.phase, HolderPhase::Over)
     }
 
-    pub fn hurry(&mut self, sequence: Sequence) {
+    pub fn hurry(&mut self, sequence: HoldSequence) {
         self.awaited = self.awaited.max(sequence);
     }
 
     /// Returns the cached answer, or else the last change that the read must wait for.
-    pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, Sequence> {
+    pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, HoldSequence> {
         if !self.is_trusted(now) {
             return Err(self.last_change);
         }
@@ -248,7 +248,7 @@ impl Holder {
     pub fn on_read_reply(
         &mut self,
         op: &shard_request::Op,
-        asked: Sequence,
+        asked: HoldSequence,
         reply: &mut shard_reply::Result,
         now: Duration,
         shared: &SharedState,
@@ -293,10 +293,10 @@ impl Holder {
         // A `LinkEden` always waits, because only its writer has the contents and could store them again.
         let waits = !defers || is_full || matches!(op, Op::LinkEden(_));
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
-        let caller = if waits { Caller::Waits } else { Caller::Answered };
+        let caller = if waits { ChangeCallerState::Waits } else { ChangeCallerState::Answered };
         let step = first_step(&op);
         let placeholder = placeholder.filter(|_| bytes > 0);
-        let change = Queued {
+        let change = QueuedChange {
             result: result.clone(),
             inode,
             caller,
@@ -314,11 +314,11 @@ impl Holder {
         } else if let Op::LinkEden(op) = &op {
             self.reserved.insert(inode, (InodeId(op.directory), op.name.clone()));
         }
-        self.queue.push_back(Item {
+        self.queue.push_back(HolderQueueItem {
             sequence,
             op,
             queued_at: now.steady,
-            what: What::Change(Box::new(change)),
+            what: HolderQueueItemKind::Change(Box::new(change)),
         });
         self.bytes += bytes;
         self.last_change = sequence;
@@ -334,7 +334,7 @@ impl Holder {
     /// Runs a predictor for the change with this sequence and time.
     pub fn predict<T>(
         &mut self,
-        (sequence, at): (Sequence, u64),
+        (sequence, at): (HoldSequence, u64),
         now: Duration,
         has_blocks: bool,
         predict: impl FnOnce(&mut Predictor<'_>) -> T,
@@ -356,7 +356,7 @@ impl Holder {
     }
 
     /// The last item, if it is a link that was not sent, and that no request waits for.
-    pub fn unseen_link(&self) -> Option<&Item> {
+    pub fn unseen_link(&self) -> Option<&HolderQueueItem> {
         let last = self.queue.back().filter(|item| matches!(item.op, Op::HardLink(_)))?;
         (last.sequence > self.awaited.max(self.sent)).then_some(last)
     }
@@ -366,12 +366,12 @@ impl Holder {
     /// the result of the unlink.
     pub fn turn_link_into_move(&mut self, op: &Op, now: Now) -> Option<pb::WriteResult> {
         let Op::Unlink(unlink) = op else { return None };
-        let Some(&Item { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {
+        let Some(&HolderQueueItem { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {
             return None;
         };
         let is_old_name = unlink.directory == link.directory && unlink.name == link.name;
-        let is_meant = [0, link.file].contains(&unlink.expected) && !unlink.spares_placeholder;
-        let (lease, _) = self.lease.filter(|_| is_old_name && is_meant && self.is_trusted(now.steady))?;
+        let matches_link = [0, link.file].contains(&unlink.expected) && !unlink.spares_placeholder;
+        let (lease, _) = self.lease.filter(|_| is_old_name && matches_link && self.is_trusted(now.steady))?;
         let link = link.clone();
         let attributes = self.linked.take()?;
         let time = now.time.0.max(lease);
@@ -403,25 +403,25 @@ impl Holder {
                     like: InodeId::new(of_type, self.shard, 1).0,
                     count: RESERVED_MAX,
                 };
-                self.control(Op::ReserveInodes(op), What::Reserves(kind), now, shared);
+                self.control(Op::ReserveInodes(op), HolderQueueItemKind::Reserves(kind), now, shared);
             }
         }
     }
 
     /// Queues an operation on the lease itself, to be sent immediately.
-    fn control(&mut self, op: Op, what: What, now: Duration, shared: &mut SharedState) -> Sequence {
+    fn control(&mut self, op: Op, what: HolderQueueItemKind, now: Duration, shared: &mut SharedState) -> HoldSequence {
         let sequence = shared.next_sequence();
-        self.queue.push_back(Item { sequence, op, queued_at: now, what });
+        self.queue.push_back(HolderQueueItem { sequence, op, queued_at: now, what });
         self.hurry(sequence);
         sequence
     }
 
     pub fn take(&mut self, directory: InodeId, now: Duration, shared: &mut SharedState) {
-        if !matches!(self.phase, Phase::Holding) {
+        if !matches!(self.phase, HolderPhase::Holding) {
             return;
         }
         let op = Op::TakeHold(pb::TakeHold { lease: 0, directory: directory.0 });
-        let sequence = self.control(op, What::Holds, now, shared);
+        let sequence = self.control(op, HolderQueueItemKind::Holds, now, shared);
         self.known.directories.insert(directory, CachedDirectory::new(ListingProgress::Nothing, sequence));
         for name in shared.passing_in(directory) {
             self.known.forget(&(directory, name.clone()), sequence);
@@ -430,10 +430,10 @@ impl Holder {
     }
 
     pub fn release(&mut self, directory: InodeId, now: Duration, shared: &mut SharedState) {
-        if matches!(self.phase, Phase::Holding) {
+        if matches!(self.phase, HolderPhase::Holding) {
             self.drop_directory(directory);
             let op = Op::ReleaseHolds(pb::ReleaseHolds { lease: 0, directories: vec![directory.0] });
-            self.control(op, What::Holds, now, shared);
+            self.control(op, HolderQueueItemKind::Holds, now, shared);
         }
     }
 
@@ -444,34 +444,34 @@ impl Holder {
 
     /// Releases all holds gracefully, after the queue has been sent.
     pub fn retire(&mut self) {
-        if matches!(self.phase, Phase::Holding) {
-            self.phase = Phase::Ending;
+        if matches!(self.phase, HolderPhase::Holding) {
+            self.phase = HolderPhase::Ending;
             self.known = NameCache::default();
-            self.hurry(Sequence(u64::MAX));
+            self.hurry(HoldSequence(u64::MAX));
         }
     }
 
     /// Releases all holds and switches to replay, because the queue might not apply as predicted.
     pub fn go_late(&mut self) {
         self.retire();
-        if matches!(self.phase, Phase::Ending) {
-            self.phase = Phase::Late(Late::default());
+        if matches!(self.phase, HolderPhase::Ending) {
+            self.phase = HolderPhase::Late(Late::default());
         }
     }
 
-    pub fn abandon(&mut self, sequence: Sequence) {
+    pub fn abandon(&mut self, sequence: HoldSequence) {
         if let Some(change) =
-            self.queue.iter_mut().find(|item| item.sequence == sequence).and_then(Item::change_mut)
+            self.queue.iter_mut().find(|item| item.sequence == sequence).and_then(HolderQueueItem::change_mut)
         {
-            change.caller = Caller::Gone;
+            change.caller = ChangeCallerState::Gone;
             self.go_late();
         }
     }
 
     /// Prepares for a write that is not queued, and returns the last change that it must wait for.
-    pub fn make_way(&mut self, scope: &WriteScope, now: Duration, shared: &mut SharedState) -> Sequence {
+    pub fn make_way(&mut self, scope: &WriteScope, now: Duration, shared: &mut SharedState) -> HoldSequence {
         match scope {
-            WriteScope::Nothing => return Sequence::default(),
+            WriteScope::Nothing => return HoldSequence::default(),
             WriteScope::Beside(directory) if self.has(*directory) => {
                 return self
                     .known
@@ -486,16 +486,16 @@ impl Holder {
         self.last_change
     }
 
-    pub fn forget(&mut self, place: &Place, sequence: Sequence) {
+    pub fn forget(&mut self, place: &Place, sequence: HoldSequence) {
         self.known.forget(place, sequence);
     }
 
     pub fn unsent(&self) -> impl Iterator<Item = Place> {
-        self.queue.iter().filter(|item| item.is_promised()).map(Item::place)
+        self.queue.iter().filter(|item| item.is_promised()).map(HolderQueueItem::place)
     }
 
     /// Takes the first item out of the queue.
-    pub fn pop(&mut self) -> Option<Item> {
+    pub fn pop(&mut self) -> Option<HolderQueueItem> {
         let item = self.queue.pop_front()?;
         if let Some(change) = item.change() {
             self.bytes -= change.bytes;

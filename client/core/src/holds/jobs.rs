@@ -10,9 +10,9 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
-use super::holder::{Caller, Holder, Item, Phase, What};
+use super::holder::{ChangeCallerState, ShardHolder, HolderQueueItem, HolderPhase, HolderQueueItemKind};
 use super::name_cache::{FILES_KNOWN_FOR, ListingProgress};
-use super::{LIFETIME, Sequence, SharedState};
+use super::{LIFETIME, HoldSequence, SharedState};
 use crate::lease::Tenure;
 
 /// How long a change that no request is waiting for stays queued, so that it can be batched with later
@@ -54,9 +54,9 @@ pub(super) enum JobPurpose {
     Recalls,
     /// Lists one page of a directory. The sequence is the directory's [`super::name_cache::Directory::since`]
     /// at the time of the request.
-    Page(InodeId, Sequence),
+    Page(InodeId, HoldSequence),
     Store {
-        sequences: Vec<Sequence>,
+        sequences: Vec<HoldSequence>,
         is_late: bool,
     },
     /// Sends the given number of items from the front of the queue.
@@ -85,7 +85,7 @@ pub struct JobId {
     /// The shard to send the job's request to.
     pub shard: ShardId,
     pub(super) holder_shard: ShardId,
-    holder: Sequence,
+    holder: HoldSequence,
     purpose: JobPurpose,
 }
 
@@ -163,7 +163,7 @@ pub(super) fn refusal(result: &pb::WriteResult) -> Option<&pb::Error> {
     if let Some(Written::Error(error)) = &result.result { Some(error) } else { None }
 }
 
-impl Holder {
+impl ShardHolder {
     pub(super) fn write(&self, ops: Vec<Op>, queue: Option<pb::Queue>, patience: Patience) -> Work {
         let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
         Work::Write(pb::Write { ops, token: self.token, queue, unchanged: None, reader: None }, patience)
@@ -182,15 +182,15 @@ impl Holder {
             let job = match (task, self.lease) {
                 _ if self.running.contains(&task) => None,
                 (HolderJobKind::Lease, _) => self.keep_lease(name, now),
-                (HolderJobKind::Store, Some(_)) if matches!(self.phase, Phase::Late(_)) => {
+                (HolderJobKind::Store, Some(_)) if matches!(self.phase, HolderPhase::Late(_)) => {
                     self.store_late(shared)
                 }
                 (HolderJobKind::Store, Some((lease, _))) => self.store(lease, now),
-                (HolderJobKind::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => {
+                (HolderJobKind::Queue, Some(_)) if matches!(self.phase, HolderPhase::Late(_)) => {
                     self.next_late(shared)
                 }
                 (HolderJobKind::Queue, Some((lease, _))) => self.batch(lease, now),
-                (HolderJobKind::Recalls, Some((lease, _))) if matches!(self.phase, Phase::Holding) => {
+                (HolderJobKind::Recalls, Some((lease, _))) if matches!(self.phase, HolderPhase::Holding) => {
                     let op =
                         pb::AwaitChange { lease, seen: self.seen, wait_ms: AWAIT_MS, ..Default::default() };
                     Some((JobPurpose::Recalls, Work::Read(shard_request::Op::AwaitChange(op))))
@@ -211,7 +211,7 @@ impl Holder {
         jobs
     }
 
-    /// Returns when [`Holder::jobs`] next has work to do, unless a job completes first. The time may be in
+    /// Returns when [`ShardHolder::jobs`] next has work to do, unless a job completes first. The time may be in
     /// the past.
     pub fn due_at(&self) -> Option<Duration> {
         let is_free = |task| !self.running.contains(&task);
@@ -219,8 +219,8 @@ impl Holder {
             return is_free(HolderJobKind::Lease).then_some(Duration::ZERO);
         };
         let send_at =
-            |item: &Item| if self.is_urgent() { Duration::ZERO } else { item.queued_at + BATCH_DELAY };
-        let is_holding = matches!(self.phase, Phase::Holding);
+            |item: &HolderQueueItem| if self.is_urgent() { Duration::ZERO } else { item.queued_at + BATCH_DELAY };
+        let is_holding = matches!(self.phase, HolderPhase::Holding);
         let ends = !is_holding && self.queue.is_empty();
         let renew_at = if ends { Duration::ZERO } else { tenure.renew_at() };
         let times = [
@@ -229,7 +229,7 @@ impl Holder {
                 .filter(|item| is_free(HolderJobKind::Queue) && !is_unstored(item))
                 .map(send_at),
             is_free(HolderJobKind::Store).then(|| self.to_store().next().map(send_at)).flatten(),
-            (is_free(HolderJobKind::Lease) && (ends || !matches!(self.phase, Phase::Late(_))))
+            (is_free(HolderJobKind::Lease) && (ends || !matches!(self.phase, HolderPhase::Late(_))))
                 .then_some(renew_at),
             is_holding.then_some(self.pruned_at + FILES_KNOWN_FOR / 2),
             (is_free(HolderJobKind::Page) && !self.known.wanted_pages.is_empty()).then_some(Duration::ZERO),
@@ -241,7 +241,7 @@ impl Holder {
         !self.has_passed(self.awaited) || self.queue.len() >= BATCH_OPS
     }
 
-    fn is_due(&self, item: &Item, now: Duration) -> bool {
+    fn is_due(&self, item: &HolderQueueItem, now: Duration) -> bool {
         self.is_urgent() || now >= item.queued_at + BATCH_DELAY
     }
 
@@ -267,10 +267,10 @@ impl Holder {
                     Op::TakeLease(pb::TakeLease { lifetime_ms, holder, lingers: false, token: self.token }),
                 )
             }
-            (Some((lease, _)), Phase::Ending | Phase::Late(_)) if self.queue.is_empty() => {
+            (Some((lease, _)), HolderPhase::Ending | HolderPhase::Late(_)) if self.queue.is_empty() => {
                 (JobPurpose::End, Op::EndLease(pb::EndLease { lease }))
             }
-            (Some((lease, tenure)), Phase::Holding | Phase::Ending) if now >= tenure.renew_at() => {
+            (Some((lease, tenure)), HolderPhase::Holding | HolderPhase::Ending) if now >= tenure.renew_at() => {
                 (JobPurpose::Lease(now), Op::RenewLease(pb::RenewLease { lease }))
             }
             _ => return None,
@@ -291,8 +291,8 @@ impl Holder {
 
     /// Returns the queued items whose contents still need blocks. Without the lease, only the first item is
     /// considered, because a file's directory must exist first.
-    fn to_store(&self) -> impl Iterator<Item = &Item> {
-        let ahead = if matches!(self.phase, Phase::Late(_)) { 1 } else { 4 * BATCH_OPS };
+    fn to_store(&self) -> impl Iterator<Item = &HolderQueueItem> {
+        let ahead = if matches!(self.phase, HolderPhase::Late(_)) { 1 } else { 4 * BATCH_OPS };
         self.queue.iter().take(ahead).filter(|item| is_unstored(item))
     }
 
@@ -364,7 +364,7 @@ impl Holder {
         }
         self.running.remove(&id.purpose.task());
         match (id.purpose, done) {
-            (JobPurpose::End, _) => self.phase = Phase::Over,
+            (JobPurpose::End, _) => self.phase = HolderPhase::Over,
             (JobPurpose::Lease(sent), done) => self.on_lease_reply(sent, &done, now, shared),
             (JobPurpose::Recalls, Done::Read(reply)) => self.on_recalls_reply(*reply, now, shared),
             (JobPurpose::Page(inode, since), Done::Read(reply)) => {
@@ -397,7 +397,7 @@ impl Holder {
                 self.lease = Some((reply.lease, Tenure::new(LIFETIME, sent, Time(reply.ends_at))));
             }
             // The lease was never granted, so nothing has been predicted yet.
-            (_, None) => (self.phase, shared.paused_until) = (Phase::Over, now + HOLD_PAUSE),
+            (_, None) => (self.phase, shared.paused_until) = (HolderPhase::Over, now + HOLD_PAUSE),
             // The release of a hold is overdue. The lease continues if the release is sent in time (HO-6).
             _ if result.is_some_and(is_busy) => {}
             (Some(_), Some(_)) => self.go_late(),
@@ -411,14 +411,14 @@ impl Holder {
             return;
         }
         for directory in reply.recalled.into_iter().map(InodeId) {
-            shared.leave_alone(directory, now);
+            shared.mark_contended(directory, now);
             self.release(directory, now, shared);
         }
     }
 
     fn on_store_reply(
         &mut self,
-        (sequences, is_late): (&[Sequence], bool),
+        (sequences, is_late): (&[HoldSequence], bool),
         stored: Vec<Result<pb::LinkEden, Option<pb::Error>>>,
         now: Duration,
         shared: &mut SharedState,
@@ -426,7 +426,7 @@ impl Holder {
         for (sequence, stored) in sequences.iter().zip(stored) {
             let Ok(at) = self.queue.binary_search_by_key(sequence, |item| item.sequence) else { continue };
             match (stored, &mut self.queue[at]) {
-                (Ok(link), Item { op, what: What::Change(change), .. }) => {
+                (Ok(link), HolderQueueItem { op, what: HolderQueueItemKind::Change(change), .. }) => {
                     let Op::PutSmall(put) = op else { continue };
                     let directory = put.directory;
                     let expected = put.expected;
@@ -457,17 +457,17 @@ impl Holder {
                 shared.paused_until = now + HOLD_PAUSE;
                 return self.go_late();
             }
-            let Some(Item { sequence, op, what, .. }) = self.pop() else { return };
+            let Some(HolderQueueItem { sequence, op, what, .. }) = self.pop() else { return };
             match (what, op, result.result) {
-                (What::Change(change), _, written) => {
+                (HolderQueueItemKind::Change(change), _, written) => {
                     if let Some(Written::LocalMkdir(made)) = written {
                         self.placing = made.placing();
                     }
                     shared
                         .outcomes
-                        .extend((change.caller == Caller::Waits).then_some((sequence, change.result)));
+                        .extend((change.caller == ChangeCallerState::Waits).then_some((sequence, change.result)));
                 }
-                (What::Reserves(kind), Op::ReserveInodes(op), Some(Written::Numbers(reply))) => {
+                (HolderQueueItemKind::Reserves(kind), Op::ReserveInodes(op), Some(Written::Numbers(reply))) => {
                     let ids = self.ids.entry(kind as usize).or_default();
                     ids.ranges.push_back(reply.first..reply.first.saturating_add(op.count.into()));
                     ids.is_asking = false;
@@ -486,7 +486,7 @@ impl Holder {
 
     fn on_hold_reply(
         &mut self,
-        (inode, asked): (InodeId, Sequence),
+        (inode, asked): (InodeId, HoldSequence),
         written: Option<Written>,
         now: Duration,
         shared: &mut SharedState,
@@ -497,7 +497,7 @@ impl Holder {
             return;
         };
         let Some(Written::Hold(mut reply)) = written else {
-            shared.leave_alone(inode, now);
+            shared.mark_contended(inode, now);
             return self.drop_directory(inode);
         };
         if let Some(parent) = reply.attributes.as_ref().and_then(|it| it.parent) {
@@ -512,6 +512,6 @@ impl Holder {
     }
 }
 
-pub(super) fn is_unstored(item: &Item) -> bool {
+pub(super) fn is_unstored(item: &HolderQueueItem) -> bool {
     item.change().is_some_and(|change| change.unstored.is_some())
 }

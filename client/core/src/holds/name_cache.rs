@@ -12,7 +12,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, names, pb};
 
-use super::{Place, Sequence, SharedState};
+use super::{Place, HoldSequence, SharedState};
 
 /// Number of cache misses per listing page. A page is requested on the first miss and then once per this many
 /// misses, because a page costs about as much as that many lookups.
@@ -78,10 +78,10 @@ pub(super) enum ListingProgress {
 #[derive(Debug)]
 pub(super) struct CachedDirectory {
     /// The cached names, each with the sequence of its last change.
-    pub names: BTreeMap<Bytes, (CachedName, Sequence)>,
+    pub names: BTreeMap<Bytes, (CachedName, HoldSequence)>,
     pub listed: ListingProgress,
     /// The sequence at which the hold was requested or, once it is granted, at which it was granted.
-    pub since: Sequence,
+    pub since: HoldSequence,
     pub policies: pb::Policies,
     /// The areas that the directory belongs to. They do not change while the directory is held.
     pub areas: Vec<u64>,
@@ -89,19 +89,19 @@ pub(super) struct CachedDirectory {
 }
 
 impl CachedDirectory {
-    pub fn new(listed: ListingProgress, since: Sequence) -> CachedDirectory {
+    pub fn new(listed: ListingProgress, since: HoldSequence) -> CachedDirectory {
         let policies = pb::Policies::default();
         CachedDirectory { names: BTreeMap::new(), listed, since, policies, areas: Vec::new(), misses: 0 }
     }
 
-    pub fn name(&self, name: &Bytes) -> (CachedName, Sequence) {
+    pub fn name(&self, name: &Bytes) -> (CachedName, HoldSequence) {
         let is_listed = match &self.listed {
             ListingProgress::Nothing => false,
             ListingProgress::Until(last) => name <= last,
             ListingProgress::All => true,
         };
         let unchanged =
-            (if is_listed { CachedName::Absent } else { CachedName::Unknown }, Sequence::default());
+            (if is_listed { CachedName::Absent } else { CachedName::Unknown }, HoldSequence::default());
         self.names.get(name).copied().unwrap_or(unchanged)
     }
 
@@ -112,7 +112,7 @@ impl CachedDirectory {
 
     pub fn add_page(&mut self, entries: &[pb::Entry], more: bool) {
         for entry in entries {
-            self.names.entry(entry.name.clone()).or_insert((CachedName::of(entry), Sequence::default()));
+            self.names.entry(entry.name.clone()).or_insert((CachedName::of(entry), HoldSequence::default()));
         }
         match entries.last() {
             _ if !more => self.listed = ListingProgress::All,
@@ -126,8 +126,8 @@ impl CachedDirectory {
 pub(super) struct CachedInode {
     pub attributes: Option<pb::Attributes>,
     /// Sequence of the queued change that created the inode. `changed` is the sequence of its last change.
-    pub made: Sequence,
-    pub changed: Sequence,
+    pub made: HoldSequence,
+    pub changed: HoldSequence,
     pub changed_at: Duration,
     /// Whether this client created the inode, in which case no other version continues it.
     pub is_own: bool,
@@ -142,7 +142,7 @@ pub(super) struct NameCache {
     pub recent: VecDeque<(InodeId, Bytes)>,
     /// Sequence of the last change to a file that has no entry in `inodes`. Replies to earlier requests may
     /// be stale.
-    unrecorded: Sequence,
+    unrecorded: HoldSequence,
 }
 
 impl NameCache {
@@ -163,8 +163,8 @@ impl NameCache {
         self.inodes.get(&inode)?.attributes.as_ref()
     }
 
-    pub fn changed(&self, inode: InodeId) -> Sequence {
-        self.inodes.get(&inode).map_or_else(Sequence::default, |inode| inode.changed)
+    pub fn changed(&self, inode: InodeId) -> HoldSequence {
+        self.inodes.get(&inode).map_or_else(HoldSequence::default, |inode| inode.changed)
     }
 
     /// Returns the areas of a held directory.
@@ -179,7 +179,7 @@ impl NameCache {
 
     /// Caches the reply to a read of the current state that was sent at sequence `asked`. Attributes in the
     /// reply are replaced where the cached ones are more recent.
-    pub fn learn(&mut self, op: &Op, asked: Sequence, reply: &mut Reply, shared: &SharedState) {
+    pub fn learn(&mut self, op: &Op, asked: HoldSequence, reply: &mut Reply, shared: &SharedState) {
         match (op, reply) {
             (Op::Stat(pb::Stat { at: 0, .. }), Reply::Stat(reply)) => {
                 self.merge(&mut reply.attributes, asked, shared);
@@ -205,7 +205,7 @@ impl NameCache {
         }
     }
 
-    fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: Sequence, shared: &SharedState) {
+    fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: HoldSequence, shared: &SharedState) {
         let found = match &reply.stopped {
             Some(error) if error.code == ShardError::NotFound.code() => CachedName::Absent,
             None if reply.consumed == 1 && reply.version.is_none() => CachedName::Present {
@@ -225,7 +225,7 @@ impl NameCache {
         place: Place,
         found: CachedName,
         attributes: Option<&pb::Attributes>,
-        asked: Sequence,
+        asked: HoldSequence,
         shared: &SharedState,
     ) {
         let Some(directory) = self.directories.get_mut(&place.0) else { return };
@@ -253,7 +253,7 @@ impl NameCache {
 
     /// Caches the attributes of a file in a held directory, unless they have changed since the request was
     /// sent.
-    pub fn learn_file(&mut self, found: &pb::Attributes, asked: Sequence, shared: &SharedState) {
+    pub fn learn_file(&mut self, found: &pb::Attributes, asked: HoldSequence, shared: &SharedState) {
         let inode = InodeId(found.inode);
         let is_current =
             self.unrecorded.max(self.changed(inode)) < asked && shared.passing_in(inode).next().is_none();
@@ -264,7 +264,7 @@ impl NameCache {
 
     /// Reconciles the attributes in a reply with the cache. Cached attributes take precedence. Otherwise, the
     /// attributes of a held directory are cached, unless it has changed since the request was sent.
-    pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: Sequence, shared: &SharedState) {
+    pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: HoldSequence, shared: &SharedState) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
         let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != ListingProgress::Nothing)
@@ -295,7 +295,7 @@ impl NameCache {
     }
 
     /// Invalidates a name, because a write that bypasses the queue may change it.
-    pub fn forget(&mut self, (inode, name): &Place, sequence: Sequence) {
+    pub fn forget(&mut self, (inode, name): &Place, sequence: HoldSequence) {
         let directory = self.directories.get_mut(inode).filter(|_| !name.is_empty());
         let before = directory
             .and_then(|directory| directory.names.insert(name.clone(), (CachedName::Unknown, sequence)));
@@ -305,7 +305,7 @@ impl NameCache {
         self.forget_attributes(*inode, sequence);
     }
 
-    fn forget_attributes(&mut self, inode: InodeId, sequence: Sequence) {
+    fn forget_attributes(&mut self, inode: InodeId, sequence: HoldSequence) {
         if self.directories.contains_key(&inode) || self.inodes.contains_key(&inode) {
             let known = self.inodes.entry(inode).or_default();
             known.attributes = None;
@@ -332,7 +332,7 @@ impl NameCache {
 
     /// Evicts files that have no queued changes, unless a hold covers them and the cache is not full. `front`
     /// is the sequence of the first queued item.
-    pub fn prune(&mut self, front: Option<Sequence>, covers_files: bool, now: Duration) {
+    pub fn prune(&mut self, front: Option<HoldSequence>, covers_files: bool, now: Duration) {
         let keeps_files = covers_files && self.inodes.len() <= FILES_MAX;
         self.inodes.retain(|inode, known| {
             let is_queued = front.is_some_and(|front| known.changed >= front);
@@ -363,7 +363,7 @@ mod tests {
         let plain = pb::Entry { name: "plain".into(), target: 7, ..Default::default() };
         let version = Some(pb::VersionState { has_legal_hold: true, ..Default::default() });
         let entries = [pb::Entry { name: "locked".into(), version, ..plain.clone() }, plain];
-        let mut directory = CachedDirectory::new(ListingProgress::Nothing, Sequence::default());
+        let mut directory = CachedDirectory::new(ListingProgress::Nothing, HoldSequence::default());
         directory.add_page(&entries, false);
         assert_eq!(entries.map(|entry| directory.name(&entry.name).0 == CachedName::Unknown), [true, false]);
     }

@@ -11,7 +11,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, acl, pb, xattrs};
 
-use super::Sequence;
+use super::HoldSequence;
 use super::name_cache::{CachedDirectory, CachedInode, CachedName, ListingProgress, NameCache};
 use crate::crc::{self, Crc};
 
@@ -30,7 +30,7 @@ pub(super) enum NewInodeKind {
 /// Context for predicting one change.
 pub(super) struct Predictor<'a> {
     pub known: &'a mut NameCache,
-    pub sequence: Sequence,
+    pub sequence: HoldSequence,
     /// Time of the change on the cluster's clock.
     pub at: u64,
     pub now: Duration,

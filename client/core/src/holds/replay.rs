@@ -17,7 +17,7 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use super::holder::{Caller, Holder, Item, Phase, Queued};
+use super::holder::{ChangeCallerState, ShardHolder, HolderQueueItem, HolderPhase, QueuedChange};
 use super::jobs::{Done, HolderJobKind, JobPurpose, Patience, Unstored, Work, is_busy, is_unstored, refusal};
 use super::{Failure, Halt, SharedState, burial};
 
@@ -99,8 +99,8 @@ fn follow_up_error(error: &pb::Error) -> pb::Error {
 }
 
 /// Returns whether failing `item` with `error` loses a change that was already acknowledged to a program.
-fn is_loss(item: &Item, error: &pb::Error, defers: bool) -> bool {
-    let is_answered = item.change().is_some_and(|change| change.caller == Caller::Answered);
+fn is_loss(item: &HolderQueueItem, error: &pb::Error, defers: bool) -> bool {
+    let is_answered = item.change().is_some_and(|change| change.caller == ChangeCallerState::Answered);
     is_answered
         && match &item.op {
             // Nothing is lost if the target is already deleted, or if something newer has its name.
@@ -113,20 +113,20 @@ fn is_loss(item: &Item, error: &pb::Error, defers: bool) -> bool {
 
 /// Prepares the contents of `item` for saving in another directory, which may be on another shard and
 /// accessible to more users.
-fn leave_directory(item: &mut Item) {
+fn leave_directory(item: &mut HolderQueueItem) {
     item.store_again();
     if let Op::PutSmall(pb::PutSmall { attributes: Some(attributes), .. }) = &mut item.op {
         attributes.mode &= 0o700;
     }
 }
 
-impl Holder {
+impl ShardHolder {
     /// Fails items at the front of the queue until it reaches one that may be applied.
     pub(super) fn skip_late(&mut self, now: Duration, shared: &mut SharedState) {
         while let Some(error) = self.reason_to_skip() {
             self.give_up(error, shared);
         }
-        if let Phase::Late(late) = &mut self.phase
+        if let HolderPhase::Late(late) = &mut self.phase
             && self.queue.is_empty()
             && let Some(error) = late.stopped.take()
         {
@@ -137,9 +137,9 @@ impl Holder {
     }
 
     fn reason_to_skip(&self) -> Option<pb::Error> {
-        let Phase::Late(late) = &self.phase else { return None };
+        let HolderPhase::Late(late) = &self.phase else { return None };
         let first = self.queue.front().filter(|_| !self.running.contains(&HolderJobKind::Queue))?;
-        let Some(change) = first.change().filter(|change| change.caller != Caller::Gone) else {
+        let Some(change) = first.change().filter(|change| change.caller != ChangeCallerState::Gone) else {
             return Some(ShardError::NotFound.bare());
         };
         if matches!(change.step, ReplayStep::Bury(_) | ReplayStep::Remove(_)) {
@@ -150,7 +150,7 @@ impl Holder {
     }
 
     /// Returns the directory that the current step of `item` applies to.
-    fn directory_of(&self, item: &Item, shared: &SharedState) -> InodeId {
+    fn directory_of(&self, item: &HolderQueueItem, shared: &SharedState) -> InodeId {
         let (own, _) = item.place();
         let is_buried = item.change().is_some_and(|change| matches!(change.step, ReplayStep::Bury(_)));
         let directory = if is_buried { self.burials.directory_for(own) } else { own };
@@ -159,13 +159,13 @@ impl Holder {
 
     /// Returns a job that writes the blocks of the first queued item.
     pub(super) fn store_late(&self, shared: &SharedState) -> Option<(JobPurpose, Work)> {
-        let Phase::Late(late) = &self.phase else { return None };
+        let HolderPhase::Late(late) = &self.phase else { return None };
         let item = self.queue.front()?;
         let change = item.change()?;
         let policies = change.unstored.clone()?;
         let Op::PutSmall(file) = &item.op else { return None };
         let files = vec![pb::PutSmall { directory: self.directory_of(item, shared).0, ..file.clone() }];
-        let is_last_try = change.step == ReplayStep::Apply || policies.span == Some(burial::last_layout());
+        let is_last_try = change.step == ReplayStep::Apply || policies.span == Some(burial::fallback_layout());
         let waits_for_space = is_last_try && !late.has_lost_contents;
         let unstored = Unstored { files, policies, token: self.token, queue: None, waits_for_space };
         Some((JobPurpose::Store { sequences: vec![item.sequence], is_late: true }, Work::Store(unstored)))
@@ -176,7 +176,7 @@ impl Holder {
         let change = item.change()?;
         let mut op = item.op.clone();
         shared.renumber(&mut op);
-        let patience = if change.caller == Caller::Waits { Patience::Usual } else { Patience::Endless };
+        let patience = if change.caller == ChangeCallerState::Waits { Patience::Usual } else { Patience::Endless };
         let (_, name) = item.place();
         let directory = self.directory_of(item, shared);
         let look_up = |name| {
@@ -204,8 +204,8 @@ impl Holder {
 
     /// Builds the write for replaying a change, with its preconditions. A change whose caller is still
     /// waiting is not older than the changes of other clients, so it gets no extra preconditions.
-    fn with_conditions(&self, mut op: Op, change: &Queued, shared: &SharedState) -> pb::Write {
-        let is_answered = change.caller == Caller::Answered;
+    fn with_conditions(&self, mut op: Op, change: &QueuedChange, shared: &SharedState) -> pb::Write {
+        let is_answered = change.caller == ChangeCallerState::Answered;
         if let Op::PutSmall(op) = &mut op
             && op.placeholder
         {
@@ -239,7 +239,7 @@ impl Holder {
     }
 
     pub(super) fn on_replay_reply(&mut self, done: Done, shared: &mut SharedState) {
-        let Some(change) = self.queue.front_mut().and_then(Item::change_mut) else { return };
+        let Some(change) = self.queue.front_mut().and_then(HolderQueueItem::change_mut) else { return };
         match (change.step.clone(), done) {
             (ReplayStep::Verify, Done::Read(reply)) => match *reply {
                 shard_reply::Result::Walk(walk)
@@ -292,7 +292,7 @@ impl Holder {
                 leave_directory(item);
             }
             ReplayStep::Bury(cause) => {
-                let last = Some(burial::last_layout());
+                let last = Some(burial::fallback_layout());
                 match change.unstored.as_mut().filter(|policies| policies.span != last) {
                     Some(policies) => policies.span = last,
                     None => self.end_burial(None, cause, shared),
@@ -308,7 +308,7 @@ impl Holder {
         let Some(item) = self.queue.front_mut() else { return };
         let (directory, _) = item.place();
         match item.change_mut() {
-            Some(change) if change.bytes > 0 && change.caller == Caller::Answered => {
+            Some(change) if change.bytes > 0 && change.caller == ChangeCallerState::Answered => {
                 change.step = ReplayStep::Bury(error);
                 if self.burials.directory_for(directory) != directory {
                     leave_directory(item);
@@ -319,8 +319,8 @@ impl Holder {
     }
 
     fn end_burial(&mut self, destination: Option<InodeId>, error: pb::Error, shared: &mut SharedState) {
-        let Some(change) = self.queue.front_mut().and_then(Item::change_mut) else { return };
-        let Phase::Late(late) = &mut self.phase else { return };
+        let Some(change) = self.queue.front_mut().and_then(HolderQueueItem::change_mut) else { return };
+        let HolderPhase::Late(late) = &mut self.phase else { return };
         late.has_lost_contents |= destination.is_none();
         change.buried_in = destination;
         change.unstored = None;
@@ -335,7 +335,7 @@ impl Holder {
     fn finish_late(&mut self, outcome: Result<pb::WriteResult, pb::Error>, shared: &mut SharedState) {
         let Some(item) = self.pop() else { return };
         let Some(change) = item.change() else { return };
-        let Phase::Late(late) = &mut self.phase else { return };
+        let HolderPhase::Late(late) = &mut self.phase else { return };
         match outcome.as_ref().map(|result| &result.result) {
             Ok(Some(
                 Written::Link(pb::LinkReply { inode, .. })
@@ -360,7 +360,7 @@ impl Holder {
                 }
             }
         }
-        if change.caller == Caller::Waits {
+        if change.caller == ChangeCallerState::Waits {
             let refused = |error| pb::WriteResult { result: Some(Written::Error(error)), time: 0 };
             shared.outcomes.insert(item.sequence, outcome.unwrap_or_else(refused));
         }

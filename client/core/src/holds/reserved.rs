@@ -8,12 +8,12 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb};
 
-use super::holder::{Caller, Holder, Item};
+use super::holder::{ChangeCallerState, ShardHolder, HolderQueueItem};
 use super::jobs::refusal;
 use super::{SharedState, scope};
 use crate::reservations::is_outdated;
 
-impl Holder {
+impl ShardHolder {
     /// Returns whether `op` affects the name or the file of a queued link that uses a reservation.
     pub(super) fn relies_on_reserved(&self, op: &Op) -> bool {
         if self.reserved.is_empty() {
@@ -30,11 +30,11 @@ impl Holder {
     /// Removes the first item from the queue if `result` reports that its reservation is stale. Returns
     /// whether the item was removed.
     pub(super) fn drop_outdated(&mut self, result: &pb::WriteResult, shared: &mut SharedState) -> bool {
-        let Some(change) = self.queue.front().and_then(Item::change) else { return false };
+        let Some(change) = self.queue.front().and_then(HolderQueueItem::change) else { return false };
         if !self.reserved.contains_key(&change.inode) || !refusal(result).is_some_and(is_outdated) {
             return false;
         }
-        let is_awaited = change.caller == Caller::Waits;
+        let is_awaited = change.caller == ChangeCallerState::Waits;
         let Some(item) = self.pop() else { return false };
         self.forget(&item.place(), shared.next_sequence());
         if is_awaited {

@@ -1,6 +1,6 @@
 //! Defines how far a limit on history may override retention (GC-17, ADR 0078).
 //!
-//! A [`Cut`] only shortens `keep` and `noncurrent` in a directory's rule. The collector therefore treats the
+//! A [`RetentionCutoff`] only shortens `keep` and `noncurrent` in a directory's rule. The collector therefore treats the
 //! grace period, snapshots and all other needs as usual.
 
 use eggs_proto::{InodeId, Time};
@@ -10,12 +10,12 @@ use crate::retention::{Places, Rule, Said};
 /// A retention cutoff: below `top`, retention no longer keeps entries that were deleted or replaced at or
 /// before `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cut {
+pub struct RetentionCutoff {
     pub top: InodeId,
     pub until: Time,
 }
 
-impl Cut {
+impl RetentionCutoff {
     /// Applies this cutoff to the `rule` of a directory, for decisions made at `now`. `places` must have
     /// nothing [`missing`](Places::missing) for the directory.
     ///

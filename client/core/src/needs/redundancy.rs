@@ -2,7 +2,7 @@
 //!
 //! A need requires whatever the policies at its location currently specify. Lowering the policies of a
 //! directory therefore lowers the redundancy of its files and their snapshots, but not of anything that
-//! another location needs. A [`Claim`] is one need together with those policies.
+//! another location needs. A [`RedundancyClaim`] is one need together with those policies.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ const INLINE: u32 = u32::MAX;
 
 /// The redundancy that one need requires of a version.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Claim {
+pub struct RedundancyClaim {
     pub need: Need,
     /// The policies at the need's location, including inherited ones. `None` if the need requires all of the
     /// version's current redundancy, because its location is unknown or because it is a lock.
@@ -106,7 +106,7 @@ impl RestripeProposal<'_> {
     }
 
     /// Returns the need that forbids the restripe, if any.
-    pub fn spared_for(&self, claims: &[Claim]) -> Option<Need> {
+    pub fn spared_for(&self, claims: &[RedundancyClaim]) -> Option<Need> {
         first_harmed(Destroyer::Restripe, claims, |policies| self.harms(policies))
     }
 
@@ -125,19 +125,19 @@ impl RestripeProposal<'_> {
 
 /// Returns the need that requires a version to stay on disks, if any. `drops` returns whether the given tiers
 /// would have dropped the version from disks by now.
-pub fn kept_on_disks_for(claims: &[Claim], drops: impl Fn(&Tiers) -> bool) -> Option<Need> {
+pub fn kept_on_disks_for(claims: &[RedundancyClaim], drops: impl Fn(&Tiers) -> bool) -> Option<Need> {
     let lets_go = |policies: &Policies| writes_to_bucket(policies) || drops(&Tiers::of(policies));
     first_harmed(Destroyer::Tiering, claims, |policies| !policies.is_some_and(lets_go))
 }
 
-fn first_harmed(by: Destroyer, claims: &[Claim], harms: impl Fn(Option<&Policies>) -> bool) -> Option<Need> {
+fn first_harmed(by: Destroyer, claims: &[RedundancyClaim], harms: impl Fn(Option<&Policies>) -> bool) -> Option<Need> {
     let mut needs = Need::ALL.into_iter().filter(|&need| by.owes(need) == Duty::KeepRedundancy);
     needs.find(|&need| claims.iter().any(|claim| claim.need == need && harms(claim.policies.as_ref())))
 }
 
 /// Returns the policies for new contents that several locations need: `own`, with the layouts of the claims
 /// wherever those are stronger.
-pub fn strongest(own: &Policies, claims: &[Claim]) -> Policies {
+pub fn strongest(own: &Policies, claims: &[RedundancyClaim]) -> Policies {
     let complete = |policies: &Policies| policy::inherit(policies.clone(), &policy::defaults());
     claims.iter().filter_map(|claim| claim.policies.as_ref()).map(complete).fold(complete(own), stronger)
 }
@@ -149,7 +149,7 @@ pub fn strongest(own: &Policies, claims: &[Claim]) -> Policies {
 /// first of them replaces any class that is not in the list.
 pub fn back_on_disks(
     size: u32,
-    claims: &[Claim],
+    claims: &[RedundancyClaim],
     root: &Policies,
     classes: &[u8],
 ) -> Result<Storage, LayoutError> {
@@ -260,8 +260,8 @@ mod tests {
         Policies { retention: Some(Retention { tiers, ..Retention::default() }), ..parity(2) }
     }
 
-    fn link(policies: Option<Policies>) -> [Claim; 1] {
-        [Claim { need: Need::HardLink, policies }]
+    fn link(policies: Option<Policies>) -> [RedundancyClaim; 1] {
+        [RedundancyClaim { need: Need::HardLink, policies }]
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{CellState, ReadSpan, Target};
+use super::{CellState, ReadSpan, SpanReadGoal};
 use crate::code::Code;
 use crate::crc::Crc;
 use crate::layout::Layout;
@@ -44,8 +44,8 @@ impl ReadSpan {
     /// Returns the range of bytes that is wanted from a cell.
     fn wanted_of(&self, layout: Layout, stripe: usize, column: usize) -> Range<usize> {
         match self.target {
-            Target::Block(_) => 0..layout.cell_size(),
-            Target::Bytes => {
+            SpanReadGoal::Block(_) => 0..layout.cell_size(),
+            SpanReadGoal::Bytes => {
                 let start = stripe * layout.stripe_size() + column * layout.cell_size();
                 let from = self.range.start.saturating_sub(start);
                 from..(self.range.end - start).min(layout.cell_size())

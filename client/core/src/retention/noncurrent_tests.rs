@@ -4,7 +4,7 @@ use eggs_proto::pb::{Kept, Retention, VersionState};
 use eggs_proto::{InodeType, ShardId};
 
 use super::*;
-use crate::needs::history_limit::Cut;
+use crate::needs::history_limit::RetentionCutoff;
 use crate::retention::{Longest, Verdict};
 use crate::snapshot_paths::Ways;
 
@@ -143,7 +143,7 @@ fn move_or_removal_does_not_change_version_retention() {
 #[test]
 fn history_limit_only_expires_versions_created_below_it() {
     let places = known(vec![versioned(place(1, ROOT)), place(2, ROOT), moved(2, place(3, inode(1)))]);
-    let cut = Cut { top: inode(1), until: hour(20) };
+    let cut = RetentionCutoff { top: inode(1), until: hour(20) };
     let rule = cut.shorten(places.rule(inode(3), &[], 0), &places, inode(3), hour(99));
     let verdict = |entry| rule.judge(&entry, 0, hour(99));
     assert_eq!(verdict(file(11, 20)), Verdict::Goes);

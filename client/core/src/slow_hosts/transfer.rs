@@ -49,7 +49,7 @@ impl TransferProgress {
 
 /// The period since a fetch was sent or last received a message.
 #[derive(Debug, Clone, Copy)]
-pub struct Wait {
+pub struct FetchWait {
     pub lasts: Duration,
     /// Bytes that the fetch's host has sent during the wait. `host_quiet_for` is how long the host has sent
     /// nothing.
@@ -59,7 +59,7 @@ pub struct Wait {
     pub asked_bytes: u64,
 }
 
-impl Wait {
+impl FetchWait {
     /// Returns the part of the wait that a saturated link does not explain.
     pub fn stalled_for(&self) -> Duration {
         let is_passed_over = self.host_bytes > TURNS * self.asked_bytes;
@@ -94,9 +94,9 @@ mod tests {
     #[test]
     fn saturated_link_explains_wait_until_fetch_is_skipped() {
         let full =
-            Wait { lasts: 9 * SECOND, host_bytes: 50, host_quiet_for: Duration::ZERO, asked_bytes: 100 };
+            FetchWait { lasts: 9 * SECOND, host_bytes: 50, host_quiet_for: Duration::ZERO, asked_bytes: 100 };
         assert_eq!(full.stalled_for(), Duration::ZERO);
-        assert_eq!(Wait { host_quiet_for: SECOND, ..full }.stalled_for(), SECOND);
-        assert_eq!(Wait { host_bytes: 201, ..full }.stalled_for(), full.lasts);
+        assert_eq!(FetchWait { host_quiet_for: SECOND, ..full }.stalled_for(), SECOND);
+        assert_eq!(FetchWait { host_bytes: 201, ..full }.stalled_for(), full.lasts);
     }
 }

@@ -17,7 +17,7 @@ use eggs_proto::{BlockServiceId, address, pb};
 use eggs_report::disks::is_on;
 use eggs_trees::{ClusterPath, Moment};
 
-use self::line::{Asked, Kind, asked, words};
+use self::line::{CompletionRequest, CompletionKind, asked, words};
 use crate::args::shuckle_address;
 use crate::context::CommandContext;
 use crate::failure::{CommandFailure, DONE, Outcome};
@@ -65,7 +65,7 @@ impl CompleteArgs {
 }
 
 /// Returns the registry given on the line, or else the one that other commands would use.
-fn shuckle(asked: &Asked, context: &CommandContext) -> Option<Vec<String>> {
+fn shuckle(asked: &CompletionRequest, context: &CommandContext) -> Option<Vec<String>> {
     match &asked.shuckle {
         Some(typed) => typed.split(',').map(|address| shuckle_address(address).ok()).collect(),
         None => Some(context.global.shuckle()),
@@ -73,11 +73,11 @@ fn shuckle(asked: &Asked, context: &CommandContext) -> Option<Vec<String>> {
 }
 
 /// Returns the names that begin with the typed prefix, as far as they are found before the timeout.
-async fn names(asked: &Asked, shuckle: Vec<String>) -> Vec<String> {
+async fn names(asked: &CompletionRequest, shuckle: Vec<String>) -> Vec<String> {
     let mut names = Vec::new();
-    let looked = tokio::time::timeout(TIMEOUT, look(asked, shuckle, &mut names)).await;
+    let fetched = tokio::time::timeout(TIMEOUT, fetch_names(asked, shuckle, &mut names)).await;
     names.retain(|name| name.starts_with(&asked.typed));
-    if !names.is_empty() && !matches!(looked, Ok(Ok(true))) {
+    if !names.is_empty() && !matches!(fetched, Ok(Ok(true))) {
         // Shells insert the common prefix of all names. The list is incomplete, so add a name that limits
         // that prefix to what was typed.
         names.push(format!("{}...", asked.typed));
@@ -86,33 +86,33 @@ async fn names(asked: &Asked, shuckle: Vec<String>) -> Vec<String> {
 }
 
 /// Appends the candidate names to `names`. Returns false if the list was truncated.
-async fn look(asked: &Asked, shuckle: Vec<String>, names: &mut Vec<String>) -> Result<bool> {
+async fn fetch_names(asked: &CompletionRequest, shuckle: Vec<String>, names: &mut Vec<String>) -> Result<bool> {
     let connect = || Client::builder().addresses(shuckle).timeout(TIMEOUT).connect();
     match asked.kind {
-        Kind::Path | Kind::Deleted => return paths(&connect().await?, asked, names).await,
-        Kind::Disk => names.extend(disks(&connect().await?.cluster_map().await?, &asked.typed)),
-        Kind::Host => {
+        CompletionKind::Path | CompletionKind::Deleted => return paths(&connect().await?, asked, names).await,
+        CompletionKind::Disk => names.extend(disks(&connect().await?.cluster_map().await?, &asked.typed)),
+        CompletionKind::Host => {
             let map = connect().await?.cluster_map().await?;
             names.extend(map.stores.into_iter().map(|store| store.host).collect::<BTreeSet<String>>());
         }
-        Kind::Moment | Kind::Snapshot => {
-            let word = if asked.kind == Kind::Moment { Moment::of_snapshot } else { str::to_owned };
+        CompletionKind::Moment | CompletionKind::Snapshot => {
+            let word = if asked.kind == CompletionKind::Moment { Moment::of_snapshot } else { str::to_owned };
             let snapshots = connect().await?.snapshots().await?;
             names.extend(snapshots.iter().map(|snapshot| word(&snapshot.name)).collect::<BTreeSet<String>>());
         }
-        Kind::User => names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name)),
-        Kind::Group => names.extend(groups(&asked.typed)),
+        CompletionKind::User => names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name)),
+        CompletionKind::Group => names.extend(groups(&asked.typed)),
     }
     Ok(true)
 }
 
-async fn paths(client: &Client, asked: &Asked, names: &mut Vec<String>) -> Result<bool> {
+async fn paths(client: &Client, asked: &CompletionRequest, names: &mut Vec<String>) -> Result<bool> {
     let typed = &asked.typed;
     let (above, begun) = typed.split_at(typed.rfind('/').map_or(0, |slash| slash + 1));
     let above = if typed.is_empty() { "/" } else { above };
     // Relative paths and paths with `..` are not completed.
     let Ok(directory) = ClusterPath::parse(above.as_bytes()) else { return Ok(true) };
-    let wants_deleted = asked.kind == Kind::Deleted;
+    let wants_deleted = asked.kind == CompletionKind::Deleted;
     let maps: &[bool] = if wants_deleted { &[true, false] } else { &[false] };
     for &dead in maps {
         let prefix = begun.as_bytes().to_vec().into();

@@ -145,14 +145,14 @@ impl DfArgs {
                     size(usage.bytes),
                     count(usage.files, "file", "files")
                 ))?;
-                out.line(format_args!("history:       {}", past_line(&usage, freed_by, client.now())))?;
+                out.line(format_args!("history:       {}", history_line(&usage, freed_by, client.now())))?;
             }
             out.line(format_args!("deleted files: {}", collection_line(&collection)))
         }
     }
 }
 
-fn past_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
+fn history_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
     if usage.past_files == 0 {
         return "nothing".to_owned();
     }
@@ -181,15 +181,15 @@ fn class_table(classes: &[ClassSpace]) -> String {
             format!("{} of {}", class.disks_writable, class.disks)
         };
         // A bucket has no size.
-        let room =
+        let unless_bucket =
             |text| if class.class == "CLOUD" && class.capacity_bytes == 0 { "-".to_owned() } else { text };
         [
             class.class.clone(),
             disks,
-            room(size(class.capacity_bytes)),
+            unless_bucket(size(class.capacity_bytes)),
             size(class.used_bytes),
-            room(size(class.available_bytes)),
-            room(percent(class.used_bytes, class.used_bytes.saturating_add(class.available_bytes))),
+            unless_bucket(size(class.available_bytes)),
+            unless_bucket(percent(class.used_bytes, class.used_bytes.saturating_add(class.available_bytes))),
             class.blocks.to_string(),
         ]
     });

@@ -71,7 +71,7 @@ enum DiskCommand {
     /// drain 0x00c0ffee00c0ffee --undo
     Drain {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: DiskSelectionArgs,
         /// Put the disks back into use; blocks that were moved stay where they are
         #[arg(long, conflicts_with = "wait")]
         undo: bool,
@@ -88,7 +88,7 @@ enum DiskCommand {
     #[command(visible_aliases = ["rm", "decommission"])]
     Remove {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: DiskSelectionArgs,
         /// Wait until all of their blocks are rebuilt, indefinitely unless --timeout is given
         #[arg(long)]
         wait: bool,
@@ -99,7 +99,7 @@ enum DiskCommand {
     /// so that you do not overlook pending repairs. A disk that comes back later counts as a new one. If a
     /// disk is off the list, or was removed and is empty, the next `eggsctl up` creates a new disk in its
     /// empty or missing directory. Example: eggsctl disk forget 0x00c0ffee00c0ffee
-    Forget(Chosen),
+    Forget(DiskSelectionArgs),
     /// Choose how many drives may be lost at the same time
     ///
     /// Applies to all files without a policy `span`. Their parity is increased automatically, but reduced
@@ -119,7 +119,7 @@ enum DiskCommand {
     /// Example: eggsctl disk set-flags /disks/03 --set NO_WRITE
     SetFlags {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: DiskSelectionArgs,
         /// Flags to set, separated by commas
         #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_parser = flag)]
         set: Vec<u32>,
@@ -131,7 +131,7 @@ enum DiskCommand {
 
 /// The disks that a command applies to.
 #[derive(Debug, Args)]
-struct Chosen {
+struct DiskSelectionArgs {
     /// Disks, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk
     /// has it
     #[arg(value_name = "DISK", required_unless_present = "host")]
@@ -236,7 +236,7 @@ impl DiskArgs {
     }
 }
 
-impl Chosen {
+impl DiskSelectionArgs {
     /// Sets and clears flags, and returns the ids of the disks. If `is_careful` is true, fails when removing
     /// the disks may lose files.
     async fn change(

@@ -25,7 +25,7 @@ pub struct FindArgs {
     iname: Option<Pattern>,
     /// Only entries of this type
     #[arg(long = "type", value_name = "TYPE")]
-    kind: Option<Kind>,
+    kind: Option<FindEntryType>,
     /// Files of at least this many bytes: 100, 10K, 1.5GiB
     #[arg(long, value_name = "SIZE", value_parser = sizes::typed)]
     min_size: Option<u64>,
@@ -54,7 +54,7 @@ pub struct FindArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum FindEntryType {
     #[value(alias = "f")]
     File,
     #[value(alias = "d")]
@@ -126,13 +126,13 @@ impl FindArgs {
             .max_depth(self.max_depth);
         Ok(match self.kind {
             None => options,
-            Some(Kind::File) => options.kind(InodeType::File),
-            Some(Kind::Directory) => options.kind(InodeType::Directory),
-            Some(Kind::Link) => options.kind(InodeType::Symlink),
-            Some(Kind::Fifo) => options.special_file(SpecialFile::Fifo),
-            Some(Kind::Socket) => options.special_file(SpecialFile::Socket),
-            Some(Kind::CharacterDevice) => options.special_file(SpecialFile::CharacterDevice),
-            Some(Kind::BlockDevice) => options.special_file(SpecialFile::BlockDevice),
+            Some(FindEntryType::File) => options.kind(InodeType::File),
+            Some(FindEntryType::Directory) => options.kind(InodeType::Directory),
+            Some(FindEntryType::Link) => options.kind(InodeType::Symlink),
+            Some(FindEntryType::Fifo) => options.special_file(SpecialFile::Fifo),
+            Some(FindEntryType::Socket) => options.special_file(SpecialFile::Socket),
+            Some(FindEntryType::CharacterDevice) => options.special_file(SpecialFile::CharacterDevice),
+            Some(FindEntryType::BlockDevice) => options.special_file(SpecialFile::BlockDevice),
         })
     }
 }

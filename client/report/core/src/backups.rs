@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use eggs_proto::pb;
-use eggs_shuckle_core::backups::{self, Drill, Place};
+use eggs_shuckle_core::backups::{self, Drill, BackupLocationStatus};
 use serde::Serialize;
 
 use crate::time_text;
@@ -74,7 +74,7 @@ impl Backups {
     /// Computes the state of backups from the map. Returns `None` until all hosts are upgraded, since there
     /// are no backups before that.
     pub fn of(map: &pb::ClusterMapReply) -> Option<Backups> {
-        let backups = backups::Backups::of(map)?;
+        let backups = backups::BackupSummary::of(map)?;
         Some(Backups {
             text: backups.line(),
             age_seconds: seconds(backups.best_age()),
@@ -86,7 +86,7 @@ impl Backups {
 }
 
 impl BackupPlace {
-    fn of(place: Place) -> BackupPlace {
+    fn of(place: BackupLocationStatus) -> BackupPlace {
         let nanoseconds = |time: eggs_proto::Time| (!time.is_unset()).then_some(time.0);
         BackupPlace {
             block_service: place.id.to_string(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use eggs_proto::policy::{self, layout_name};
 use eggs_proto::{flags, pb, text};
-use eggs_rules::hardware::{Hardware, Shortage, Storable};
+use eggs_rules::hardware::{Hardware, LayoutShortage, Storable};
 use eggs_shuckle_core::targets::{self, ACCEPT_OFFER};
 use serde::Serialize;
 
@@ -31,8 +31,8 @@ impl CanStore {
         let more = text::size(storable.bytes);
         let text = match &layout {
             Ok(layout) => format!("{more} more, now as {layout}"),
-            Err(Shortage::Room(_)) => format!("{more} more in small files: the cluster is full"),
-            Err(Shortage::Drives { .. }) => "no large files: too few disks take blocks".to_owned(),
+            Err(LayoutShortage::Room(_)) => format!("{more} more in small files: the cluster is full"),
+            Err(LayoutShortage::Drives { .. }) => "no large files: too few disks take blocks".to_owned(),
         };
         Some(CanStore {
             text,

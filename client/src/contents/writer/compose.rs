@@ -37,7 +37,7 @@ const COPIED_FILE_BYTES_MAX: u64 = 64 << 10;
 /// A writer's record of the bytes that are not in its own spans.
 #[derive(Debug, Default)]
 pub(super) struct Composer {
-    stage: Stage,
+    stage: ComposeStage,
     /// Bytes of holes and ranges in the recipe.
     noted: u64,
     /// The cached CRC of a prefix of the file's own spans, so that no byte is checksummed twice.
@@ -51,7 +51,7 @@ pub(super) struct Composer {
 }
 
 #[derive(Debug, Default)]
-enum Stage {
+enum ComposeStage {
     /// The file gets no pieces.
     #[default]
     Plain,
@@ -64,25 +64,25 @@ enum Stage {
 
 impl Composer {
     pub fn new(directory: &Directory) -> Composer {
-        let stage = if directory.shares_contents() { Stage::Noting(Box::default()) } else { Stage::Plain };
+        let stage = if directory.shares_contents() { ComposeStage::Noting(Box::default()) } else { ComposeStage::Plain };
         Composer { stage, ..Composer::default() }
     }
 
     /// The size of the file, if its own spans have `own` bytes.
     pub fn size(&self, own: u64) -> u64 {
         match &self.stage {
-            Stage::Lending(lending) => lending.sum().length,
+            ComposeStage::Lending(lending) => lending.sum().length,
             _ => own + self.noted,
         }
     }
 
     /// Returns whether writing has ended and the file has pieces.
     pub fn is_planned(&self) -> bool {
-        matches!(self.stage, Stage::Lending(_))
+        matches!(self.stage, ComposeStage::Lending(_))
     }
 
     pub fn is_copying(&self) -> bool {
-        matches!(self.stage, Stage::Copying)
+        matches!(self.stage, ComposeStage::Copying)
     }
 
     /// Reads a range of at most [`WINDOW_BYTES`], using the cached window if possible.
@@ -151,7 +151,7 @@ impl FileWriter {
     /// After an error, the file cannot be finished.
     pub fn write_zeros(&mut self, length: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.check_room(length)?;
+            self.check_can_append(length)?;
             if length == 0 || self.note(length, |recipe, own| recipe.zeros(own, length)) {
                 return Ok(());
             }
@@ -193,7 +193,7 @@ impl FileWriter {
                     self.what
                 )));
             };
-            self.check_room(length)?;
+            self.check_can_append(length)?;
             if length > 0 {
                 self.borrow_or_copy(source, range, progress).await.inspect_err(|_| self.failed = true)?;
             }
@@ -244,7 +244,7 @@ impl FileWriter {
         if let Some((_, grants)) = client.shared.rights().filter(|_| !client.shared.writes_in(&[])) {
             areas.retain(|&area| grants.iter().all(|grant| grant.area != area));
         }
-        if let Stage::Noting(recipe) = &mut self.composer.stage {
+        if let ComposeStage::Noting(recipe) = &mut self.composer.stage {
             recipe.keep_within(areas);
         }
         Ok(())
@@ -263,7 +263,7 @@ impl FileWriter {
     /// range.
     #[doc(hidden)]
     pub fn borrow_within(&mut self, limits: Limits) {
-        if let Stage::Noting(recipe) = &mut self.composer.stage
+        if let ComposeStage::Noting(recipe) = &mut self.composer.stage
             && recipe.is_empty()
         {
             **recipe = Recipe::new(limits);
@@ -275,7 +275,7 @@ impl FileWriter {
     pub fn sum(&mut self) -> BoxFuture<'_, Result<(u64, u32)>> {
         Box::pin(async move {
             self.send_pieces(&mut || ()).await?;
-            let sum = if let Stage::Lending(lending) = &self.composer.stage {
+            let sum = if let ComposeStage::Lending(lending) = &self.composer.stage {
                 lending.sum()
             } else {
                 self.own_sum()
@@ -310,7 +310,7 @@ impl FileWriter {
     #[doc(hidden)]
     pub fn remember(&self, published: &Published, own: Bytes) -> Option<WrittenVersion> {
         let pieces = match &self.composer.stage {
-            Stage::Lending(lending) => match lending.step() {
+            ComposeStage::Lending(lending) => match lending.step() {
                 LendingStep::Link(pieces) => Some(pieces),
                 _ => return None,
             },
@@ -337,12 +337,12 @@ impl FileWriter {
                 self.what
             )));
         }
-        self.composer.stage = Stage::Plain;
+        self.composer.stage = ComposeStage::Plain;
         Ok(())
     }
 
     /// Checks that `length` more bytes can be appended.
-    pub(super) fn check_room(&self, length: u64) -> Result<()> {
+    pub(super) fn check_can_append(&self, length: u64) -> Result<()> {
         self.check()?;
         if self.composer.is_planned() {
             return Err(ClientError::Invalid(format!("{}: its publication has begun", self.what)));
@@ -363,7 +363,7 @@ impl FileWriter {
     /// Tries to record `length` bytes in the recipe. Returns whether the recipe accepted them.
     fn note(&mut self, length: u64, add: impl FnOnce(&mut Recipe, Crc) -> bool) -> bool {
         let own = self.own_sum();
-        let Stage::Noting(recipe) = &mut self.composer.stage else { return false };
+        let ComposeStage::Noting(recipe) = &mut self.composer.stage else { return false };
         let is_noted = add(recipe, own);
         self.composer.noted += if is_noted { length } else { 0 };
         is_noted
@@ -389,13 +389,13 @@ impl FileWriter {
     async fn plan(&mut self, progress: &mut (dyn FnMut() + Send)) -> Result<()> {
         let own = self.own_sum();
         let resolver = self.resolver();
-        let Stage::Noting(recipe) = &mut self.composer.stage else { return Ok(()) };
+        let ComposeStage::Noting(recipe) = &mut self.composer.stage else { return Ok(()) };
         let question = |catalog: &mut Catalog| {
             progress();
             recipe.plan(own, catalog)
         };
         let plan = resolver.ask(question).await?;
-        self.composer.stage = Stage::Copying;
+        self.composer.stage = ComposeStage::Copying;
         let mut copies = Ranges::from(plan.copies().to_vec());
         let mut copied = Ok(());
         while copied.is_ok() && !copies.is_empty() {
@@ -410,7 +410,7 @@ impl FileWriter {
             Some(contents) => (self.buffer, self.composer) = (contents, Composer::default()),
             None => {
                 self.composer.stage =
-                    Stage::Lending(Box::new(Lending::new(plan, self.directory.inode.shard())));
+                    ComposeStage::Lending(Box::new(Lending::new(plan, self.directory.inode.shard())));
             }
         }
         copied.or_else(|error| self.fall_back(error))
@@ -431,7 +431,7 @@ impl FileWriter {
             }
             self.admit(self.written()).await?;
             let planned = self.plan(progress).await;
-            self.failed |= matches!(self.composer.stage, Stage::Copying);
+            self.failed |= matches!(self.composer.stage, ComposeStage::Copying);
             planned.and(self.check())?;
             while self.composer.is_planned() && self.eden.last_pieces.is_none() {
                 self.take_step().await.or_else(|error| self.fall_back(error))?;
@@ -441,7 +441,7 @@ impl FileWriter {
     }
 
     async fn take_step(&mut self) -> Result<()> {
-        let Stage::Lending(lending) = &mut self.composer.stage else { return Ok(()) };
+        let ComposeStage::Lending(lending) = &mut self.composer.stage else { return Ok(()) };
         match lending.step() {
             LendingStep::List(lenders) => self.eden.list(lenders).await.map(|()| lending.listed()),
             LendingStep::Lend(shard, lenders) => {
@@ -466,7 +466,7 @@ impl FileWriter {
     /// Recovers from an error if it means that a lender is gone and the file can do without that lender.
     /// Otherwise returns the error.
     pub(super) fn fall_back(&mut self, error: ClientError) -> Result<()> {
-        let (Stage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone()) else {
+        let (ComposeStage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone()) else {
             return Err(error);
         };
         self.failed |= lending.refused().is_err();

@@ -326,12 +326,12 @@ impl FileWriter {
     async fn find_put(&self, size: u64, crc: u32, expected: InodeId) -> Result<Option<Published>> {
         let Some(found) = if_found(self.directory.lookup(&self.name).await)? else { return Ok(None) };
         let mtime = self.options.attributes.and_then(|attributes| attributes.mtime).map(Time);
-        let is_it = (found.metadata.size, found.metadata.crc) == (size, Some(crc))
+        let is_match = (found.metadata.size, found.metadata.crc) == (size, Some(crc))
             && mtime.is_none_or(|mtime| mtime == found.metadata.mtime);
         let inode = found.inode;
         let created_at = found.created_at;
         let replaced = Some(expected);
-        Ok(is_it.then_some(Published { inode, size, crc, created_at, replaced }))
+        Ok(is_match.then_some(Published { inode, size, crc, created_at, replaced }))
     }
 }
 

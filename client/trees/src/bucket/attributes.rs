@@ -74,7 +74,7 @@ fn short_hash<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> String {
 pub(super) fn xattrs_of(file: &Metadata) -> Xattrs {
     let mut xattrs = xattrs::of(file);
     record::drop_outdated(&mut xattrs, (file.size, file.crc.unwrap_or_default()));
-    xattrs.retain(|(name, _)| name != SOURCE_ETAG && !xattrs::is_of_location(name));
+    xattrs.retain(|(name, _)| name != SOURCE_ETAG && !xattrs::is_location_specific(name));
     xattrs
 }
 

@@ -39,7 +39,7 @@ struct ImportRemoval {
     has_folder_blob: bool,
 }
 
-struct Node {
+struct ImportDirectoryNode {
     /// The directory in the cluster, or `None` if a dry run has not created it.
     directory: Option<Directory>,
     /// The parent directory and the name in it, used to look up or create this directory.
@@ -97,7 +97,7 @@ pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> 
         });
         let path = TreePath::from(&path);
         let below = TreePath::from(&ClusterPath::root());
-        let root = Node {
+        let root = ImportDirectoryNode {
             directory: directory.clone(),
             above: None,
             exists: true,
@@ -131,9 +131,9 @@ pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> 
 }
 
 impl Visitor for BucketImport {
-    type Node = Node;
+    type Node = ImportDirectoryNode;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut ImportDirectoryNode, entered: &mut Entered<ImportDirectoryNode>) -> Result {
         let job = &*self.job;
         let mut objects = MergeSide::in_bucket(node.is_in_bucket.then_some(&node.key));
         let marker = match objects.marker(job).await? {
@@ -195,7 +195,7 @@ impl Visitor for BucketImport {
             let below = node.below.join(&name);
             let has_folder_blob = folder_blobs.contains(&name);
             let above = node.directory.clone().map(|directory| (directory, name));
-            entered.children.push(Node {
+            entered.children.push(ImportDirectoryNode {
                 directory: None,
                 above,
                 exists: inode.is_some(),
@@ -209,7 +209,7 @@ impl Visitor for BucketImport {
         Ok(())
     }
 
-    async fn leave(&self, node: &Node, _: bool) -> Result {
+    async fn leave(&self, node: &ImportDirectoryNode, _: bool) -> Result {
         if let (false, Some((directory, name)), Some(target)) =
             (node.is_in_bucket, node.above.clone(), &node.directory)
         {
@@ -256,7 +256,7 @@ impl BucketImport {
 
     async fn file(
         &self,
-        node: &Node,
+        node: &ImportDirectoryNode,
         (name, object, file): Pair,
         objects: &MergeSide,
         files: &MergeSide,

@@ -33,7 +33,7 @@ struct Sender {
     removals: Mutex<Vec<String>>,
 }
 
-struct Node {
+struct BucketSendNode {
     now: Option<InodeId>,
     /// The destination's side of this directory, as recorded in [`MergeSide::directories`].
     known: Option<InodeId>,
@@ -71,7 +71,7 @@ pub(super) async fn run(
         has_entries: AtomicBool::new(false),
         removals: Mutex::default(),
     });
-    let root = Node {
+    let root = BucketSendNode {
         now: Some(directory),
         known: Some(directory),
         key: String::new(),
@@ -97,9 +97,9 @@ async fn check_whole(job: &BucketSyncJob, view: &View, directory: InodeId, path:
 }
 
 impl Visitor for Sender {
-    type Node = Node;
+    type Node = BucketSendNode;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut BucketSendNode, entered: &mut Entered<BucketSendNode>) -> Result {
         let job = &*self.job;
         let node = &*node;
         let changes = match (&self.earlier, node.now.filter(|_| node.now == node.known)) {
@@ -152,7 +152,7 @@ impl Visitor for Sender {
                     self.key(node, &name, EntryPresence { now: now.is_some(), before: known.is_some() })?
             {
                 self.has_entries.fetch_or(now.is_some(), Relaxed);
-                entered.children.push(Node {
+                entered.children.push(BucketSendNode {
                     now,
                     known,
                     key: key + "/",
@@ -177,7 +177,7 @@ fn is_link(item: &MergeItem) -> bool {
 impl Sender {
     /// Returns the names in a large directory that an export must compare, or `None` to compare all. A sync
     /// always compares all names, because it must detect an empty source.
-    async fn changed_names(&self, node: &Node, changes: Option<&Changes>) -> Result<Option<SomeNames>> {
+    async fn changed_names(&self, node: &BucketSendNode, changes: Option<&Changes>) -> Result<Option<SomeNames>> {
         let earlier = self.earlier.as_ref().filter(|_| self.export.is_some());
         let (Some((earlier, census)), Some(directory), Some(changes)) = (earlier, node.now, changes) else {
             return Ok(None);
@@ -188,7 +188,7 @@ impl Sender {
 
     /// Returns the object key for `name`, or `None` if no object can have this name. An unusable name is
     /// reported if it exists in the source.
-    fn key(&self, node: &Node, name: &Bytes, presence: EntryPresence) -> Result<Option<String>> {
+    fn key(&self, node: &BucketSendNode, name: &Bytes, presence: EntryPresence) -> Result<Option<String>> {
         let key = std::str::from_utf8(name).ok().map(|name| format!("{}{name}", node.key));
         let key = key.filter(|key| self.job.bucket.address().keeps_path(key));
         if key.is_none() {
@@ -210,11 +210,11 @@ impl Sender {
         Ok(key)
     }
 
-    fn skip(&self, node: &Node, name: &[u8], why: &str) -> Result {
+    fn skip(&self, node: &BucketSendNode, name: &[u8], why: &str) -> Result {
         self.job.run.report(Event::Skipped(&Error::refused(node.path.join(name), why)))
     }
 
-    async fn file(&self, node: &Node, (name, now, known): Pair, source: &MergeSide) -> Result {
+    async fn file(&self, node: &BucketSendNode, (name, now, known): Pair, source: &MergeSide) -> Result {
         let job = &self.job;
         self.has_entries.fetch_or(now.is_some(), Relaxed);
         if job.options.leaves_out(&node.below, &name, false) {
@@ -232,7 +232,7 @@ impl Sender {
         self.left_out.note(LeftOutReason::Link, &node.below, &name, as_link);
         job.progress.comparing(|| key.clone());
         let known = known.filter(|known| !is_link(known));
-        self.note_lacking(node, &name, &key, [now.as_ref(), known.as_ref()]);
+        self.note_dropped_attributes(node, &name, &key, [now.as_ref(), known.as_ref()]);
         let is_stored_by_others = match (&now, &known) {
             (None, Some(MergeItem::Object(listed)))
                 if job.options.delete && source.directories.contains_key(&name) =>
@@ -254,7 +254,7 @@ impl Sender {
                     self.skip(node, &name, "it is left out: a bucket has no links and special files")?;
                 }
                 return if known.is_some() && !source.is_broken && job.options.delete {
-                    self.lacks(key).await
+                    self.handle_missing_source(key).await
                 } else {
                     Ok(())
                 };
@@ -286,7 +286,7 @@ impl Sender {
     }
 
     /// Reports and counts a file whose attributes do not all fit into its object's metadata.
-    fn note_lacking(&self, node: &Node, name: &[u8], key: &str, now_and_before: [Option<&MergeItem>; 2]) {
+    fn note_dropped_attributes(&self, node: &BucketSendNode, name: &[u8], key: &str, now_and_before: [Option<&MergeItem>; 2]) {
         let [now, before] = now_and_before.map(|item| match item {
             Some(MergeItem::File(_, file)) if is_regular(file) && !file.xattrs.is_empty() => {
                 !self.new_object(file, key).is_whole
@@ -308,7 +308,7 @@ impl Sender {
         let mut upload = job.bucket.upload_described(key, reader.size(), description).map_err(failed)?;
         let mut stream = reader.stream(0);
         loop {
-            job.run.goes_on()?;
+            job.run.check_not_stopped()?;
             match stream.next().await {
                 Ok(Some(bytes)) => {
                     job.progress.bytes(bytes.len() as u64);
@@ -324,7 +324,7 @@ impl Sender {
 
     /// Handles an object that does not exist in the source. A sync defers the removal to the end. An export
     /// reads a snapshot, so it can remove the object immediately.
-    async fn lacks(&self, key: String) -> Result {
+    async fn handle_missing_source(&self, key: String) -> Result {
         let Some(id) = &self.export else {
             self.removals.lock().push(key);
             return Ok(());
@@ -340,7 +340,7 @@ impl Sender {
     }
 
     async fn remove(&self, key: String) -> Result {
-        self.job.run.goes_on()?;
+        self.job.run.check_not_stopped()?;
         if !self.job.is_planned(SyncChange::Remove, &key)? {
             let _room = self.job.reserve_memory(0).await;
             self.job.bucket.delete(&key).await.map_err(|error| self.job.failure(&key, &error))?;

@@ -13,11 +13,11 @@ use eggs_client::{Client, Directory, MoreAttributes, Replace};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
-use super::record::Complete;
-use super::replica::Replica;
+use super::record::CompletedRound;
+use super::replica::FollowDestination;
 use crate::diff::Matching;
 use crate::error::{unless_missing, unless_refused};
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::destination::make_or_find;
 use crate::{About, ClusterPath, Difference, Error, Event, Result, TreePath, Trees};
 
@@ -26,7 +26,7 @@ use crate::{About, ClusterPath, Difference, Error, Event, Result, TreePath, Tree
 const MOVES_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Moves {
+pub(super) struct ReplayedMoves {
     /// Number of moves that were applied.
     pub(super) count: u64,
     /// Maps each moved source directory to its copy.
@@ -34,7 +34,7 @@ pub(super) struct Moves {
     pub(super) search_took: Duration,
 }
 
-struct Move {
+struct SourceMove {
     from: TreePath,
     to: TreePath,
     original: InodeId,
@@ -45,11 +45,11 @@ pub(super) async fn repeat(
     trees: &Trees,
     source: &Client,
     top: &ClusterPath,
-    replica: &Replica,
-    complete: &Complete,
+    replica: &FollowDestination,
+    complete: &CompletedRound,
     at: Time,
-) -> Result<Moves> {
-    let run = Run::new(trees);
+) -> Result<ReplayedMoves> {
+    let run = OperationRun::new(trees);
     let began = Instant::now();
     let found = find(&run, source, top, [complete.at(), at]).await?;
     let mut mover = Mover {
@@ -61,10 +61,10 @@ pub(super) async fn repeat(
         new_parent: None,
         displaced: HashMap::new(),
         leaving: found.iter().filter_map(|one| one.from.name()).map(Bytes::copy_from_slice).collect(),
-        moves: Moves { search_took: began.elapsed(), ..Moves::default() },
+        moves: ReplayedMoves { search_took: began.elapsed(), ..ReplayedMoves::default() },
     };
     for one in found {
-        run.goes_on()?;
+        run.check_not_stopped()?;
         unless_refused(mover.make(&one).await).about(&one.to)?;
     }
     Ok(mover.moves)
@@ -72,7 +72,7 @@ pub(super) async fn repeat(
 
 /// Finds the moves between two instants. Directories come first, and each precedes the directories that end
 /// up inside it.
-async fn find(run: &Run, source: &Client, top: &ClusterPath, instants: [Time; 2]) -> Result<Vec<Move>> {
+async fn find(run: &OperationRun, source: &Client, top: &ClusterPath, instants: [Time; 2]) -> Result<Vec<SourceMove>> {
     let found = Arc::new(Mutex::new((Vec::new(), Vec::new())));
     let noted = found.clone();
     let trees = Trees::new(source).observer(move |event: Event<'_>| {
@@ -80,12 +80,12 @@ async fn find(run: &Run, source: &Client, top: &ClusterPath, instants: [Time; 2]
         let (directories, files) = &mut *noted.lock();
         let moves = if inode.is_directory() { directories } else { files };
         if moves.len() < MOVES_MAX {
-            moves.push(Move { from: from.clone(), to: path.clone(), original: *inode });
+            moves.push(SourceMove { from: from.clone(), to: path.clone(), original: *inode });
         }
     });
     match trees.diff_by(top, instants, Matching::Inodes).await.map_err(Error::from) {
         Ok(_) => {}
-        Err(error) if error.is_passing() => return Err(error),
+        Err(error) if error.is_transient() => return Err(error),
         Err(error) => {
             let why = format!("{}, so moved files may be copied again", error.reason());
             run.report(Event::Skipped(&Error::refused(error.subject(), why)))?;
@@ -114,11 +114,11 @@ struct Mover<'a> {
     displaced: HashMap<InodeId, (Directory, Bytes)>,
     /// The final path components of the old paths of all moves.
     leaving: HashSet<Bytes>,
-    moves: Moves,
+    moves: ReplayedMoves,
 }
 
 impl Mover<'_> {
-    async fn make(&mut self, one: &Move) -> eggs_client::Result<()> {
+    async fn make(&mut self, one: &SourceMove) -> eggs_client::Result<()> {
         let (old_way, old_name) = self.split(&one.from);
         let old_parent = self.old_parent(old_way).await?;
         let copy = old_parent.at(self.then).lookup(&old_name).await?.inode;

@@ -9,7 +9,7 @@ use eggs_proto::settings::FOLLOWER_KEY;
 use eggs_proto::{InodeId, Time};
 use serde::{Deserialize, Serialize};
 
-use super::source::Settled;
+use super::source::SettledSource;
 use crate::path::escape_exactly;
 use crate::{About, ClusterPath, Result};
 
@@ -22,7 +22,7 @@ const PATH_BYTES_MAX: usize = 1024;
 const PROBLEM_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Source {
+pub(super) struct FollowSourceId {
     pub(super) cluster: String,
     pub(super) path: String,
     /// The `went_back_at` value from the source's cluster map.
@@ -35,11 +35,11 @@ fn is_zero(number: &u64) -> bool {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Stored {
-    pub(super) source: Source,
+pub(super) struct StoredFollowState {
+    pub(super) source: FollowSourceId,
     /// Changes to the destination after this instant were not made by a follower.
     pub(super) own_until_ns: u64,
-    complete: Option<Complete>,
+    complete: Option<CompletedRound>,
     /// The reason why the last round was incomplete, shown by `status`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) problem: String,
@@ -47,7 +47,7 @@ pub(super) struct Stored {
 
 /// The last complete round.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Complete {
+pub(super) struct CompletedRound {
     /// The instant of the source that was copied.
     at_ns: u64,
     /// Start of the round. This and `ended_ns` use the destination's clock.
@@ -58,9 +58,9 @@ pub(super) struct Complete {
     copy: u64,
 }
 
-impl Complete {
-    pub(super) fn new(source: &Settled, copy: InodeId, during: Range<Time>) -> Complete {
-        Complete {
+impl CompletedRound {
+    pub(super) fn new(source: &SettledSource, copy: InodeId, during: Range<Time>) -> CompletedRound {
+        CompletedRound {
             at_ns: source.at.0,
             began_ns: during.start.0,
             ended_ns: during.end.0,
@@ -70,7 +70,7 @@ impl Complete {
     }
 
     /// Returns whether a round with these directories can continue from this one.
-    pub(super) fn leads_to(&self, source: &Settled, copy: InodeId) -> bool {
+    pub(super) fn leads_to(&self, source: &SettledSource, copy: InodeId) -> bool {
         (self.original, self.copy) == (source.top.0, copy.0) && self.at() < source.at
     }
 
@@ -92,45 +92,45 @@ impl Complete {
 }
 
 /// The state key, as last read or written by the current round.
-pub(super) struct Record {
+pub(super) struct FollowRecord {
     client: Client,
     key: Key,
     /// The key's number, or 0 if the key does not exist. Every put is conditional on it, so a follower that
     /// has been superseded changes nothing.
     number: u64,
     /// The source of this round.
-    pub(super) source: Source,
+    pub(super) source: FollowSourceId,
     /// The stored state, or `None` if the key is missing or cannot be parsed.
-    pub(super) stored: Option<Stored>,
+    pub(super) stored: Option<StoredFollowState>,
 }
 
-impl Record {
+impl FollowRecord {
     pub(super) async fn read(
         client: &Client,
         directory: &Directory,
         source: &Client,
         from: &ClusterPath,
-    ) -> Result<Record> {
+    ) -> Result<FollowRecord> {
         let key = directory.key(FOLLOWER_KEY).about(FOLLOWER_KEY)?;
         let found = key.get().await.about(FOLLOWER_KEY)?;
         let went_back_at_ns = source.cluster_map().await.about(from)?.went_back_at;
         let mut path = escape_exactly(from.as_bytes());
         path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
-        Ok(Record {
+        Ok(FollowRecord {
             client: client.clone(),
             key,
             number: found.as_ref().map_or(0, |found| found.number),
-            source: Source { cluster: source.cluster_id().to_string(), path, went_back_at_ns },
+            source: FollowSourceId { cluster: source.cluster_id().to_string(), path, went_back_at_ns },
             stored: found.and_then(|found| serde_json::from_slice(&found.value).ok()),
         })
     }
 
-    pub(super) fn complete(&self) -> Option<Complete> {
+    pub(super) fn complete(&self) -> Option<CompletedRound> {
         self.stored.as_ref()?.complete
     }
 
     /// Forgets the earlier rounds.
-    pub(super) fn begin_afresh(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.stored = None;
     }
 
@@ -138,13 +138,13 @@ impl Record {
     pub(super) async fn claim(&mut self) -> Result {
         let own_until_ns = self.client.now().saturating_add(CLAIMED_FOR).0;
         let problem = self.stored.as_ref().map(|stored| stored.problem.clone()).unwrap_or_default();
-        self.put(Stored { source: self.source.clone(), own_until_ns, complete: self.complete(), problem })
+        self.put(StoredFollowState { source: self.source.clone(), own_until_ns, complete: self.complete(), problem })
             .await
     }
 
-    pub(super) async fn finish(&mut self, complete: Complete) -> Result {
+    pub(super) async fn finish(&mut self, complete: CompletedRound) -> Result {
         let source = self.source.clone();
-        self.put(Stored {
+        self.put(StoredFollowState {
             source,
             own_until_ns: complete.ended_ns,
             complete: Some(complete),
@@ -157,10 +157,10 @@ impl Record {
     pub(super) async fn note_problem(&mut self, problem: &str) -> Result {
         let Some(stored) = self.stored.clone() else { return Ok(()) };
         let problem = problem[..problem.floor_char_boundary(PROBLEM_BYTES_MAX)].to_owned();
-        self.put(Stored { problem, ..stored }).await
+        self.put(StoredFollowState { problem, ..stored }).await
     }
 
-    async fn put(&mut self, stored: Stored) -> Result {
+    async fn put(&mut self, stored: StoredFollowState) -> Result {
         let value = serde_json::to_vec(&stored).map_err(std::io::Error::from).about(FOLLOWER_KEY)?;
         self.number = self.key.clone().if_number(self.number).put(value).await.about(FOLLOWER_KEY)?;
         self.stored = Some(stored);
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn golden_record() {
         let golden = r#"{"source":{"cluster":"07","path":"/data"},"own_until_ns":3,"complete":{"at_ns":1,"began_ns":2,"ended_ns":3,"original":4,"copy":5}}"#;
-        let stored: Stored = serde_json::from_str(golden).unwrap();
+        let stored: StoredFollowState = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
     }
 }

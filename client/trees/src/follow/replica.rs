@@ -7,7 +7,7 @@ use eggs_client::{Client, Directory, Guard, ListOptions, MoreAttributes, Refusal
 use eggs_proto::settings::{follower_snapshot, is_follower_snapshot};
 use eggs_proto::{InodeId, Time};
 
-use super::record::Record;
+use super::record::FollowRecord;
 use crate::error::unless_missing;
 use crate::path::{behind_links, escape};
 use crate::transfer::destination::make_or_find;
@@ -58,16 +58,16 @@ async fn make(client: &Client, path: &ClusterPath) -> eggs_client::Result<Direct
 
 /// A destination to which this follower has exclusive write access.
 #[derive(Debug)]
-pub(super) struct Replica {
+pub(super) struct FollowDestination {
     trees: Trees,
     pub(super) path: ClusterPath,
     directory: Directory,
     guard: Guard,
 }
 
-impl Replica {
+impl FollowDestination {
     /// Acquires the destination. Fails while another follower holds it. A dead follower's key expires.
-    pub(super) async fn take(trees: &Trees, path: ClusterPath, directory: Directory) -> Result<Replica> {
+    pub(super) async fn take(trees: &Trees, path: ClusterPath, directory: Directory) -> Result<FollowDestination> {
         // Check for permission to remove snapshots, which would otherwise pile up. The probe is harmless,
         // because no round has the instant zero.
         if let Err(error) =
@@ -86,7 +86,7 @@ impl Replica {
             }
             guard => guard.about(&path)?,
         };
-        Ok(Replica { trees: trees.clone(), path, directory, guard })
+        Ok(FollowDestination { trees: trees.clone(), path, directory, guard })
     }
 
     pub(super) fn directory(&self) -> &Directory {
@@ -104,7 +104,7 @@ impl Replica {
     }
 
     /// Returns the reason, if any, why a round might replace data that exists only at the destination.
-    pub(super) async fn doubt(&self, record: &Record, now: Time) -> Result<Option<String>> {
+    pub(super) async fn reason_to_confirm(&self, record: &FollowRecord, now: Time) -> Result<Option<String>> {
         let Some(stored) = &record.stored else {
             let mut listing = self.directory.list(ListOptions { page: 1, ..ListOptions::default() });
             let first = listing.next().await.about(&self.path)?;
@@ -137,7 +137,7 @@ impl Replica {
         match (first.0.get(), compared) {
             (Some(path), _) => Ok(Some(format!("it was changed since the last round, as at {path}"))),
             (None, Ok(_)) => Ok(None),
-            (None, Err(error)) if error.is_passing() => Err(error),
+            (None, Err(error)) if error.is_transient() => Err(error),
             (None, Err(error)) => {
                 Ok(Some(format!("it may have been changed since the last round ({error})")))
             }

@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, Time};
 use crate::lookout::present;
 use crate::{About, ClusterPath, Result};
 
-pub(super) struct Settled {
+pub(super) struct SettledSource {
     pub(super) at: Time,
     pub(super) top: InodeId,
     pub(super) entries: Entries,
@@ -25,7 +25,7 @@ pub(super) async fn settle(
     path: &ClusterPath,
     every: Duration,
     mut before: Option<Entries>,
-) -> Result<Settled> {
+) -> Result<SettledSource> {
     let began = Instant::now();
     loop {
         // Take the instant first, so that the checks see everything that happened up to it.
@@ -39,7 +39,7 @@ pub(super) async fn settle(
         let is_steady = before.replace(entries).is_some_and(|before| !is_in_transition(before, entries));
         if ((is_quiet || is_steady) && !is_being_removed) || began.elapsed() >= WAIT_MAX {
             let surely_has_files = usage.files > 0 && usage.changed_at <= at;
-            return Ok(Settled { at, top, entries, surely_has_files });
+            return Ok(SettledSource { at, top, entries, surely_has_files });
         }
         tokio::time::sleep(watched).await;
     }

@@ -10,7 +10,7 @@ use eggs_proto::settings::{FOLLOWER_KEY, is_follower_snapshot};
 use eggs_proto::text::utc_minute;
 use futures_util::future::BoxFuture;
 
-use super::record::Stored;
+use super::record::StoredFollowState;
 use super::replica::HOLDER_KEY;
 use crate::Trees;
 use crate::error::unless_missing;
@@ -41,7 +41,7 @@ impl Trees {
 async fn problem(client: &Client, copy: InodeId) -> Result<Option<String>> {
     let directory = client.directory_inode(copy).await?;
     let record = directory.key(FOLLOWER_KEY)?.get().await?;
-    let Some(stored) = record.and_then(|key| serde_json::from_slice::<Stored>(&key.value).ok()) else {
+    let Some(stored) = record.and_then(|key| serde_json::from_slice::<StoredFollowState>(&key.value).ok()) else {
         return Ok(None);
     };
     if !stored.problem.is_empty() {

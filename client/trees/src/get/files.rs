@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::large::{fetch_error, fetch_resumable};
 use crate::local::behind_links;
 use crate::local::partial::Partial;
-use crate::local::write::{Attributes, check_replaceable, make_link, make_special_file};
+use crate::local::write::{LocalFileAttributes, check_replaceable, make_link, make_special_file};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
 use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk, xattrs};
@@ -28,7 +28,7 @@ const BATCH_BYTES: usize = 4 << 20;
 const BATCHES_IN_FLIGHT: usize = 2;
 /// Maximum memory that a directory's small files take from the budget. This covers the client library's read
 /// windows and the batches being written.
-const MANY_ROOM: u64 = 24 << 20;
+const SMALL_FILES_MEMORY_MAX: u64 = 24 << 20;
 
 /// Copies files of the cluster into local directories.
 pub(crate) struct Downloader {
@@ -41,25 +41,25 @@ pub(crate) struct Downloader {
 
 /// The cluster directory in which files were listed, and the local directory for their copies.
 #[derive(Clone, Copy)]
-pub(crate) struct Listed<'a> {
+pub(crate) struct DownloadDirectory<'a> {
     pub(crate) path: &'a ClusterPath,
     pub(crate) inode: InodeId,
     pub(crate) local: &'a Path,
 }
 
 /// A small file that was read and must be written.
-struct Small {
+struct SmallDownload {
     local: PathBuf,
     metadata: Metadata,
     contents: Bytes,
 }
 
-/// A batch that is being written, with the results of [`Small::write`].
+/// A batch that is being written, with the results of [`SmallDownload::write`].
 type Writing = JoinHandle<Vec<Result<u64>>>;
 
 impl Downloader {
     /// Copies files and links of a directory. Returns true if some were refused.
-    pub(crate) async fn get_files(&self, listed: Listed<'_>, entries: Vec<Entry>) -> Result<bool> {
+    pub(crate) async fn get_files(&self, listed: DownloadDirectory<'_>, entries: Vec<Entry>) -> Result<bool> {
         let size = |entry: &Entry| entry.metadata.as_ref().map(|found| found.size);
         self.transfer.progress.expect_bytes(entries.iter().filter_map(size).sum());
         let is_small = |entry: &Entry| {
@@ -82,15 +82,15 @@ impl Downloader {
         (CopyName::Local(local), if self.no_clobber { Replace::Refuse } else { Replace::File })
     }
 
-    async fn get_entry(&self, listed: Listed<'_>, entry: Entry) -> Result {
+    async fn get_entry(&self, listed: DownloadDirectory<'_>, entry: Entry) -> Result {
         let path = listed.path.join(&entry.name);
         let local = listed.local.join(OsStr::from_bytes(&entry.name));
         if entry.target.is_symlink() {
             let target = self.view.client().read_link_inode(entry.target).await.about(&path)?;
             make_link(&local, &target, entry.metadata.as_ref(), self.no_clobber).about(local.display())?;
             let has_xattrs =
-                entry.metadata.iter().flat_map(xattrs::of).any(|(name, _)| !xattrs::is_of_location(&name));
-            self.transfer.lacks(&path, NotKept { xattrs: has_xattrs.into(), ..NotKept::default() });
+                entry.metadata.iter().flat_map(xattrs::of).any(|(name, _)| !xattrs::is_location_specific(&name));
+            self.transfer.note_not_kept(&path, NotKept { xattrs: has_xattrs.into(), ..NotKept::default() });
             self.transfer.copied(0);
             return Ok(());
         }
@@ -104,11 +104,11 @@ impl Downloader {
             return skipped.map_or(Ok(()), |why| self.transfer.run.report(Event::Skipped(&why)));
         }
         let size = entry.metadata.as_ref().map_or(0, |found| found.size);
-        let _room = self.transfer.budget.room(size).await;
+        let _room = self.transfer.budget.reserve(size).await;
         self.fetch_listed(listed, &entry, local).await
     }
 
-    async fn fetch_listed(&self, listed: Listed<'_>, entry: &Entry, local: PathBuf) -> Result {
+    async fn fetch_listed(&self, listed: DownloadDirectory<'_>, entry: &Entry, local: PathBuf) -> Result {
         let path = &listed.path.join(&entry.name);
         let opened = walk::open_listed(&self.view, listed.inode, entry).await;
         let Some(file) = opened.about(path)? else { return Ok(()) };
@@ -127,16 +127,16 @@ impl Downloader {
         let Some(not_kept) = made.about(local.display())? else {
             return Ok(Some(Error::refused(local.display(), format!("only root can make a {special}"))));
         };
-        self.transfer.lacks(local.display(), not_kept);
+        self.transfer.note_not_kept(local.display(), not_kept);
         self.transfer.copied(0);
         Ok(None)
     }
 
     /// Copies the small files of a directory in batches. Returns true if some were refused.
-    async fn get_small(&self, listed: Listed<'_>, entries: Vec<Entry>) -> Result<bool> {
+    async fn get_small(&self, listed: DownloadDirectory<'_>, entries: Vec<Entry>) -> Result<bool> {
         let bytes: u64 =
             entries.iter().filter_map(|entry| entry.metadata.as_ref()).map(|found| found.size).sum();
-        let _room = self.transfer.budget.room(bytes.min(MANY_ROOM)).await;
+        let _room = self.transfer.budget.reserve(bytes.min(SMALL_FILES_MEMORY_MAX)).await;
         let run = &self.transfer.run;
         let mut broken = false;
         let mut reader = self.view.client().read_many(entries.iter().map(|entry| entry.target));
@@ -153,7 +153,7 @@ impl Downloader {
                     // Prefer the listing's attributes, which may be older. The open file has the current
                     // ones.
                     let metadata = entry.metadata.unwrap_or_else(|| file.metadata().clone());
-                    batch.push(Small { local, metadata, contents });
+                    batch.push(SmallDownload { local, metadata, contents });
                 }
                 // The name now points to a different, large file.
                 Ok(ReadFile { file, contents: None }) => {
@@ -184,7 +184,7 @@ impl Downloader {
         Ok(broken)
     }
 
-    fn write_batch(&self, batch: Vec<Small>) -> Writing {
+    fn write_batch(&self, batch: Vec<SmallDownload>) -> Writing {
         let no_clobber = self.no_clobber;
         let transfer = self.transfer.clone();
         tokio::task::spawn_blocking(move || {
@@ -244,17 +244,17 @@ impl Downloader {
         if let Err(error) = file.copy_to_file(twin, &mut self.transfer.progress.counter(0, 1.0)).await {
             return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
         }
-        self.transfer.lacks(path, Attributes::of(file.metadata()).give_to(&output).about(local.display())?);
+        self.transfer.note_not_kept(path, LocalFileAttributes::of(file.metadata()).give_to(&output).about(local.display())?);
         partial.rename(&local, self.no_clobber).about(local.display())?;
         self.transfer.copied(file.size());
         Ok(())
     }
 }
 
-impl Small {
+impl SmallDownload {
     /// Writes the file. Returns its size.
     fn write(self, transfer: &Transfer, no_clobber: bool) -> Result<u64> {
-        let Small { local, metadata, contents } = self;
+        let SmallDownload { local, metadata, contents } = self;
         let write = || {
             if no_clobber && local.symlink_metadata().is_ok() {
                 return Err(rustix::io::Errno::EXIST.into());
@@ -262,10 +262,10 @@ impl Small {
             check_replaceable(&local, no_clobber)?;
             let (partial, mut output) = Partial::create(&local)?;
             output.write_all(&contents)?;
-            let not_kept = Attributes::of(&metadata).give_to(&output)?;
+            let not_kept = LocalFileAttributes::of(&metadata).give_to(&output)?;
             partial.rename(&local, no_clobber).map(|()| not_kept)
         };
-        transfer.lacks(local.display(), write().about(local.display())?);
+        transfer.note_not_kept(local.display(), write().about(local.display())?);
         Ok(contents.len() as u64)
     }
 }

@@ -15,10 +15,10 @@ use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use crate::local::leftovers::remove_leftovers;
 use crate::local::make_directory;
-use crate::local::notes::{Begun, Note};
+use crate::local::notes::{ResumeState, Note};
 use crate::local::partial::{Partial, boot_id};
-use crate::local::write::Attributes;
-use crate::transfer::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
+use crate::local::write::LocalFileAttributes;
+use crate::transfer::{RESUMED_BYTES_MIN, Transfer, InterruptionReporter, can_continue};
 use crate::{About, ClusterPath, Error, Event, Restart, Result};
 
 /// Requests `STATX_MNT_ID_UNIQUE`, which is never reused for a later mount. Kernels before Linux 6.8 return
@@ -54,21 +54,21 @@ pub(crate) async fn fetch_resumable(
             (partial, output, Beginning::default())
         }
     };
-    let begun = Begun::Get {
+    let begun = ResumeState::Get {
         cluster: transfer.client().cluster_id().to_string(),
         file: file.inode().0,
         partial: partial.path().into(),
         partial_inode: output.metadata().about(local.display())?.ino(),
         // Any data written before a reboot has just been verified, so the current boot applies to the whole
         // file.
-        written: lasting(&output),
+        written: boot_and_mount_id(&output),
     };
     if note.write(&begun).is_err() && is_new {
         partial.remove();
         return Ok(false);
     }
     let twin = output.try_clone().about(local.display())?;
-    let mut underway = Underway::new(transfer, path, false);
+    let mut underway = InterruptionReporter::new(transfer, path, false);
     underway.is_resumable = beginning.bytes() > 0;
     let mut count = transfer.progress.counter(beginning.bytes(), 1.0);
     let mut progress = |bytes: u64| {
@@ -86,8 +86,8 @@ pub(crate) async fn fetch_resumable(
         return Err(fetch_error(transfer, path, file, local, error).await);
     }
     underway.end();
-    let named = match Attributes::of(file.metadata()).give_to(&output) {
-        Ok(not_kept) => partial.rename(local, no_clobber).map(|()| transfer.lacks(path, not_kept)),
+    let named = match LocalFileAttributes::of(file.metadata()).give_to(&output) {
+        Ok(not_kept) => partial.rename(local, no_clobber).map(|()| transfer.note_not_kept(path, not_kept)),
         Err(error) => {
             partial.remove();
             Err(error)
@@ -105,9 +105,9 @@ async fn partial_left(
     path: &ClusterPath,
     file: &FileReader,
     first_span: u64,
-    begun: Option<Begun>,
+    begun: Option<ResumeState>,
 ) -> Result<Option<(Partial, File, Beginning)>> {
-    let Some(Begun::Get { cluster, file: inode, partial, partial_inode, written }) = begun else {
+    let Some(ResumeState::Get { cluster, file: inode, partial, partial_inode, written }) = begun else {
         return Ok(None);
     };
     let is_same = cluster == transfer.client().cluster_id().to_string() && inode == file.inode().0;
@@ -126,7 +126,7 @@ async fn partial_left(
                 partial.remove();
                 return Ok(None);
             }
-            let as_written = written.is_some() && written == lasting(&found);
+            let as_written = written.is_some() && written == boot_and_mount_id(&found);
             if !as_written && length >= RESUMED_BYTES_MIN {
                 transfer.inform(Event::CheckingPartial { path, bytes: length });
             }
@@ -169,7 +169,7 @@ fn real_file_path(local: &Path) -> Option<PathBuf> {
 
 /// Returns a string that identifies this host's boot and the file system's mount. As long as both are
 /// unchanged, no write to the file can have been lost.
-fn lasting(file: &File) -> Option<String> {
+fn boot_and_mount_id(file: &File) -> Option<String> {
     let boot = boot_id()?;
     let found = statx(file, "", AtFlags::EMPTY_PATH, MOUNT_ID).ok()?;
     let told = found.stx_mask & MOUNT_ID.bits() != 0;
@@ -177,7 +177,7 @@ fn lasting(file: &File) -> Option<String> {
     told.then(|| format!("boot {boot} mounted {} device {device:?}", found.stx_mnt_id))
 }
 
-fn note_about(directory: &Path) -> Option<(Note, Option<Begun>)> {
+fn note_about(directory: &Path) -> Option<(Note, Option<ResumeState>)> {
     Note::take(&[b"directory", real_file_path(directory)?.as_os_str().as_bytes()])
 }
 
@@ -187,7 +187,7 @@ pub(crate) fn is_half_filled(directory: &Path) -> bool {
     let Ok(found) = directory.symlink_metadata() else { return false };
     let is_closed = found.is_dir() && found.mode() & 0o7777 == 0o700;
     is_closed
-        && matches!(note_about(directory), Some((_, Some(Begun::Directory { inode }))) if inode == found.ino())
+        && matches!(note_about(directory), Some((_, Some(ResumeState::Directory { inode }))) if inode == found.ino())
 }
 
 /// Creates a directory that gets its attributes once it is filled. The returned note lets the next run detect
@@ -197,7 +197,7 @@ pub(crate) fn begin_to_fill(directory: &Path) -> Option<Note> {
     // If this fails, entering the directory reports why.
     make_directory(directory).ok()?;
     let inode = directory.symlink_metadata().ok()?.ino();
-    note.write(&Begun::Directory { inode }).ok()?;
+    note.write(&ResumeState::Directory { inode }).ok()?;
     Some(note)
 }
 

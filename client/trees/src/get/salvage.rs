@@ -14,7 +14,7 @@ use super::files::Downloader;
 use super::large::fetch_error;
 use super::looks_like;
 use crate::local::partial::Partial;
-use crate::local::write::Attributes;
+use crate::local::write::LocalFileAttributes;
 use crate::{About, ClusterPath, Error, Event, Result};
 
 impl Downloader {
@@ -28,7 +28,7 @@ impl Downloader {
         let (partial, output) = Partial::create(local).about(local.display())?;
         let missing =
             self.write_readable(path, file, local, output.try_clone().about(local.display())?).await?;
-        let mut attributes = Attributes::of(file.metadata());
+        let mut attributes = LocalFileAttributes::of(file.metadata());
         if !missing.is_empty() {
             if local.symlink_metadata().is_ok_and(|found| looks_like(&found, file.metadata())) {
                 let why = "not replaced by an incomplete copy, because it has the size and time of the original and may be intact";
@@ -36,7 +36,7 @@ impl Downloader {
             }
             attributes.mtime = Time::ZERO;
         }
-        self.transfer.lacks(path, attributes.give_to(&output).about(local.display())?);
+        self.transfer.note_not_kept(path, attributes.give_to(&output).about(local.display())?);
         partial.rename(local, self.no_clobber).about(local.display())?;
         self.finish_salvage(path, file, local, &missing)
     }

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::make_directory;
-use super::partial::{self, Author, author_of};
+use super::partial::{self, PartialFileWriter, author_of};
 
 /// Time after which notes and partial files are removed. The cluster removes unfinished uploads much sooner.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -47,9 +47,9 @@ fn remove_by(now: SystemTime, directory: &Path, large_kept_for: Duration) {
         let changed = Duration::new(found.ctime().unsigned_abs(), found.ctime_nsec() as u32);
         let unchanged = now.duration_since(SystemTime::UNIX_EPOCH + changed).unwrap_or_default();
         let kept_for = match author {
-            Author::OfThisBoot => Duration::ZERO,
-            Author::Other => UNCHANGED_FOR,
-            Author::AnyRun => large_kept_for,
+            PartialFileWriter::OfThisBoot => Duration::ZERO,
+            PartialFileWriter::Other => UNCHANGED_FOR,
+            PartialFileWriter::AnyRun => large_kept_for,
         };
         if unchanged >= kept_for {
             remove_unlocked(&entry.path(), &found, unchanged);

@@ -28,10 +28,10 @@ const OPENED_MAX: usize = 8;
 /// The saved state of a transfer in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Begun {
+pub(crate) enum ResumeState {
     /// A file that is being uploaded to a cluster, or copied within it, from `source`. The cookie lets any
     /// process continue writing it.
-    Put { file: u64, cookie: u64, source: Identity },
+    Put { file: u64, cookie: u64, source: SourceFingerprint },
     /// A file that is being downloaded into `partial`. `written` identifies the boot and mount in which the
     /// partial file was written.
     Get { cluster: String, file: u64, partial: OsString, partial_inode: u64, written: Option<String> },
@@ -42,7 +42,7 @@ pub(crate) enum Begun {
 /// A fingerprint that detects whether the source of a copy has changed. It includes the ctime, because
 /// programs can set a local file's modification time but not its ctime.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct SourceFingerprint {
     inode: u64,
     size: u64,
     /// Seconds and nanoseconds.
@@ -53,9 +53,9 @@ pub(crate) struct Identity {
     attributes: Option<String>,
 }
 
-impl Identity {
-    pub(crate) fn of(file: &Metadata) -> Identity {
-        Identity {
+impl SourceFingerprint {
+    pub(crate) fn of(file: &Metadata) -> SourceFingerprint {
+        SourceFingerprint {
             inode: file.ino(),
             size: file.len(),
             modified: (file.mtime(), file.mtime_nsec()),
@@ -67,12 +67,12 @@ impl Identity {
     /// Returns the fingerprint of a file in the cluster. The file's contents never change, but its attributes
     /// can, and an unfinished copy keeps the attributes that it started with. Size and times are 0, so that
     /// an older `eggsctl` that finds the note matches it to no local file and starts over.
-    pub(crate) fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> Identity {
+    pub(crate) fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> SourceFingerprint {
         let NewAttributes { mode, uid, gid, mtime } = attributes;
         let numbers = format!("{mode} {uid} {gid} {mtime:?}");
         let mut parts = vec![numbers.as_bytes()];
         parts.extend(xattrs.iter().flat_map(|(name, value)| [&name[..], &value[..]]));
-        Identity { inode: source.0, attributes: Some(digest(&parts)), ..Identity::default() }
+        SourceFingerprint { inode: source.0, attributes: Some(digest(&parts)), ..SourceFingerprint::default() }
     }
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Note {
 impl Note {
     /// Locks the note for a transfer, and returns it with any state that an interrupted run saved there.
     /// Returns `None` if another process holds the lock or notes cannot be written.
-    pub(crate) fn take(about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
+    pub(crate) fn take(about: &[&[u8]]) -> Option<(Note, Option<ResumeState>)> {
         Note::take_in(&folder()?, about)
     }
 
@@ -96,11 +96,11 @@ impl Note {
         cluster: ClusterId,
         directory: InodeId,
         name: &[u8],
-    ) -> Option<(Note, Option<Begun>)> {
+    ) -> Option<(Note, Option<ResumeState>)> {
         Note::take(&[b"put", &cluster.0, &directory.0.to_le_bytes(), name])
     }
 
-    fn take_in(folder: &Path, about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
+    fn take_in(folder: &Path, about: &[&[u8]]) -> Option<(Note, Option<ResumeState>)> {
         let taken = Note::open(folder.join(digest(about)));
         // The note that was just taken is locked, so this cleanup does not remove it.
         static TIDIED: Once = Once::new();
@@ -108,7 +108,7 @@ impl Note {
         taken
     }
 
-    fn open(path: PathBuf) -> Option<(Note, Option<Begun>)> {
+    fn open(path: PathBuf) -> Option<(Note, Option<ResumeState>)> {
         for _ in 0..OPENED_MAX {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -119,7 +119,7 @@ impl Note {
             if there.is_ok_and(|there| (there.dev(), there.ino()) == (opened.dev(), opened.ino())) {
                 let mut text = Vec::new();
                 (&file).take(NOTE_BYTES_MAX).read_to_end(&mut text).ok()?;
-                let begun: Option<Begun> = serde_json::from_slice(&text).ok();
+                let begun: Option<ResumeState> = serde_json::from_slice(&text).ok();
                 return Some((Note { path, file, stays: begun.is_some() }, begun));
             }
         }
@@ -127,7 +127,7 @@ impl Note {
     }
 
     /// Replaces the note's contents atomically.
-    pub(crate) fn write(&mut self, begun: &Begun) -> io::Result<()> {
+    pub(crate) fn write(&mut self, begun: &ResumeState) -> io::Result<()> {
         // Only the process that holds the lock writes to this temporary path.
         let new = self.path.with_extension("new");
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
@@ -185,7 +185,7 @@ fn remove_expired(folder: &Path, kept_for: Duration) {
             continue;
         }
         if let Some((note, begun)) = Note::open(entry.path()) {
-            if let Some(Begun::Get { partial, .. }) = begun {
+            if let Some(ResumeState::Get { partial, .. }) = begun {
                 let _ = fs::remove_file(partial);
             }
             note.remove();
@@ -216,9 +216,9 @@ mod tests {
         let partial = OsString::from_vec(b"/no text\xff".to_vec());
         let file = u64::MAX;
         let partial_inode = 7;
-        let said = Begun::Get { cluster: "c".into(), file, partial, partial_inode, written: None };
+        let said = ResumeState::Get { cluster: "c".into(), file, partial, partial_inode, written: None };
         let (mut note, _) = take(&[b"put", b"a"]).unwrap();
-        note.write(&Begun::Directory { inode: 1 }).unwrap();
+        note.write(&ResumeState::Directory { inode: 1 }).unwrap();
         note.write(&said).unwrap();
         assert!(take(&[b"put", b"a"]).is_none(), "it is locked");
         assert!(take(&[b"pu", b"ta"]).is_some(), "that is about something else");
@@ -239,7 +239,7 @@ mod tests {
         fs::write(&partial, "half").unwrap();
         let notes = folder.path().join("notes");
         fs::create_dir(&notes).unwrap();
-        let begun = Begun::Get {
+        let begun = ResumeState::Get {
             cluster: "c".into(),
             file: 1,
             partial: partial.clone().into_os_string(),
@@ -261,7 +261,7 @@ mod tests {
     fn notes_of_local_files_stay_as_they_were() {
         let source = r#"{"inode":3,"size":4,"modified":[5,6],"changed":[7,8]}"#;
         let note = format!(r#"{{"put":{{"file":1,"cookie":2,"source":{source}}}}}"#);
-        let begun: Begun = serde_json::from_str(&note).unwrap();
+        let begun: ResumeState = serde_json::from_str(&note).unwrap();
         assert_eq!(serde_json::to_string(&begun).unwrap(), note);
     }
 
@@ -269,8 +269,8 @@ mod tests {
     fn a_copy_is_of_one_file_with_all_its_attributes() {
         let attributes = NewAttributes { mode: 0o644, uid: 1, gid: 2, mtime: None };
         let xattrs = [(Bytes::from("user.a"), Bytes::from("b"))];
-        let first = Identity::of_copy(InodeId(1), attributes, &xattrs);
-        assert_eq!(first, Identity::of_copy(InodeId(1), attributes, &xattrs));
+        let first = SourceFingerprint::of_copy(InodeId(1), attributes, &xattrs);
+        assert_eq!(first, SourceFingerprint::of_copy(InodeId(1), attributes, &xattrs));
         let others = [
             NewAttributes { mtime: Some(0), ..attributes },
             NewAttributes { mode: 0o600, ..attributes },
@@ -278,10 +278,10 @@ mod tests {
             NewAttributes { gid: 1, ..attributes },
         ];
         for other in others {
-            assert_ne!(first, Identity::of_copy(InodeId(1), other, &xattrs), "{other:?}");
+            assert_ne!(first, SourceFingerprint::of_copy(InodeId(1), other, &xattrs), "{other:?}");
         }
-        assert_ne!(first, Identity::of_copy(InodeId(2), attributes, &xattrs));
-        assert_ne!(first, Identity::of_copy(InodeId(1), attributes, &[]));
+        assert_ne!(first, SourceFingerprint::of_copy(InodeId(2), attributes, &xattrs));
+        assert_ne!(first, SourceFingerprint::of_copy(InodeId(1), attributes, &[]));
     }
 
     #[test]

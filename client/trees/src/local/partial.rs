@@ -38,7 +38,7 @@ fn boot_digits() -> Option<&'static str> {
 
 /// The kind of process that may still be writing a partial file, judging by the file's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Author {
+pub(crate) enum PartialFileWriter {
     /// A process of the current boot, whose lock is therefore visible here.
     OfThisBoot,
     /// A process on another host or from an earlier boot, or one of version 0.1.0, which takes no locks.
@@ -49,17 +49,17 @@ pub(crate) enum Author {
 
 /// Classifies a partial file by its name. Returns `None` unless the name exactly matches a partial file
 /// pattern.
-pub(crate) fn author_of(name: &[u8]) -> Option<Author> {
+pub(crate) fn author_of(name: &[u8]) -> Option<PartialFileWriter> {
     let name = name.strip_prefix(b".eggsctl-")?.strip_suffix(b".partial")?;
     let mut parts = name.split(|&byte| byte == b'-');
     match (parts.next()?, parts.next(), parts.next()) {
-        (random, None, _) if is_hex(random, RANDOM_DIGITS) => Some(Author::AnyRun),
+        (random, None, _) if is_hex(random, RANDOM_DIGITS) => Some(PartialFileWriter::AnyRun),
         (boot, Some(random), None) if is_hex(boot, BOOT_DIGITS) && is_hex(random, RANDOM_DIGITS) => {
             let is_this = boot_digits().is_some_and(|this| this.as_bytes() == boot);
-            Some(if is_this { Author::OfThisBoot } else { Author::Other })
+            Some(if is_this { PartialFileWriter::OfThisBoot } else { PartialFileWriter::Other })
         }
         (process, Some(number), None) if is_number(process) && process != b"0" && is_number(number) => {
-            Some(Author::Other)
+            Some(PartialFileWriter::Other)
         }
         _ => None,
     }
@@ -233,9 +233,9 @@ mod tests {
     fn only_names_of_partial_files_are_taken_for_such() {
         let this = boot_digits().map(|digits| format!(".eggsctl-{digits}-0123456789abcdef.partial"));
         for (name, writer) in [
-            (this.as_deref().unwrap_or("unknown"), this.as_ref().map(|_| Author::OfThisBoot)),
-            (".eggsctl-0123456789abcdef.partial", Some(Author::AnyRun)),
-            (".eggsctl-4711-0.partial", Some(Author::Other)),
+            (this.as_deref().unwrap_or("unknown"), this.as_ref().map(|_| PartialFileWriter::OfThisBoot)),
+            (".eggsctl-0123456789abcdef.partial", Some(PartialFileWriter::AnyRun)),
+            (".eggsctl-4711-0.partial", Some(PartialFileWriter::Other)),
             (".eggsctl-0-1.partial", None),
             (".eggsctl-+7-1.partial", None),
             (".eggsctl-7-01.partial", None),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::notes::Identity;
+use super::notes::SourceFingerprint;
 use super::partial::is_partial;
 use crate::xattrs::{self, Xattrs};
 use crate::{About, Error, NotKept, Result};
@@ -30,7 +30,7 @@ pub(crate) struct LocalFile {
 
 impl LocalFile {
     /// Reads the metadata again, because the file may have been queued for a while.
-    pub(crate) fn looked_at_again(self) -> Result<LocalFile> {
+    pub(crate) fn refreshed(self) -> Result<LocalFile> {
         let metadata = std::fs::metadata(&self.path).about(self.path.display())?;
         Ok(LocalFile { metadata, ..self })
     }
@@ -129,7 +129,7 @@ const CHANGED: &str = "it changed while it was read; nothing was replaced";
 const RENAMED: &str = "it was renamed or removed while it was read; nothing was replaced";
 
 fn is_changed(before: &Metadata, after: &Metadata) -> bool {
-    Identity::of(before) != Identity::of(after)
+    SourceFingerprint::of(before) != SourceFingerprint::of(after)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::xattrs::{self, Xattrs};
 
 /// The attributes that a copy takes from the original.
 #[derive(Debug, Clone)]
-pub(crate) struct Attributes {
+pub(crate) struct LocalFileAttributes {
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -40,17 +40,17 @@ fn is_taken(set: std::io::Result<()>) -> std::io::Result<bool> {
     }
 }
 
-impl Attributes {
-    pub(crate) fn of(metadata: &Metadata) -> Attributes {
+impl LocalFileAttributes {
+    pub(crate) fn of(metadata: &Metadata) -> LocalFileAttributes {
         let &Metadata { mode, uid, gid, mtime, .. } = metadata;
-        Attributes { mode, uid, gid, mtime, xattrs: xattrs::of(metadata) }
+        LocalFileAttributes { mode, uid, gid, mtime, xattrs: xattrs::of(metadata) }
     }
 
     /// Returns default attributes for a directory whose former attributes are unknown.
-    pub(crate) fn usual() -> Attributes {
+    pub(crate) fn usual() -> LocalFileAttributes {
         let uid = rustix::process::geteuid().as_raw();
         let gid = rustix::process::getegid().as_raw();
-        Attributes { mode: 0o755, uid, gid, mtime: Time::ZERO, xattrs: Xattrs::new() }
+        LocalFileAttributes { mode: 0o755, uid, gid, mtime: Time::ZERO, xattrs: Xattrs::new() }
     }
 
     /// Applies the attributes to an open file. The setuid and setgid bits are kept only if the file has the
@@ -194,9 +194,9 @@ mod tests {
         make_directory(&real).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
         let mode = || real.metadata().unwrap().mode() & 0o7777;
-        assert!(Attributes::usual().give_to_path(&link).is_err());
+        assert!(LocalFileAttributes::usual().give_to_path(&link).is_err());
         assert_eq!(mode(), 0o700);
-        Attributes::usual().give_to_path(&real).unwrap();
+        LocalFileAttributes::usual().give_to_path(&real).unwrap();
         assert_eq!(mode(), 0o755);
     }
 }

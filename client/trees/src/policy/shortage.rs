@@ -8,7 +8,7 @@ use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{BlockServiceInfo, Shape, SpanRule};
 use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::text::count;
-use eggs_rules::hardware::{FitRequest, Hardware, Shortage as Lack};
+use eggs_rules::hardware::{FitRequest, Hardware, LayoutShortage as Lack};
 
 /// A layout for which there are too few disks or failure domains. It displays as a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]

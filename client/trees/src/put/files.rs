@@ -17,8 +17,8 @@ use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
 use crate::transfer::destination::{find_instead, give_more};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
-use crate::transfer::inherit::{Carried, owned_by};
-use crate::transfer::sending::{Original, Sending, span_bytes_max};
+use crate::transfer::inherit::{CopyAttributes, owned_by};
+use crate::transfer::sending::{Original, ClusterFileUpload, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
 
@@ -27,7 +27,7 @@ const BATCH_FILES: usize = 512;
 /// Maximum number of bytes in one batch.
 const BATCH_BYTES: u64 = 4 << 20;
 /// Memory that a batch takes from the budget: its bytes, plus three copies in flight.
-const BATCH_ROOM: u64 = 4 * BATCH_BYTES;
+const BATCH_MEMORY_MAX: u64 = 4 * BATCH_BYTES;
 
 /// Copies local files into directories of the cluster.
 pub(crate) struct Uploader {
@@ -60,7 +60,7 @@ impl Uploader {
         local: &Metadata,
         xattrs: &Xattrs,
     ) -> eggs_client::Result<(Directory, Uploader)> {
-        let Carried { attributes, more } = self.carried(local, xattrs);
+        let CopyAttributes { attributes, more } = self.carried(local, xattrs);
         let NewAttributes { mode, uid, gid, .. } = attributes;
         let mut passed_on = Permissions { mode, uid, gid, xattrs: more.xattrs.clone() };
         // Do not pass on the original's own setgid bit and default ACL, which have already had their effect.
@@ -77,10 +77,10 @@ impl Uploader {
         }
     }
 
-    fn carried(&self, local: &Metadata, xattrs: &Xattrs) -> Carried {
+    fn carried(&self, local: &Metadata, xattrs: &Xattrs) -> CopyAttributes {
         let client = self.transfer.client();
         let attributes = owned_by(client.owner(), attributes_of(local), local.is_dir());
-        let exact = Carried { attributes, more: xattrs::more(xattrs) };
+        let exact = CopyAttributes { attributes, more: xattrs::more(xattrs) };
         match &self.above {
             Some(above) if local.is_dir() => exact.below(client, above, InodeType::Directory),
             Some(above) if local.is_symlink() => exact.below(client, above, InodeType::Symlink),
@@ -155,13 +155,13 @@ impl Uploader {
         path: &ClusterPath,
         file: LocalFile,
     ) -> Result {
-        let _room = self.transfer.budget.room(file.metadata.len()).await;
-        let file = file.looked_at_again()?;
+        let _room = self.transfer.budget.reserve(file.metadata.len()).await;
+        let file = file.refreshed()?;
         let opened = File::open(&file.path).about(file.path.display())?;
         let to = path.join(&file.name);
         let stored = (file.metadata.blocks() * 512) as f64 / file.metadata.len().max(1) as f64;
         let (options, more) = self.options(&file);
-        let sending = Sending {
+        let sending = ClusterFileUpload {
             transfer: &self.transfer,
             source: Original::Local(&file, opened),
             directory,
@@ -185,7 +185,7 @@ impl Uploader {
     ) -> Result {
         let Transfer { run, progress, budget, .. } = &self.transfer;
         let bytes: u64 = batch.iter().map(|file| file.metadata.len()).sum();
-        let room = budget.room((4 * bytes).min(BATCH_ROOM)).await;
+        let room = budget.reserve((4 * bytes).min(BATCH_MEMORY_MAX)).await;
         let read = move |file: LocalFile| (read_small(&file.path, limit), file);
         let batch: Vec<_> = blocking(move || batch.into_iter().map(read).collect()).await?;
         let mut ready = Vec::new();
@@ -222,7 +222,7 @@ impl Uploader {
     }
 
     fn options(&self, file: &LocalFile) -> (CreateOptions, MoreAttributes) {
-        let Carried { attributes, more } = self.carried(&file.metadata, &file.xattrs);
+        let CopyAttributes { attributes, more } = self.carried(&file.metadata, &file.xattrs);
         let mtime = file.metadata.modified().ok().map(file_time);
         let attributes = NewAttributes { mtime: mtime.map(|time| time.0), ..attributes };
         let size_hint = file.metadata.is_file().then_some(file.metadata.len());

@@ -10,9 +10,9 @@ use eggs_janitor_core::effort::Effort;
 use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 
-use super::{Retention, collect_soon, in_force_from};
+use super::{RetentionEvaluator, collect_soon, in_force_from};
 use crate::error::unless_missing;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
@@ -45,11 +45,11 @@ impl Trees {
     /// [`Event::Collectable`]. Changes nothing.
     pub fn collectable<'a>(&'a self, path: &'a ClusterPath) -> Operation<'a, Collectable> {
         Box::pin(async move {
-            let run = Run::new(self);
+            let run = OperationRun::new(self);
             let mut found = Collectable::default();
             let result = async {
                 let directory = self.client.directory(path).await.about(path)?.inode();
-                let Some(retention) = Retention::read(&self.client).await.about(path)? else {
+                let Some(retention) = RetentionEvaluator::read(&self.client).await.about(path)? else {
                     return Err(Error::refused(path, "nothing is removed until all hosts are upgraded"));
                 };
                 preview(&run, retention, (directory, path), None, &mut found).await
@@ -64,12 +64,12 @@ impl Trees {
 /// estimate is for now if `at_once` is set, and otherwise for the time at which all former policies that keep
 /// more have ended. Returns `None` if nothing is removed until all hosts are upgraded.
 pub(crate) async fn collect_and_estimate(
-    run: &Run,
+    run: &OperationRun,
     path: &ClusterPath,
     at_once: bool,
 ) -> Result<Option<Collectable>> {
     let client = run.client();
-    let Some(mut retention) = Retention::read(client).await.about(path)? else { return Ok(None) };
+    let Some(mut retention) = RetentionEvaluator::read(client).await.about(path)? else { return Ok(None) };
     let directory = client.directory(path).await.about(path)?.inode();
     collect_soon(client, directory, path).await?;
     if !at_once {
@@ -81,29 +81,29 @@ pub(crate) async fn collect_and_estimate(
 }
 
 async fn preview(
-    run: &Run,
-    retention: Retention,
+    run: &OperationRun,
+    retention: RetentionEvaluator,
     (directory, path): (InodeId, &ClusterPath),
     deadline: Option<Instant>,
     found: &mut Collectable,
 ) -> Result {
     (found.at, found.minimum) = (retention.now, Duration::from_nanos(retention.grace_ns));
-    let visitor = Arc::new(Preview {
+    let visitor = Arc::new(CollectionPreview {
         run: run.clone(),
         retention,
         deadline,
         found: Mutex::new(*found),
         left: Mutex::default(),
     });
-    let root = Node { inode: directory, above: directory, death: None, lives: true, path: path.into() };
+    let root = CollectionPreviewDirectory { inode: directory, above: directory, death: None, lives: true, path: path.into() };
     let result = walk::visit(visitor.clone(), vec![root], run).await;
     *found = *visitor.found.lock();
     result
 }
 
-struct Preview {
-    run: Run,
-    retention: Retention,
+struct CollectionPreview {
+    run: OperationRun,
+    retention: RetentionEvaluator,
     /// The time limit, which is set only for an estimate.
     deadline: Option<Instant>,
     found: Mutex<Collectable>,
@@ -111,7 +111,7 @@ struct Preview {
     left: Mutex<BTreeSet<InodeId>>,
 }
 
-struct Node {
+struct CollectionPreviewDirectory {
     inode: InodeId,
     above: InodeId,
     /// Set for a deleted directory, which is removed if nothing in it is kept (GC-7).
@@ -120,19 +120,19 @@ struct Node {
     path: TreePath,
 }
 
-impl Preview {
+impl CollectionPreview {
     fn is_late(&self) -> bool {
         self.deadline.is_some_and(|deadline| Instant::now() > deadline)
     }
 
-    async fn living(&self, node: &Node, children: &mut Vec<Node>) -> Result {
+    async fn living(&self, node: &CollectionPreviewDirectory, children: &mut Vec<CollectionPreviewDirectory>) -> Result {
         let mut listing = self.retention.client.list_inode(node.inode, ListOptions::default());
         // The directory may have been removed since it was found.
         while !self.is_late()
             && let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten()
         {
             let directories = page.into_iter().filter(|entry| entry.target.is_directory());
-            children.extend(directories.map(|entry| Node {
+            children.extend(directories.map(|entry| CollectionPreviewDirectory {
                 inode: entry.target,
                 above: node.inode,
                 death: None,
@@ -143,7 +143,7 @@ impl Preview {
         Ok(())
     }
 
-    async fn dead(&self, node: &Node, children: &mut Vec<Node>) -> Result {
+    async fn dead(&self, node: &CollectionPreviewDirectory, children: &mut Vec<CollectionPreviewDirectory>) -> Result {
         let rule = self.retention.rule(node.inode).await.about(&node.path)?;
         let mut visit = Visit::new(rule, self.retention.now);
         let mut entries = self.retention.upkeep.dead_entries(node.inode);
@@ -170,14 +170,14 @@ impl Preview {
     }
 
     /// Counts an entry. A deleted directory that is due is counted when it is visited instead.
-    fn judged(&self, node: &Node, entry: pb::Entry, verdict: Verdict, children: &mut Vec<Node>) -> Result {
+    fn judged(&self, node: &CollectionPreviewDirectory, entry: pb::Entry, verdict: Verdict, children: &mut Vec<CollectionPreviewDirectory>) -> Result {
         let inode = InodeId(entry.target);
         let path = node.path.join(&entry.name);
         let is_directory = entry.owned && inode.is_directory();
-        let below = Node { inode, above: node.inode, death: None, lives: false, path };
+        let below = CollectionPreviewDirectory { inode, above: node.inode, death: None, lives: false, path };
         let until = match verdict {
             Verdict::Goes if is_directory => {
-                children.push(Node { death: Some(entry), ..below });
+                children.push(CollectionPreviewDirectory { death: Some(entry), ..below });
                 return Ok(());
             }
             Verdict::Goes => return self.goes(&below.path, &entry),
@@ -215,10 +215,10 @@ impl Preview {
     }
 }
 
-impl Visitor for Preview {
-    type Node = Node;
+impl Visitor for CollectionPreview {
+    type Node = CollectionPreviewDirectory;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut CollectionPreviewDirectory, entered: &mut Entered<CollectionPreviewDirectory>) -> Result {
         if !self.is_late() {
             if node.lives {
                 self.living(node, &mut entered.children).await?;
@@ -233,7 +233,7 @@ impl Visitor for Preview {
         Ok(())
     }
 
-    async fn leave(&self, node: &Node, broken: bool) -> Result {
+    async fn leave(&self, node: &CollectionPreviewDirectory, broken: bool) -> Result {
         // Assume that entries that could not be inspected are kept.
         let is_left = self.left.lock().remove(&node.inode) || broken;
         match &node.death {

@@ -14,8 +14,8 @@ use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
 use eggs_s3_core::record::{self, RECORD, Record};
 
 use crate::local::special_file;
-use crate::transfer::hard_links::FileId;
-use crate::xattrs::{self, Mirrored, Xattrs};
+use crate::transfer::hard_links::HardLinkFileId;
+use crate::xattrs::{self, MirroredXattrs, Xattrs};
 
 const READ_BYTES: usize = 1 << 20;
 const SECOND: i64 = 1_000_000_000;
@@ -24,7 +24,7 @@ const SECOND: i64 = 1_000_000_000;
 const TIME_STEPS: [i64; 6] = [2 * SECOND, SECOND, 10_000_000, 1_000_000, 1_000, 100];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Kind {
+enum SyncEntryKind {
     Directory,
     File,
     Link,
@@ -32,16 +32,16 @@ enum Kind {
     Special(SpecialFile, Device),
 }
 
-impl Kind {
+impl SyncEntryKind {
     fn has_contents(self) -> bool {
-        matches!(self, Kind::File | Kind::Link)
+        matches!(self, SyncEntryKind::File | SyncEntryKind::Link)
     }
 }
 
 /// The attributes of a file, link or directory that are compared.
 #[derive(Debug, Clone)]
-pub(crate) struct State {
-    kind: Kind,
+pub(crate) struct SyncEntryState {
+    kind: SyncEntryKind,
     size: u64,
     pub(crate) mtime: Time,
     /// The coarsest granularity to which the file system may round times. Both mtime and ctime must be
@@ -54,38 +54,38 @@ pub(crate) struct State {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) xattrs: Xattrs,
-    pub(crate) file: FileId,
+    pub(crate) file: HardLinkFileId,
     has_other_names: bool,
 }
 
-impl State {
-    pub(crate) fn of(found: &Metadata) -> State {
+impl SyncEntryState {
+    pub(crate) fn of(found: &Metadata) -> SyncEntryState {
         let kind = match (found.special_file(), found.kind) {
-            (Some(special), _) => Kind::Special(special, found.device),
-            (None, InodeType::Directory) => Kind::Directory,
-            (None, InodeType::File) => Kind::File,
-            (None, InodeType::Symlink) => Kind::Link,
+            (Some(special), _) => SyncEntryKind::Special(special, found.device),
+            (None, InodeType::Directory) => SyncEntryKind::Directory,
+            (None, InodeType::File) => SyncEntryKind::File,
+            (None, InodeType::Symlink) => SyncEntryKind::Link,
         };
         let &Metadata { size, mtime, mode, uid, gid, crc, .. } = found;
         let crc = crc.filter(|_| kind.has_contents());
         let mode = mode & 0o7777;
         let xattrs = xattrs::of(found);
-        let file = FileId::of(found);
+        let file = HardLinkFileId::of(found);
         let has_other_names = found.links() > 1;
-        State { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs, file, has_other_names }
+        SyncEntryState { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs, file, has_other_names }
     }
 
-    pub(crate) fn local(found: &std::fs::Metadata, xattrs: Xattrs) -> State {
+    pub(crate) fn local(found: &std::fs::Metadata, xattrs: Xattrs) -> SyncEntryState {
         let kind = match (special_file(found), found.file_type()) {
-            (Some((special, device)), _) => Kind::Special(special, device),
-            (None, kind) if kind.is_dir() => Kind::Directory,
-            (None, kind) if kind.is_symlink() => Kind::Link,
-            _ => Kind::File,
+            (Some((special, device)), _) => SyncEntryKind::Special(special, device),
+            (None, kind) if kind.is_dir() => SyncEntryKind::Directory,
+            (None, kind) if kind.is_symlink() => SyncEntryKind::Link,
+            _ => SyncEntryKind::File,
         };
         let times = [(found.mtime(), found.mtime_nsec()), (found.ctime(), found.ctime_nsec())];
         let is_round =
             |step: &i64| times.iter().all(|(seconds, nanos)| (seconds % 2 * SECOND + nanos) % step == 0);
-        State {
+        SyncEntryState {
             kind,
             time_step: TIME_STEPS.into_iter().find(is_round).unwrap_or(1),
             size: found.len(),
@@ -94,7 +94,7 @@ impl State {
             mode: found.mode() & 0o7777,
             uid: found.uid(),
             gid: found.gid(),
-            file: FileId::of_local(found),
+            file: HardLinkFileId::of_local(found),
             has_other_names: !found.is_dir() && found.nlink() > 1,
             xattrs,
         }
@@ -102,7 +102,7 @@ impl State {
 
     /// Returns the ETag that S3 has stored for a file.
     fn etag(&self) -> Option<String> {
-        let json = record::find(&self.xattrs, RECORD).filter(|_| self.kind == Kind::File)?;
+        let json = record::find(&self.xattrs, RECORD).filter(|_| self.kind == SyncEntryKind::File)?;
         let stored: Record = serde_json::from_slice(json).ok()?;
         Some(stored.etag).filter(|etag| !etag.is_empty())
     }
@@ -116,20 +116,20 @@ impl State {
     }
 
     pub(crate) fn is_link(&self) -> bool {
-        self.kind == Kind::Link
+        self.kind == SyncEntryKind::Link
     }
 
     pub(crate) fn is_directory(&self) -> bool {
-        self.kind == Kind::Directory
+        self.kind == SyncEntryKind::Directory
     }
 
     fn is_special(&self) -> bool {
-        matches!(self.kind, Kind::Special(..))
+        matches!(self.kind, SyncEntryKind::Special(..))
     }
 
     /// Returns the number of bytes to copy.
     pub(crate) fn bytes(&self) -> u64 {
-        if self.kind == Kind::File { self.size } else { 0 }
+        if self.kind == SyncEntryKind::File { self.size } else { 0 }
     }
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Difference {
+pub(crate) enum SyncDifference {
     None,
     /// Only permissions, owners, extended attributes or a directory's time differ.
     Attributes,
@@ -160,12 +160,12 @@ pub(crate) enum Difference {
 
 /// A property that must be equal for two files to count as the same.
 #[derive(Hash)]
-enum Stamp {
+enum SyncMatchKey {
     Time(Time),
     Crc(u32),
     Etag(String),
     AnyEtag,
-    File(FileId),
+    File(HardLinkFileId),
     /// Only the size has to be the same.
     Any,
 }
@@ -177,7 +177,7 @@ pub(crate) struct Fingerprints {
     /// programs that run as another user.
     keeps_owners: bool,
     compares_contents: bool,
-    mirrored: Mirrored,
+    mirrored: MirroredXattrs,
     /// The coarsest step that all times in the directory are multiples of.
     time_step: i64,
     /// Whether the directory is in the cluster, which knows the checksums of its files.
@@ -187,7 +187,7 @@ pub(crate) struct Fingerprints {
     others: HashSet<u64>,
     contents: HashSet<u64>,
     attributes: HashSet<u64>,
-    linked: HashMap<u64, FileId>,
+    linked: HashMap<u64, HardLinkFileId>,
     /// The files in the cluster, keyed by a hash of name and size. Filled only if they are checked for
     /// damage.
     versions: HashMap<u64, InodeId>,
@@ -198,23 +198,23 @@ impl Fingerprints {
         Fingerprints { keeps_owners, compares_contents, time_step: TIME_STEPS[0], ..Fingerprints::default() }
     }
 
-    pub(crate) fn mirroring(self, mirrored: Mirrored) -> Fingerprints {
+    pub(crate) fn mirroring(self, mirrored: MirroredXattrs) -> Fingerprints {
         Fingerprints { mirrored, ..self }
     }
 
-    pub(crate) fn add(&mut self, name: &[u8], state: &State) {
+    pub(crate) fn add(&mut self, name: &[u8], state: &SyncEntryState) {
         let names = if state.is_directory() { &mut self.directories } else { &mut self.others };
         names.insert(self.hasher.hash_one(name));
         self.time_step = self.time_step.min(state.time_step);
         self.has_crcs |= state.crc.is_some();
-        let any = self.compares_contents.then_some(Stamp::Any);
-        let file = (self.mirrored == Mirrored::All).then_some(Stamp::File(state.file));
+        let any = self.compares_contents.then_some(SyncMatchKey::Any);
+        let file = (self.mirrored == MirroredXattrs::All).then_some(SyncMatchKey::File(state.file));
         for stamp in
-            [Some(Stamp::Time(state.mtime)), state.crc.map(Stamp::Crc), any, file].into_iter().flatten()
+            [Some(SyncMatchKey::Time(state.mtime)), state.crc.map(SyncMatchKey::Crc), any, file].into_iter().flatten()
         {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
-        for stamp in state.etag().into_iter().flat_map(|etag| [Stamp::Etag(etag), Stamp::AnyEtag]) {
+        for stamp in state.etag().into_iter().flat_map(|etag| [SyncMatchKey::Etag(etag), SyncMatchKey::AnyEtag]) {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
         self.attributes.insert(self.attributes_of(name, state));
@@ -226,29 +226,29 @@ impl Fingerprints {
     }
 
     /// Records which version a name in the cluster points to, for [`Fingerprints::version`].
-    pub(crate) fn add_version(&mut self, name: &[u8], state: &State) {
+    pub(crate) fn add_version(&mut self, name: &[u8], state: &SyncEntryState) {
         if state.bytes() > 0 {
-            self.versions.insert(self.contents_of(name, state, &Stamp::Any), state.file.version());
+            self.versions.insert(self.contents_of(name, state, &SyncMatchKey::Any), state.file.version());
         }
     }
 
     /// Returns the remembered file that has this name and the size of `source`.
-    pub(crate) fn version(&self, name: &[u8], source: &State) -> Option<InodeId> {
-        self.versions.get(&self.contents_of(name, source, &Stamp::Any)).copied()
+    pub(crate) fn version(&self, name: &[u8], source: &SyncEntryState) -> Option<InodeId> {
+        self.versions.get(&self.contents_of(name, source, &SyncMatchKey::Any)).copied()
     }
 
     /// Returns the file with this name, if it has other hard links.
-    pub(crate) fn linked(&self, name: &[u8]) -> Option<FileId> {
+    pub(crate) fn linked(&self, name: &[u8]) -> Option<HardLinkFileId> {
         self.linked.get(&self.hasher.hash_one(name)).copied()
     }
 
-    fn contents_of(&self, name: &[u8], state: &State, stamp: &Stamp) -> u64 {
+    fn contents_of(&self, name: &[u8], state: &SyncEntryState, stamp: &SyncMatchKey) -> u64 {
         let size = if state.is_directory() { 0 } else { state.size };
         self.hasher.hash_one((name, state.kind, size, stamp))
     }
 
     /// Hashes the attributes that must be equal at both ends. A link's mode is ignored.
-    fn attributes_of(&self, name: &[u8], state: &State) -> u64 {
+    fn attributes_of(&self, name: &[u8], state: &SyncEntryState) -> u64 {
         let mode = if self.keeps_owners { state.mode } else { state.mode & 0o1777 };
         let owner = self.keeps_owners.then_some((state.uid, state.gid));
         let mirrored =
@@ -258,53 +258,53 @@ impl Fingerprints {
 
     /// Hashes each extended attribute that this user can copy. They are hashed separately, because the
     /// destination may have more of them than the source.
-    fn xattrs_of(&self, name: &[u8], state: &State) -> impl Iterator<Item = u64> {
+    fn xattrs_of(&self, name: &[u8], state: &SyncEntryState) -> impl Iterator<Item = u64> {
         // Extended attributes are not copied to local links.
         let has_own = !state.is_link() || self.has_crcs;
         let kept = state.xattrs.iter().filter(move |(xattr, _)| has_own && xattrs::is_kept(xattr));
         kept.map(move |xattr| self.hasher.hash_one((name, xattr)))
     }
 
-    fn has(&self, name: &[u8], source: &State, stamp: &Stamp) -> bool {
+    fn has(&self, name: &[u8], source: &SyncEntryState, stamp: &SyncMatchKey) -> bool {
         self.contents.contains(&self.contents_of(name, source, stamp))
     }
 
-    fn has_time(&self, name: &[u8], source: &State, step: i64) -> bool {
-        source.rounded(step).into_iter().any(|time| self.has(name, source, &Stamp::Time(time)))
+    fn has_time(&self, name: &[u8], source: &SyncEntryState, step: i64) -> bool {
+        source.rounded(step).into_iter().any(|time| self.has(name, source, &SyncMatchKey::Time(time)))
     }
 
     /// Returns whether a file with this name and size exists whose contents must be compared. Unless
     /// checksums were requested, this is the case only if a local file has the source's time in rounded form,
     /// although its file system does not appear to round that coarsely.
-    pub(crate) fn may_be_same(&self, name: &[u8], source: &State) -> bool {
+    pub(crate) fn may_be_same(&self, name: &[u8], source: &SyncEntryState) -> bool {
         let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
             && if self.compares_contents {
-                self.has(name, source, &Stamp::Any)
+                self.has(name, source, &SyncMatchKey::Any)
             } else {
                 !self.has_crcs && !has_time(self.time_step) && TIME_STEPS.into_iter().any(has_time)
             }
     }
 
     /// Returns whether the destination file in the cluster has this checksum.
-    pub(crate) fn has_crc(&self, name: &[u8], source: &State, crc: u32) -> bool {
-        self.has(name, source, &Stamp::Crc(crc))
+    pub(crate) fn has_crc(&self, name: &[u8], source: &SyncEntryState, crc: u32) -> bool {
+        self.has(name, source, &SyncMatchKey::Crc(crc))
     }
 
     /// Returns whether the name still points to this version. Used by rollbacks.
-    pub(crate) fn has_same_file(&self, name: &[u8], source: &State) -> bool {
-        self.has(name, source, &Stamp::File(source.file))
+    pub(crate) fn has_same_file(&self, name: &[u8], source: &SyncEntryState) -> bool {
+        self.has(name, source, &SyncMatchKey::File(source.file))
     }
 
     /// Returns whether ETags show that the two files differ. A CRC-32 cannot distinguish files that end with
     /// their own CRC.
-    fn has_other_etag(&self, name: &[u8], source: &State) -> bool {
-        let has_any = self.has(name, source, &Stamp::AnyEtag);
+    fn has_other_etag(&self, name: &[u8], source: &SyncEntryState) -> bool {
+        let has_any = self.has(name, source, &SyncMatchKey::AnyEtag);
         let mut steps = TIME_STEPS.into_iter().chain([self.time_step]);
         // A local disk may not store ETags. A local destination without one is compared by its time, and a
         // local source without one is not compared at all.
         match source.etag() {
-            Some(etag) if has_any => !self.has(name, source, &Stamp::Etag(etag)),
+            Some(etag) if has_any => !self.has(name, source, &SyncMatchKey::Etag(etag)),
             Some(_) => self.has_crcs || !steps.any(|step| self.has_time(name, source, step)),
             None => has_any && source.crc.is_some(),
         }
@@ -313,10 +313,10 @@ impl Fingerprints {
     /// Returns how the destination entry differs from `source`. `same` is the result of comparing the
     /// contents. If it is `None`, sizes and times decide, as well as checksums within the cluster. ETags are
     /// compared in both cases.
-    pub(crate) fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
+    pub(crate) fn difference(&self, name: &[u8], source: &SyncEntryState, same: Option<bool>) -> SyncDifference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {
-            return Difference::Missing;
+            return SyncDifference::Missing;
         }
         let same = same.unwrap_or_else(|| {
             // Former modification times of directories are unknown.
@@ -329,11 +329,11 @@ impl Fingerprints {
         let attributes = self.attributes.contains(&self.attributes_of(name, source))
             && self.xattrs_of(name, source).all(|xattr| self.attributes.contains(&xattr));
         match (same, attributes) {
-            (true, true) => Difference::None,
+            (true, true) => SyncDifference::None,
             // A link or special file is recreated, because it cannot be opened to set its attributes.
-            _ if source.is_special() || source.is_link() => Difference::Contents,
-            (false, _) if !source.is_directory() => Difference::Contents,
-            _ => Difference::Attributes,
+            _ if source.is_special() || source.is_link() => SyncDifference::Contents,
+            (false, _) if !source.is_directory() => SyncDifference::Contents,
+            _ => SyncDifference::Attributes,
         }
     }
 
@@ -348,11 +348,11 @@ impl Fingerprints {
 mod tests {
     use super::*;
 
-    fn file(size: u64, mtime: u64) -> State {
-        let kind = Kind::File;
+    fn file(size: u64, mtime: u64) -> SyncEntryState {
+        let kind = SyncEntryKind::File;
         let mtime = Time(mtime);
         let xattrs = Xattrs::new();
-        State {
+        SyncEntryState {
             kind,
             size,
             mtime,
@@ -362,7 +362,7 @@ mod tests {
             uid: 1,
             gid: 1,
             xattrs,
-            file: FileId::default(),
+            file: HardLinkFileId::default(),
             has_other_names: false,
         }
     }
@@ -372,40 +372,40 @@ mod tests {
         let marked = |name: &'static str| -> Xattrs { vec![(name.into(), "1".into())] };
         let mut there = Fingerprints::new(true, false);
         there.add(b"a", &file(3, 1_500_000_001));
-        there.add(b"d", &State { kind: Kind::Directory, ..file(4096, 5) });
+        there.add(b"d", &SyncEntryState { kind: SyncEntryKind::Directory, ..file(4096, 5) });
         let pipe = |mode, mtime| {
-            let kind = Kind::Special(SpecialFile::Fifo, Device::default());
-            State { kind, mode, ..file(0, mtime) }
+            let kind = SyncEntryKind::Special(SpecialFile::Fifo, Device::default());
+            SyncEntryState { kind, mode, ..file(0, mtime) }
         };
         there.add(b"pipe", &pipe(0o600, 5));
         let more = [marked("user.a"), marked("user.b")].concat();
-        there.add(b"marked", &State { xattrs: more, ..file(3, 5) });
+        there.add(b"marked", &SyncEntryState { xattrs: more, ..file(3, 5) });
         for (name, state, difference) in [
-            (&b"a"[..], file(3, 1_500_000_001), Difference::None),
-            (b"a", file(3, 1_500_000_002), Difference::Contents),
-            (b"a", file(4, 1_500_000_001), Difference::Contents),
-            (b"a", State { mode: 0o600, ..file(3, 1_500_000_001) }, Difference::Attributes),
-            (b"a", State { uid: 2, ..file(3, 1_500_000_001) }, Difference::Attributes),
-            (b"a", State { xattrs: marked("user.a"), ..file(3, 1_500_000_001) }, Difference::Attributes),
-            (b"a", State { xattrs: marked("security.selinux"), ..file(3, 1_500_000_001) }, Difference::None),
-            (b"marked", file(3, 5), Difference::None),
-            (b"marked", State { xattrs: marked("user.b"), ..file(3, 5) }, Difference::None),
-            (b"marked", State { xattrs: marked("user.c"), ..file(3, 5) }, Difference::Attributes),
-            (b"b", file(3, 1_500_000_001), Difference::Missing),
-            (b"d", State { kind: Kind::Directory, ..file(0, 5) }, Difference::None),
-            (b"d", State { kind: Kind::Directory, ..file(0, 6) }, Difference::Attributes),
-            (b"d", State { kind: Kind::Directory, ..file(0, 0) }, Difference::None),
-            (b"pipe", pipe(0o600, 5), Difference::None),
-            (b"pipe", pipe(0o644, 5), Difference::Contents),
-            (b"pipe", file(0, 5), Difference::Contents),
-            (b"d", file(3, 5), Difference::Missing),
+            (&b"a"[..], file(3, 1_500_000_001), SyncDifference::None),
+            (b"a", file(3, 1_500_000_002), SyncDifference::Contents),
+            (b"a", file(4, 1_500_000_001), SyncDifference::Contents),
+            (b"a", SyncEntryState { mode: 0o600, ..file(3, 1_500_000_001) }, SyncDifference::Attributes),
+            (b"a", SyncEntryState { uid: 2, ..file(3, 1_500_000_001) }, SyncDifference::Attributes),
+            (b"a", SyncEntryState { xattrs: marked("user.a"), ..file(3, 1_500_000_001) }, SyncDifference::Attributes),
+            (b"a", SyncEntryState { xattrs: marked("security.selinux"), ..file(3, 1_500_000_001) }, SyncDifference::None),
+            (b"marked", file(3, 5), SyncDifference::None),
+            (b"marked", SyncEntryState { xattrs: marked("user.b"), ..file(3, 5) }, SyncDifference::None),
+            (b"marked", SyncEntryState { xattrs: marked("user.c"), ..file(3, 5) }, SyncDifference::Attributes),
+            (b"b", file(3, 1_500_000_001), SyncDifference::Missing),
+            (b"d", SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 5) }, SyncDifference::None),
+            (b"d", SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 6) }, SyncDifference::Attributes),
+            (b"d", SyncEntryState { kind: SyncEntryKind::Directory, ..file(0, 0) }, SyncDifference::None),
+            (b"pipe", pipe(0o600, 5), SyncDifference::None),
+            (b"pipe", pipe(0o644, 5), SyncDifference::Contents),
+            (b"pipe", file(0, 5), SyncDifference::Contents),
+            (b"d", file(3, 5), SyncDifference::Missing),
         ] {
             assert_eq!(there.difference(name, &state, None), difference, "{} {state:?}", name.escape_ascii());
         }
         assert!(there.has_other_kind(b"d", false) && !there.has_other_kind(b"d", true));
         let mut there = Fingerprints::new(false, false);
-        there.add(b"a", &State { uid: 9, ..file(3, 1) });
-        assert_eq!(there.difference(b"a", &State { mode: 0o4644, ..file(3, 1) }, None), Difference::None);
+        there.add(b"a", &SyncEntryState { uid: 9, ..file(3, 1) });
+        assert_eq!(there.difference(b"a", &SyncEntryState { mode: 0o4644, ..file(3, 1) }, None), SyncDifference::None);
     }
 
     #[test]
@@ -416,12 +416,12 @@ mod tests {
             [8 * SECOND, -8 * SECOND].into_iter().flat_map(|time| TIME_STEPS.map(|step| (time, step)))
         {
             let mut there = Fingerprints::new(true, false);
-            there.add(b"a", &State { time_step, ..at(time) });
+            there.add(b"a", &SyncEntryState { time_step, ..at(time) });
             for (later, difference) in [
-                (time_step - 1, Difference::None),
-                (1 - time_step, Difference::None),
-                (time_step, Difference::Contents),
-                (-time_step, Difference::Contents),
+                (time_step - 1, SyncDifference::None),
+                (1 - time_step, SyncDifference::None),
+                (time_step, SyncDifference::Contents),
+                (-time_step, SyncDifference::Contents),
             ] {
                 assert_eq!(
                     there.difference(b"a", &at(time + later), None),
@@ -432,7 +432,7 @@ mod tests {
             assert!(!there.may_be_same(b"a", &at(time + 1)), "the file is not read");
             // Another file shows that the file system keeps finer times.
             there.add(b"b", &at(1));
-            assert_eq!(there.difference(b"a", &at(time + 1), None), Difference::Contents);
+            assert_eq!(there.difference(b"a", &at(time + 1), None), SyncDifference::Contents);
             assert!(
                 there.may_be_same(b"a", &at(time + 1)) && !there.may_be_same(b"a", &at(time + 2 * SECOND))
             );
@@ -443,9 +443,9 @@ mod tests {
     fn etags_tell_files_with_one_crc_apart() {
         let local = |etag: &str, mtime| {
             let record = Record { etag: etag.to_owned(), ..Record::default() };
-            State { xattrs: Vec::from_iter((!etag.is_empty()).then(|| record.to_xattr())), ..file(3, mtime) }
+            SyncEntryState { xattrs: Vec::from_iter((!etag.is_empty()).then(|| record.to_xattr())), ..file(3, mtime) }
         };
-        let stored = |etag| State { crc: Some(1), ..local(etag, 1) };
+        let stored = |etag| SyncEntryState { crc: Some(1), ..local(etag, 1) };
         for (source, destination, differs) in [
             (stored("a"), stored("a"), false),
             (stored("a"), stored("b"), true),
@@ -460,7 +460,7 @@ mod tests {
             let mut there = Fingerprints::new(true, true);
             there.add(b"a", &destination);
             for same in [None, Some(true)] {
-                let is_copied = there.difference(b"a", &source, same) == Difference::Contents;
+                let is_copied = there.difference(b"a", &source, same) == SyncDifference::Contents;
                 assert_eq!(is_copied, differs, "{source:?} to {destination:?}");
             }
         }
@@ -469,10 +469,10 @@ mod tests {
     #[test]
     fn contents_are_compared_of_files_of_the_same_size() {
         let mut there = Fingerprints::new(true, true);
-        there.add(b"a", &State { crc: Some(1), ..file(3, 1) });
+        there.add(b"a", &SyncEntryState { crc: Some(1), ..file(3, 1) });
         assert!(there.may_be_same(b"a", &file(3, 2)) && !there.may_be_same(b"a", &file(4, 2)));
         assert!(there.has_crc(b"a", &file(3, 2), 1) && !there.has_crc(b"a", &file(3, 2), 2));
-        assert_eq!(there.difference(b"a", &file(3, 2), Some(true)), Difference::None);
-        assert_eq!(there.difference(b"a", &file(3, 1), Some(false)), Difference::Contents);
+        assert_eq!(there.difference(b"a", &file(3, 2), Some(true)), SyncDifference::None);
+        assert_eq!(there.difference(b"a", &file(3, 1), Some(false)), SyncDifference::Contents);
     }
 }

@@ -9,22 +9,22 @@ use bytes::Bytes;
 use eggs_client::{Metadata, NewAttributes, Refusal, Replace, View};
 use eggs_proto::{InodeId, Time};
 
-use super::compare::{Difference, Fingerprints, State, crc_of};
-use super::ends::{Item, Origin, PageReader, ReadEnd, WriteEnd};
+use super::compare::{SyncDifference, Fingerprints, SyncEntryState, crc_of};
+use super::ends::{SyncItem, SyncItemOrigin, PageReader, ReadEnd, WriteEnd};
 use crate::copy::CopyTree;
 use crate::damage::DamageCheck;
 use crate::error::unless_missing;
-use crate::get::files::{Downloader, Listed};
+use crate::get::files::{Downloader, DownloadDirectory};
 use crate::local::ShortPath;
 use crate::local::leftovers::{make_or_tidy, remove_unused};
-use crate::local::write::Attributes;
+use crate::local::write::LocalFileAttributes;
 use crate::put::files::Uploader;
 use crate::remove::remove_tree;
 use crate::transfer::destination::{make_or_find, update};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::inherit::owned_by;
 use crate::transfer::{Transfer, blocking};
-use crate::xattrs::Mirrored;
+use crate::xattrs::MirroredXattrs;
 use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 
 /// Copies entries using the code of `put`, `get` and `copy`.
@@ -40,7 +40,7 @@ pub(crate) struct Copier {
     /// The uid and gid that all copies get, regardless of their originals.
     owner: Option<(u32, u32)>,
     checksum: bool,
-    mirrored: Mirrored,
+    mirrored: MirroredXattrs,
 }
 
 impl Copier {
@@ -49,7 +49,7 @@ impl Copier {
         view: &View,
         keeps_owners: bool,
         checksum: bool,
-        mirrored: Mirrored,
+        mirrored: MirroredXattrs,
     ) -> Copier {
         Copier {
             transfer: transfer.clone(),
@@ -82,7 +82,7 @@ impl Copier {
 
     /// Resolves a destination directory. If `make` is set, the directory is created with those attributes.
     /// Otherwise it may turn out not to exist.
-    pub(crate) async fn arrive(&self, to: &WriteEnd, make: Option<&State>) -> Result<WriteEnd> {
+    pub(crate) async fn open_destination(&self, to: &WriteEnd, make: Option<&SyncEntryState>) -> Result<WriteEnd> {
         Ok(match (to, make) {
             (WriteEnd::Nothing | WriteEnd::Cluster(..), _) => to.clone(),
             (WriteEnd::Local(path), Some(_)) => {
@@ -93,7 +93,7 @@ impl Copier {
                 let found = ShortPath::to(path).about(path.display())?.path().symlink_metadata();
                 if found.is_ok_and(|found| found.is_dir()) { to.clone() } else { WriteEnd::Nothing }
             }
-            (WriteEnd::Named(parent, path), Some(state @ &State { mode, uid, gid, .. })) => {
+            (WriteEnd::Named(parent, path), Some(state @ &SyncEntryState { mode, uid, gid, .. })) => {
                 let name = path.name().unwrap_or_default();
                 let more = xattrs::more(&state.xattrs);
                 let attributes = owned_by(self.owner, NewAttributes { mode, uid, gid, mtime: None }, true);
@@ -113,19 +113,19 @@ impl Copier {
     }
 
     /// Returns whether the directory exists with these attributes.
-    pub(crate) async fn has(&self, to: &WriteEnd, state: &State) -> bool {
+    pub(crate) async fn has(&self, to: &WriteEnd, state: &SyncEntryState) -> bool {
         let found = match to {
             WriteEnd::Nothing => None,
             WriteEnd::Local(path) => {
-                path.metadata().ok().map(|found| State::local(&found, xattrs::of_local(path).0))
+                path.metadata().ok().map(|found| SyncEntryState::local(&found, xattrs::of_local(path).0))
             }
             WriteEnd::Cluster(_, path) | WriteEnd::Named(_, path) => {
-                self.transfer.client().stat(path.as_bytes()).await.ok().map(|found| State::of(&found))
+                self.transfer.client().stat(path.as_bytes()).await.ok().map(|found| SyncEntryState::of(&found))
             }
         };
         let mut there = Fingerprints::new(self.keeps_owners, self.checksum).mirroring(self.mirrored);
         found.inspect(|found| there.add(b"", found));
-        there.difference(b"", state, None) == Difference::None
+        there.difference(b"", state, None) == SyncDifference::None
     }
 
     /// Lists a destination directory and returns the fingerprints of its entries.
@@ -147,14 +147,14 @@ impl Copier {
         &self,
         to: &WriteEnd,
         there: &Fingerprints,
-        item: &Item,
+        item: &SyncItem,
     ) -> Result<bool> {
         let (local, crc) = match (&item.source, to) {
-            (Origin::Local(file), _) => (file.path.clone(), None),
-            (Origin::Cluster(_), WriteEnd::Local(path)) => {
+            (SyncItemOrigin::Local(file), _) => (file.path.clone(), None),
+            (SyncItemOrigin::Cluster(_), WriteEnd::Local(path)) => {
                 (path.join(OsStr::from_bytes(&item.name)), item.state.crc)
             }
-            (Origin::Cluster(_), _) => {
+            (SyncItemOrigin::Cluster(_), _) => {
                 return Ok(item.state.crc.is_some_and(|crc| there.has_crc(&item.name, &item.state, crc)));
             }
         };
@@ -175,16 +175,16 @@ impl Copier {
         &self,
         to: &WriteEnd,
         there: &Fingerprints,
-        item: &Item,
-        difference: Difference,
+        item: &SyncItem,
+        difference: SyncDifference,
     ) -> bool {
         let original = match &item.source {
-            Origin::Local(file) => LinkedFile::of_local(&file.metadata),
-            Origin::Cluster(entry) => LinkedFile::of_entry(entry),
+            SyncItemOrigin::Local(file) => LinkedFile::of_local(&file.metadata),
+            SyncItemOrigin::Cluster(entry) => LinkedFile::of_entry(entry),
         };
         if let Some(existing) = there.linked(&item.name) {
             let restores = !self.get.view.time().is_unset() && matches!(to, WriteEnd::Cluster(..));
-            let must_be_alone = original.is_none() && (restores || difference == Difference::Attributes);
+            let must_be_alone = original.is_none() && (restores || difference == SyncDifference::Attributes);
             if must_be_alone || !self.transfer.claim(existing, item.state.file) {
                 return true;
             }
@@ -199,7 +199,7 @@ impl Copier {
     }
 
     /// Makes a local directory writable by its owner. [`Copier::finish`] restores its permissions.
-    pub(crate) fn open_up(&self, to: &WriteEnd) -> Result {
+    pub(crate) fn make_writable(&self, to: &WriteEnd) -> Result {
         let WriteEnd::Local(path) = to else { return Ok(()) };
         let open = || -> std::io::Result<()> {
             let short = ShortPath::to(path)?;
@@ -228,18 +228,18 @@ impl Copier {
     }
 
     /// Returns the attributes of a source directory in the cluster.
-    pub(crate) async fn source_state(&self, directory: InodeId, path: &ClusterPath) -> Result<State> {
-        Ok(State::of(&self.get.view.stat_inode(directory).await.about(path)?))
+    pub(crate) async fn source_state(&self, directory: InodeId, path: &ClusterPath) -> Result<SyncEntryState> {
+        Ok(SyncEntryState::of(&self.get.view.stat_inode(directory).await.about(path)?))
     }
 
     /// Copies files and links. Returns true if some were refused.
-    pub(crate) async fn copy(&self, from: &ReadEnd, to: &WriteEnd, items: Vec<Item>) -> Result<bool> {
+    pub(crate) async fn copy(&self, from: &ReadEnd, to: &WriteEnd, items: Vec<SyncItem>) -> Result<bool> {
         let mut files = Vec::new();
         let mut entries = Vec::new();
         for item in items {
             match item.source {
-                Origin::Local(file) => files.push(file),
-                Origin::Cluster(entry) => entries.push(entry),
+                SyncItemOrigin::Local(file) => files.push(file),
+                SyncItemOrigin::Cluster(entry) => entries.push(entry),
             }
         }
         match (from, to) {
@@ -256,7 +256,7 @@ impl Copier {
                         std::fs::remove_file(&there).about(there.display())?;
                     }
                 }
-                self.get.get_files(Listed { path, inode: *inode, local: short.path() }, entries).await
+                self.get.get_files(DownloadDirectory { path, inode: *inode, local: short.path() }, entries).await
             }
             (ReadEnd::Cluster(inode, path), WriteEnd::Cluster(directory, to)) => {
                 self.copy.copy_files(*inode, &path.into(), &to.into(), directory, entries).await
@@ -267,7 +267,7 @@ impl Copier {
 
     /// Updates only the attributes. Returns false if that changed nothing, as on disks that do not store
     /// them.
-    pub(crate) async fn give(&self, to: &WriteEnd, item: &Item) -> Result<bool> {
+    pub(crate) async fn give(&self, to: &WriteEnd, item: &SyncItem) -> Result<bool> {
         match to {
             WriteEnd::Local(path) => {
                 let path = path.join(OsStr::from_bytes(&item.name));
@@ -289,10 +289,10 @@ impl Copier {
     }
 
     /// Sets the attributes of a directory whose contents are complete.
-    pub(crate) async fn finish(&self, to: &WriteEnd, state: &State) -> Result {
+    pub(crate) async fn finish(&self, to: &WriteEnd, state: &SyncEntryState) -> Result {
         let (found, path) = match to {
             WriteEnd::Nothing | WriteEnd::Local(_) => {
-                let WriteEnd::Local(path) = self.arrive(to, None).await? else { return Ok(()) };
+                let WriteEnd::Local(path) = self.open_destination(to, None).await? else { return Ok(()) };
                 return self.give_to(&path, state);
             }
             WriteEnd::Cluster(directory, path) => {
@@ -308,17 +308,17 @@ impl Copier {
         self.set(&found, path, state, Some(state.mtime).filter(|mtime| !mtime.is_unset())).await
     }
 
-    async fn set(&self, found: &Metadata, path: &ClusterPath, state: &State, mtime: Option<Time>) -> Result {
-        let &State { mode, uid, gid, .. } = state;
+    async fn set(&self, found: &Metadata, path: &ClusterPath, state: &SyncEntryState, mtime: Option<Time>) -> Result {
+        let &SyncEntryState { mode, uid, gid, .. } = state;
         let attributes = NewAttributes { mode, uid, gid, mtime: mtime.map(|time| time.0) };
         let attributes = owned_by(self.owner, attributes, found.is_directory());
         update(self.transfer.client(), found, attributes, &state.xattrs, self.mirrored).await.about(path)
     }
 
-    fn give_to(&self, path: &Path, state: &State) -> Result {
-        let &State { mode, uid, gid, mtime, .. } = state;
-        let attributes = Attributes { mode, uid, gid, mtime, xattrs: state.xattrs.clone() };
-        self.transfer.lacks(path.display(), attributes.give_to_path(path).about(path.display())?);
+    fn give_to(&self, path: &Path, state: &SyncEntryState) -> Result {
+        let &SyncEntryState { mode, uid, gid, mtime, .. } = state;
+        let attributes = LocalFileAttributes { mode, uid, gid, mtime, xattrs: state.xattrs.clone() };
+        self.transfer.note_not_kept(path.display(), attributes.give_to_path(path).about(path.display())?);
         Ok(())
     }
 

@@ -9,13 +9,13 @@ use bytes::Bytes;
 
 use super::ends::WriteEnd;
 use super::rollback;
-use super::visit::{Removal, SyncTree};
+use super::visit::{SyncRemoval, SyncTree};
 use crate::walk::{self, Entered, Visitor};
 use crate::{Result, SyncChange, TreePath};
 
 /// Reports what [`remove`] would remove.
-pub(crate) fn plan(syncer: &SyncTree, removals: &[Removal]) -> Result {
-    for Removal { path, files, directories, .. } in removals {
+pub(crate) fn plan(syncer: &SyncTree, removals: &[SyncRemoval]) -> Result {
+    for SyncRemoval { path, files, directories, .. } in removals {
         for (names, is_directory) in [(files, false), (directories, true)] {
             for name in names {
                 syncer.planned(SyncChange::Remove, path, name, is_directory)?;
@@ -26,11 +26,11 @@ pub(crate) fn plan(syncer: &SyncTree, removals: &[Removal]) -> Result {
     Ok(())
 }
 
-pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Result {
+pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<SyncRemoval>) -> Result {
     let copier = &syncer.copier;
     let run = &syncer.copier.transfer.run;
-    for Removal { to, path, state, files, directories } in removals {
-        copier.open_up(&to)?;
+    for SyncRemoval { to, path, state, files, directories } in removals {
+        copier.make_writable(&to)?;
         syncer.summary.lock().removed += files.len() as u64;
         copier.remove_files(&to, files).await?;
         for name in directories {
@@ -43,7 +43,7 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
             if !whole {
                 let above = to.clone();
                 let path = path.join(&name);
-                let directory = Node { above, path, name, kept: false };
+                let directory = SyncRemovalDirectory { above, path, name, kept: false };
                 let visitor = Arc::new(RemoveExcept(syncer.clone()));
                 run.is_refused(walk::visit(visitor, vec![directory], run).await)?;
             }
@@ -58,7 +58,7 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
 /// directories that contain them.
 struct RemoveExcept(Arc<SyncTree>);
 
-struct Node {
+struct SyncRemovalDirectory {
     above: WriteEnd,
     path: TreePath,
     name: Bytes,
@@ -66,13 +66,13 @@ struct Node {
 }
 
 impl Visitor for RemoveExcept {
-    type Node = Node;
+    type Node = SyncRemovalDirectory;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut SyncRemovalDirectory, entered: &mut Entered<SyncRemovalDirectory>) -> Result {
         let copier = &self.0.copier;
-        let to = copier.arrive(&node.above.below(&node.name), None).await?;
+        let to = copier.open_destination(&node.above.below(&node.name), None).await?;
         let Some(mut reader) = copier.read(&to) else { return Ok(()) };
-        copier.open_up(&to)?;
+        copier.make_writable(&to)?;
         node.kept = self.0.is_rollback && rollback::keeps_directory(&copier.transfer.run, &to).await?;
         while let Some(page) = reader.next().await? {
             entered.broken |= page.broken;
@@ -82,7 +82,7 @@ impl Visitor for RemoveExcept {
                     node.kept = true;
                 } else if item.state.is_directory() {
                     let path = node.path.join(&item.name);
-                    entered.children.push(Node { above: to.clone(), path, name: item.name, kept: false });
+                    entered.children.push(SyncRemovalDirectory { above: to.clone(), path, name: item.name, kept: false });
                 } else {
                     files.push(item.name);
                 }
@@ -92,7 +92,7 @@ impl Visitor for RemoveExcept {
         Ok(())
     }
 
-    async fn leave(&self, node: &Node, broken: bool) -> Result {
+    async fn leave(&self, node: &SyncRemovalDirectory, broken: bool) -> Result {
         // A directory is not empty if something further down was kept.
         if !broken && !node.kept {
             self.0.copier.remove_empty(&node.above, &node.name).await?;

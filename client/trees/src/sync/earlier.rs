@@ -28,7 +28,7 @@ pub(crate) struct Since {
 }
 
 /// Information about the earlier sync.
-pub(crate) struct Earlier {
+pub(crate) struct PreviousSync {
     /// The source, with the instant that the earlier sync copied.
     source: Since,
     /// The destination, with the instant at which the earlier sync began.
@@ -36,7 +36,7 @@ pub(crate) struct Earlier {
     /// Maps source directories to their known copies, regardless of their names. Contains the top directory
     /// and those that were moved at both ends.
     copies: HashMap<InodeId, InodeId>,
-    pass: Mutex<Pass>,
+    pass: Mutex<IncrementalSyncPass>,
     waiting_links: Mutex<HashSet<LinkedFile>>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Earlier {
 /// the file's other names as changed. The link is deferred until one of those names is found, or else it
 /// would be copied as a separate file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pass {
+pub(crate) enum IncrementalSyncPass {
     /// Visits the changed directories.
     First,
     /// Visits the whole tree, to find the other names.
@@ -54,61 +54,61 @@ pub(crate) enum Pass {
 }
 
 /// The changes in a known directory.
-pub(crate) struct Known {
+pub(crate) struct KnownDirectoryChanges {
     /// Whether the directory's names or files have changed at either end, so that it must be listed.
     pub(crate) is_changed: bool,
     /// The known subdirectories, by name.
-    pub(crate) pairs: BTreeMap<Bytes, Pair>,
+    pub(crate) pairs: BTreeMap<Bytes, KnownDirectoryPair>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pair {
+pub(crate) struct KnownDirectoryPair {
     pub(crate) original: InodeId,
     pub(crate) copy: InodeId,
     /// Whether anything in or below either directory has changed.
     pub(crate) has_changes: bool,
 }
 
-impl Earlier {
+impl PreviousSync {
     pub(crate) fn source_time(&self) -> Time {
         self.source.time
     }
 
-    pub(crate) fn new(source: Since, destination: Since, copies: HashMap<InodeId, InodeId>) -> Earlier {
-        Earlier {
+    pub(crate) fn new(source: Since, destination: Since, copies: HashMap<InodeId, InodeId>) -> PreviousSync {
+        PreviousSync {
             source,
             destination,
             copies,
-            pass: Mutex::new(Pass::First),
+            pass: Mutex::new(IncrementalSyncPass::First),
             waiting_links: Mutex::default(),
         }
     }
 
     /// Returns the changes in a known directory, or `None` if the two directories must be compared
-    /// recursively. `paired` is the copy named by the [`Pair`] of `original`.
+    /// recursively. `paired` is the copy named by the [`KnownDirectoryPair`] of `original`.
     pub(crate) async fn known(
         &self,
         original: InodeId,
         copy: InodeId,
         paired: Option<InodeId>,
-    ) -> eggs_client::Result<Option<Known>> {
+    ) -> eggs_client::Result<Option<KnownDirectoryChanges>> {
         let is_known = paired == Some(copy) || self.copies.get(&original) == Some(&copy);
-        if !is_known || *self.pass.lock() == Pass::Search {
+        if !is_known || *self.pass.lock() == IncrementalSyncPass::Search {
             return Ok(None);
         }
         let (from, to) = tokio::try_join!(
             self.source.census.changes(original, self.source.time),
             self.destination.census.changes(copy, self.destination.time),
         )?;
-        Ok(from.zip(to).map(|(from, to)| Known::of(from, to)))
+        Ok(from.zip(to).map(|(from, to)| KnownDirectoryChanges::of(from, to)))
     }
 
-    /// Returns whether copying a file is deferred to [`Pass::Last`], because the destination may have it
+    /// Returns whether copying a file is deferred to [`IncrementalSyncPass::Last`], because the destination may have it
     /// under another name.
     pub(crate) fn holds_back(&self, transfer: &Transfer, entry: &Entry) -> bool {
         let is_old = entry.metadata.as_ref().is_some_and(|file| file.created_at <= self.source.time);
         let Some(file) = LinkedFile::of_entry(entry).filter(|_| is_old) else { return false };
-        if *self.pass.lock() == Pass::Last || transfer.has_met(file) {
+        if *self.pass.lock() == IncrementalSyncPass::Last || transfer.has_met(file) {
             return false;
         }
         let mut waiting = self.waiting_links.lock();
@@ -122,25 +122,25 @@ impl Earlier {
     pub(crate) fn next_pass(&self, transfer: &Transfer) -> bool {
         let waiting = self.waiting_links.lock();
         let mut pass = self.pass.lock();
-        let is_needed = *pass != Pass::Last && !waiting.is_empty();
+        let is_needed = *pass != IncrementalSyncPass::Last && !waiting.is_empty();
         let lacks_some =
             waiting.len() == WAITING_LINKS_MAX || waiting.iter().any(|file| !transfer.has_met(*file));
-        *pass = if *pass == Pass::First && lacks_some { Pass::Search } else { Pass::Last };
+        *pass = if *pass == IncrementalSyncPass::First && lacks_some { IncrementalSyncPass::Search } else { IncrementalSyncPass::Last };
         is_needed
     }
 }
 
-impl Known {
-    fn of(source: Changes, destination: Changes) -> Known {
+impl KnownDirectoryChanges {
+    fn of(source: Changes, destination: Changes) -> KnownDirectoryChanges {
         let has_stayed = |child: &ChildChanges| !child.is_deleted && !child.is_new;
         let copies = destination.directories.into_iter().filter(has_stayed);
         let copies = copies.map(|copy| (copy.name.clone(), copy)).collect::<HashMap<_, _>>();
         let pair = |original: ChildChanges| {
             let copy = copies.get(&original.name)?;
             let has_changes = original.has_changes || copy.has_changes;
-            Some((original.name, Pair { original: original.inode, copy: copy.inode, has_changes }))
+            Some((original.name, KnownDirectoryPair { original: original.inode, copy: copy.inode, has_changes }))
         };
-        Known {
+        KnownDirectoryChanges {
             is_changed: source.is_changed || destination.is_changed,
             pairs: source.directories.into_iter().filter(has_stayed).filter_map(pair).collect(),
         }

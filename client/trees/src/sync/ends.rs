@@ -11,13 +11,13 @@ use bytes::Bytes;
 use eggs_client::{Client, Directory, Entry, Listing, View};
 use eggs_proto::{InodeId, Time};
 
-use super::compare::State;
+use super::compare::SyncEntryState;
 use super::options::SyncOptions;
 use crate::local::read::{LocalFile, read_some};
 use crate::local::{self, ShortPath};
 use crate::overlap::{CopyEnds, Direction, SOURCE_INSIDE};
 use crate::path::{IN_CLUSTER, behind_links, stat_behind_links};
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::blocking;
 use crate::transfer::destination::{INTO_ITSELF, is_below};
 use crate::{About, ClusterPath, Error, Hint, NotKept, Result, walk, xattrs};
@@ -101,12 +101,12 @@ impl ReadEnd {
         ))
     }
 
-    pub(crate) fn below(&self, item: &Item) -> ReadEnd {
+    pub(crate) fn below(&self, item: &SyncItem) -> ReadEnd {
         match (self, &item.source) {
-            (ReadEnd::Cluster(_, path), Origin::Cluster(entry)) => {
+            (ReadEnd::Cluster(_, path), SyncItemOrigin::Cluster(entry)) => {
                 ReadEnd::Cluster(entry.target, path.join(&item.name))
             }
-            (ReadEnd::Cluster(inode, path), Origin::Local(_)) => {
+            (ReadEnd::Cluster(inode, path), SyncItemOrigin::Local(_)) => {
                 ReadEnd::Cluster(*inode, path.join(&item.name))
             }
             (ReadEnd::Local(path), _) => ReadEnd::Local(path.join(OsStr::from_bytes(&item.name))),
@@ -137,20 +137,20 @@ impl WriteEnd {
 }
 
 /// An entry of a directory that is being read.
-pub(crate) struct Item {
+pub(crate) struct SyncItem {
     pub(crate) name: Bytes,
-    pub(crate) state: State,
-    pub(crate) source: Origin,
+    pub(crate) state: SyncEntryState,
+    pub(crate) source: SyncItemOrigin,
     pub(crate) is_placeholder: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each file of a sync")]
-pub(crate) enum Origin {
+pub(crate) enum SyncItemOrigin {
     Local(LocalFile),
     Cluster(Entry),
 }
 
-pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, State)> {
+pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, SyncEntryState)> {
     match end {
         Location::Local(path) => {
             let found = std::fs::metadata(path).about(path.display())?;
@@ -158,14 +158,14 @@ pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, Stat
                 return Err(Error::refused(path.display(), "is not a directory").with_hint(Hint::CopyFile));
             }
             let real = path.canonicalize().about(path.display())?;
-            Ok((ReadEnd::Local(path.clone()), State::local(&found, xattrs::of_local(&real).0)))
+            Ok((ReadEnd::Local(path.clone()), SyncEntryState::local(&found, xattrs::of_local(&real).0)))
         }
         Location::Cluster(path) => {
             let found = stat_behind_links(view, path).await?;
             if !found.is_directory() {
                 return Err(Error::refused(path, "is not a directory").with_hint(Hint::CopyFile));
             }
-            Ok((ReadEnd::Cluster(found.inode, path.clone()), State::of(&found)))
+            Ok((ReadEnd::Cluster(found.inode, path.clone()), SyncEntryState::of(&found)))
         }
     }
 }
@@ -262,43 +262,43 @@ async fn nearest_directory(client: &Client, path: &ClusterPath) -> Result<(Inode
 
 /// Reads a directory page by page.
 pub(crate) struct PageReader {
-    cursor: Cursor,
+    cursor: SyncListingCursor,
     is_past: bool,
     ended: bool,
-    run: Run,
+    run: OperationRun,
 }
 
-enum Cursor {
+enum SyncListingCursor {
     /// A local directory. In a deep tree, the paths of its files go through the open directory
     /// ([`ShortPath`]).
     Local(PathBuf, Option<ReadDir>, Option<OwnedFd>),
     Cluster(Box<Listing>, ClusterPath),
 }
 
-pub(crate) struct Page {
-    pub(crate) items: Vec<Item>,
+pub(crate) struct SyncPage {
+    pub(crate) items: Vec<SyncItem>,
     /// Whether some entry could not be read. The error has already been reported.
     pub(crate) broken: bool,
     pub(crate) not_kept: Vec<(String, NotKept)>,
 }
 
 impl PageReader {
-    pub(crate) fn new(view: &View, from: &ReadEnd, run: &Run) -> PageReader {
+    pub(crate) fn new(view: &View, from: &ReadEnd, run: &OperationRun) -> PageReader {
         let cursor = match from {
-            ReadEnd::Local(path) => Cursor::Local(path.clone(), None, None),
+            ReadEnd::Local(path) => SyncListingCursor::Local(path.clone(), None, None),
             ReadEnd::Cluster(inode, path) => {
-                Cursor::Cluster(Box::new(view.list_inode(*inode, walk::with_attributes())), path.clone())
+                SyncListingCursor::Cluster(Box::new(view.list_inode(*inode, walk::with_attributes())), path.clone())
             }
         };
         PageReader { cursor, is_past: !view.time().is_unset(), ended: false, run: run.clone() }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<Page>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<SyncPage>> {
         if self.ended {
             return Ok(None);
         }
         match &mut self.cursor {
-            Cursor::Cluster(listing, path) => {
+            SyncListingCursor::Cluster(listing, path) => {
                 let mut items = Vec::new();
                 let mut broken = false;
                 let page = self.run.next_page(listing, &*path, &mut broken).await?;
@@ -324,19 +324,19 @@ impl PageReader {
                     }
                     // Skip names that are not valid for a local file.
                     if eggs_proto::names::validate(&entry.name).is_ok() {
-                        let state = State::of(found);
+                        let state = SyncEntryState::of(found);
                         let is_placeholder = listing.is_placeholder(entry.target);
-                        items.push(Item {
+                        items.push(SyncItem {
                             name: entry.name.clone(),
                             state,
-                            source: Origin::Cluster(entry),
+                            source: SyncItemOrigin::Cluster(entry),
                             is_placeholder,
                         });
                     }
                 }
-                Ok(Some(Page { items, broken, not_kept }))
+                Ok(Some(SyncPage { items, broken, not_kept }))
             }
-            Cursor::Local(path, rest, open) => {
+            SyncListingCursor::Local(path, rest, open) => {
                 let directory = path.clone();
                 let taken = rest.take();
                 let read = blocking(move || {
@@ -350,13 +350,13 @@ impl PageReader {
                 let broken = !page.unreadable.is_empty();
                 page.unreadable.into_iter().try_for_each(|error| self.run.tolerate(error))?;
                 (self.ended, *rest) = (page.rest.is_none(), page.rest);
-                let items = page.found.into_iter().map(|file| Item {
+                let items = page.found.into_iter().map(|file| SyncItem {
                     name: file.name.clone(),
-                    state: State::local(&file.metadata, file.xattrs.clone()),
-                    source: Origin::Local(file),
+                    state: SyncEntryState::local(&file.metadata, file.xattrs.clone()),
+                    source: SyncItemOrigin::Local(file),
                     is_placeholder: false,
                 });
-                Ok(Some(Page { items: items.collect(), broken, not_kept: page.not_kept }))
+                Ok(Some(SyncPage { items: items.collect(), broken, not_kept: page.not_kept }))
             }
         }
     }

@@ -6,7 +6,7 @@ use eggs_client::{Directory, Entry, Metadata};
 use eggs_proto::{InodeId, Time};
 
 use super::compare::Fingerprints;
-use super::ends::{Item, Origin, ReadEnd, WriteEnd};
+use super::ends::{SyncItem, SyncItemOrigin, ReadEnd, WriteEnd};
 use super::visit::SyncTree;
 use crate::error::unless_refused;
 use crate::{About as _, Result};
@@ -19,9 +19,9 @@ pub(super) async fn differs(
     syncer: &SyncTree,
     ends: (&ReadEnd, &WriteEnd),
     there: &Fingerprints,
-    item: &Item,
+    item: &SyncItem,
 ) -> Result<bool> {
-    let ((ReadEnd::Cluster(from, path), WriteEnd::Cluster(to, _)), Origin::Cluster(entry)) =
+    let ((ReadEnd::Cluster(from, path), WriteEnd::Cluster(to, _)), SyncItemOrigin::Cluster(entry)) =
         (ends, &item.source)
     else {
         return Ok(false);
@@ -29,7 +29,7 @@ pub(super) async fn differs(
     let Some(file) = entry.metadata.as_ref().filter(|file| file.is_file() && file.size > 0) else {
         return Ok(false);
     };
-    let is_suspect = match syncer.earlier.as_ref().map(super::earlier::Earlier::source_time) {
+    let is_suspect = match syncer.earlier.as_ref().map(super::earlier::PreviousSync::source_time) {
         Some(then) if entry.created_at.max(file.changed_at) > then => {
             Box::pin(had_lookalike(syncer, *from, entry, file, then)).await.about(path)?
         }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::compare::Fingerprints;
 use super::copier::Copier;
-use super::ends::{Item, Origin, WriteEnd};
+use super::ends::{SyncItem, SyncItemOrigin, WriteEnd};
 use crate::{Error, Event, Hint, Result};
 
 /// Returns the names of the items whose copies at `to` are damaged.
@@ -17,7 +17,7 @@ pub(super) async fn damaged_copies(
     copier: &Copier,
     to: &WriteEnd,
     there: &Fingerprints,
-    items: &[Item],
+    items: &[SyncItem],
 ) -> Result<HashSet<Bytes>> {
     let WriteEnd::Cluster(_, directory) = to else { return Ok(HashSet::new()) };
     let mut copies = Vec::new();
@@ -25,7 +25,7 @@ pub(super) async fn damaged_copies(
         // In a rollback, the source may be the same version, which cannot repair itself.
         let is_source = |copy| {
             copier.transfer.remote.is_none()
-                && matches!(&item.source, Origin::Cluster(entry) if entry.target == copy)
+                && matches!(&item.source, SyncItemOrigin::Cluster(entry) if entry.target == copy)
         };
         if let Some(copy) = there.version(&item.name, &item.state).filter(|&copy| !is_source(copy)) {
             copies.push((item.name.clone(), copy));
@@ -48,10 +48,10 @@ pub(super) async fn damaged_copies(
 /// # Errors
 /// Fails if the source has also lost data. Within a cluster, a new copy would share the damaged blocks and
 /// appear to succeed.
-pub(super) async fn begin(copier: &Copier, to: &WriteEnd, item: &Item) -> Result {
+pub(super) async fn begin(copier: &Copier, to: &WriteEnd, item: &SyncItem) -> Result {
     let WriteEnd::Cluster(_, directory) = to else { return Ok(()) };
     let path = &directory.join(&item.name).to_string();
-    if let Origin::Cluster(entry) = &item.source {
+    if let SyncItemOrigin::Cluster(entry) = &item.source {
         let source = copier.source_client();
         let known = KnownDamage::default();
         match Internal(source).has_lost_data(entry.target, &known, DamageSearch::Thorough).await {

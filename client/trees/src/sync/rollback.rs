@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use super::ends::{Location, ReadEnd, WriteEnd};
 use super::options::SyncOptions;
 use crate::error::{unless_missing, unless_refused};
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::{About, ClusterPath, DirectoryPaths, Error, Event, Result, TreePath};
 
 /// Serializes moving directories back, because a move changes the paths of the directories below it.
@@ -27,7 +27,7 @@ pub(super) fn is_rollback(source: &Location, destination: &Location, at: Time) -
 /// Restores a source directory to its old name, so that its settings come back with it. Reports settings that
 /// cannot be restored. `below` is the directory's path relative to the top of the rollback.
 pub(super) async fn bring_back(
-    run: &Run,
+    run: &OperationRun,
     options: &SyncOptions,
     from: &ReadEnd,
     to: &WriteEnd,
@@ -50,7 +50,7 @@ pub(super) async fn bring_back(
     }
     let Some(found) = unless_refused(client.stat_inode(inode).await).about(path)? else { return Ok(()) };
     let depth = below.to_bytes().split(|&byte| byte == b'/').filter(|name| !name.is_empty()).count();
-    let absent = Absent { run, options, found, source, parent, path, depth };
+    let absent = DisplacedDirectory { run, options, found, source, parent, path, depth };
     match there {
         Some(other) => absent.report_replaced(other).await,
         None if absent.is_deleted() => absent.undelete().await,
@@ -59,8 +59,8 @@ pub(super) async fn bring_back(
 }
 
 /// A source directory, or its successor, that is no longer at its path.
-struct Absent<'a> {
-    run: &'a Run,
+struct DisplacedDirectory<'a> {
+    run: &'a OperationRun,
     options: &'a SyncOptions,
     found: Metadata,
     /// The directory's path in the source.
@@ -72,7 +72,7 @@ struct Absent<'a> {
     depth: usize,
 }
 
-impl Absent<'_> {
+impl DisplacedDirectory<'_> {
     fn is_deleted(&self) -> bool {
         self.found.parent.is_none_or(InodeId::is_null)
     }
@@ -204,7 +204,7 @@ impl Absent<'_> {
 
 /// Returns whether a directory that the source lacks must be kept because it has settings, and reports it if
 /// so.
-pub(super) async fn keeps_directory(run: &Run, to: &WriteEnd) -> Result<bool> {
+pub(super) async fn keeps_directory(run: &OperationRun, to: &WriteEnd) -> Result<bool> {
     let WriteEnd::Cluster(directory, path) = to else { return Ok(false) };
     let settings = unless_missing(run.client().settings_of(directory.inode()).await).about(path)?;
     let names = settings.into_iter().flatten().map(Setting::name).collect::<Vec<_>>();

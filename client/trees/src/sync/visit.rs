@@ -10,10 +10,10 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
-use super::compare::{Difference, Fingerprints, State};
+use super::compare::{SyncDifference, Fingerprints, SyncEntryState};
 use super::copier::Copier;
-use super::earlier::{Earlier, Known};
-use super::ends::{Item, Origin, ReadEnd, WriteEnd};
+use super::earlier::{PreviousSync, KnownDirectoryChanges};
+use super::ends::{SyncItem, SyncItemOrigin, ReadEnd, WriteEnd};
 use super::lookalike;
 use super::options::SyncOptions;
 use super::{repair, rollback};
@@ -30,44 +30,44 @@ pub(crate) struct SyncTree {
     /// Whether the source is the destination's own history.
     pub(crate) is_rollback: bool,
     /// The earlier sync, which lets the walk skip unchanged directories.
-    pub(crate) earlier: Option<Earlier>,
+    pub(crate) earlier: Option<PreviousSync>,
     /// The summary so far. Its `copied` field counts what a dry run would copy. In real runs, the
     /// [`Transfer`] counts what was copied.
     pub(crate) summary: Mutex<Synced>,
     /// Whether the source has at least one entry.
     pub(crate) has_entries: AtomicBool,
     /// The removals to perform after everything has been copied.
-    pub(crate) removals: Mutex<Vec<Removal>>,
+    pub(crate) removals: Mutex<Vec<SyncRemoval>>,
     /// Whether some files are waiting for the removal of directories with their names, or the reverse.
     pub(crate) in_the_way: AtomicBool,
     /// Whether the removals are done, so that any remaining entries stay.
     pub(crate) has_removed: AtomicBool,
     /// Set when a quota is full. The walk then copies nothing and only collects the removals.
-    pub(crate) makes_room: AtomicBool,
+    pub(crate) is_planning_removals: AtomicBool,
 }
 
 #[derive(Clone)]
-pub(crate) struct Node {
+pub(crate) struct SyncDirectory {
     pub(crate) from: ReadEnd,
     pub(crate) to: WriteEnd,
     /// The path relative to the source.
     pub(crate) path: TreePath,
     /// Attributes the directory should get.
-    pub(crate) state: State,
+    pub(crate) state: SyncEntryState,
     /// Whether the destination already has the directory with these attributes, and nothing in it has been
     /// changed.
     pub(crate) is_same: bool,
-    /// The copy that an [`Earlier`] sync left under this name.
+    /// The copy that an [`PreviousSync`] sync left under this name.
     pub(crate) copy: Option<InodeId>,
 }
 
 /// The entries to remove from one destination directory.
-pub(crate) struct Removal {
+pub(crate) struct SyncRemoval {
     pub(crate) to: WriteEnd,
     /// The path relative to the destination.
     pub(crate) path: TreePath,
     /// The attributes to restore on the directory afterwards.
-    pub(crate) state: State,
+    pub(crate) state: SyncEntryState,
     pub(crate) files: Vec<Bytes>,
     pub(crate) directories: Vec<Bytes>,
 }
@@ -95,7 +95,7 @@ impl SyncTree {
     }
 
     /// Returns whether the destination keeps its entry with the name of `item`, regardless of the source.
-    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, item: &Item) -> bool {
+    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, item: &SyncItem) -> bool {
         let is_directory = item.state.is_directory();
         self.options.leaves_out(above, &item.name, is_directory)
             || is_directory
@@ -104,7 +104,7 @@ impl SyncTree {
 
     /// Returns whether the destination has an entry of another kind with this name, which must be removed
     /// first.
-    fn has_to_wait(&self, there: &Fingerprints, item: &Item) -> bool {
+    fn has_to_wait(&self, there: &Fingerprints, item: &SyncItem) -> bool {
         let waits = self.options.delete
             && !self.has_removed.load(Relaxed)
             && there.has_other_kind(&item.name, item.state.is_directory());
@@ -115,9 +115,9 @@ impl SyncTree {
     }
 
     /// Returns whether a hard link is deferred until another name of its file is found.
-    fn waits_for_link(&self, to: &WriteEnd, item: &Item) -> bool {
+    fn waits_for_link(&self, to: &WriteEnd, item: &SyncItem) -> bool {
         match (&self.earlier, to, &item.source) {
-            (Some(earlier), WriteEnd::Cluster(directory, _), Origin::Cluster(entry)) => {
+            (Some(earlier), WriteEnd::Cluster(directory, _), SyncItemOrigin::Cluster(entry)) => {
                 directory.allows_hard_links() && earlier.holds_back(&self.copier.transfer, entry)
             }
             _ => false,
@@ -125,7 +125,7 @@ impl SyncTree {
     }
 
     /// Returns the changes in a directory since an earlier sync, if they can be determined without a listing.
-    async fn known(&self, node: &Node, to: &WriteEnd) -> Result<Option<Known>> {
+    async fn known(&self, node: &SyncDirectory, to: &WriteEnd) -> Result<Option<KnownDirectoryChanges>> {
         match (&self.earlier, &node.from, to) {
             (Some(earlier), ReadEnd::Cluster(original, path), WriteEnd::Cluster(copy, _)) => {
                 earlier.known(*original, copy.inode(), node.copy).await.about(path)
@@ -135,7 +135,7 @@ impl SyncTree {
     }
 
     /// Returns the subdirectories with changes, for a directory whose own entries are unchanged.
-    async fn changed_children(&self, node: &Node, to: &WriteEnd, known: Known) -> Result<Vec<Node>> {
+    async fn changed_children(&self, node: &SyncDirectory, to: &WriteEnd, known: KnownDirectoryChanges) -> Result<Vec<SyncDirectory>> {
         let ReadEnd::Cluster(_, above) = &node.from else { return Ok(Vec::new()) };
         self.has_entries.fetch_or(!known.pairs.is_empty(), Relaxed);
         let mut children = Vec::new();
@@ -145,7 +145,7 @@ impl SyncTree {
             }
             let path = above.join(&name);
             let state = self.copier.source_state(pair.original, &path).await?;
-            children.push(Node {
+            children.push(SyncDirectory {
                 from: ReadEnd::Cluster(pair.original, path),
                 to: to.below(&name),
                 path: node.path.join(&name),
@@ -160,45 +160,45 @@ impl SyncTree {
     /// Returns the node for a subdirectory of the source, or `None` to skip it.
     fn child(
         &self,
-        node: &mut Node,
+        node: &mut SyncDirectory,
         to: &WriteEnd,
         there: &Fingerprints,
-        known: Option<&Known>,
-        item: Item,
-    ) -> Result<Option<Node>> {
+        known: Option<&KnownDirectoryChanges>,
+        item: SyncItem,
+    ) -> Result<Option<SyncDirectory>> {
         if self.keeps(to, &node.path, &item) {
             return Ok(None);
         }
         let difference = there.difference(&item.name, &item.state, None);
-        if difference == Difference::Missing {
-            if self.has_to_wait(there, &item) || self.makes_room.load(Relaxed) {
+        if difference == SyncDifference::Missing {
+            if self.has_to_wait(there, &item) || self.is_planning_removals.load(Relaxed) {
                 return Ok(None);
             }
             if !self.planned(SyncChange::Add, &node.path, &item.name, true)? {
-                self.copier.open_up(to)?;
+                self.copier.make_writable(to)?;
             }
             node.is_same = false;
         }
         let from = node.from.below(&item);
         let pair = known.and_then(|known| known.pairs.get(&item.name));
         let pair = pair.filter(|pair| matches!(from, ReadEnd::Cluster(listed, _) if listed == pair.original));
-        let is_same = difference == Difference::None;
+        let is_same = difference == SyncDifference::None;
         if is_same && pair.is_some_and(|pair| !pair.has_changes) {
             return Ok(None);
         }
         let to = to.below(&item.name);
         let path = node.path.join(&item.name);
-        Ok(Some(Node { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
+        Ok(Some(SyncDirectory { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
     }
 
     /// Copies the entries of a page that differ, or sets their attributes. Returns true if something was
     /// refused.
     async fn page(
         &self,
-        node: &mut Node,
+        node: &mut SyncDirectory,
         to: &WriteEnd,
         there: &Fingerprints,
-        page: Vec<Item>,
+        page: Vec<SyncItem>,
     ) -> Result<bool> {
         let Transfer { run, progress, .. } = &self.copier.transfer;
         let mut copied = Vec::new();
@@ -227,30 +227,30 @@ impl SyncTree {
             let mut difference = there.difference(&item.name, &item.state, same);
             // Check for damage before checking hard links, which would make the damaged file the target of
             // new links.
-            if matches!(difference, Difference::None | Difference::Attributes) && damaged.contains(&item.name)
+            if matches!(difference, SyncDifference::None | SyncDifference::Attributes) && damaged.contains(&item.name)
             {
                 if run.is_refused(Box::pin(repair::begin(&self.copier, to, &item)).await)? {
                     broken = true;
                     continue;
                 }
-                difference = Difference::Contents;
+                difference = SyncDifference::Contents;
             }
-            if matches!(difference, Difference::None | Difference::Attributes)
+            if matches!(difference, SyncDifference::None | SyncDifference::Attributes)
                 && (self.copier.has_wrong_links(to, there, &item, difference).await
                     || lookalike::differs(self, (&node.from, to), there, &item).await?)
             {
-                difference = Difference::Contents;
+                difference = SyncDifference::Contents;
             }
             let (change, list) = match difference {
-                Difference::None => {
+                SyncDifference::None => {
                     self.summary.lock().same_files += 1;
                     continue;
                 }
-                Difference::Attributes => (SyncChange::Update, &mut given),
-                Difference::Contents => (SyncChange::Update, &mut copied),
-                Difference::Missing => (SyncChange::Add, &mut copied),
+                SyncDifference::Attributes => (SyncChange::Update, &mut given),
+                SyncDifference::Contents => (SyncChange::Update, &mut copied),
+                SyncDifference::Missing => (SyncChange::Add, &mut copied),
             };
-            let is_copied = difference != Difference::Attributes;
+            let is_copied = difference != SyncDifference::Attributes;
             if is_copied && self.waits_for_link(to, &item) || self.has_to_wait(there, &item) {
                 continue;
             }
@@ -267,7 +267,7 @@ impl SyncTree {
             return Ok(broken);
         }
         node.is_same = false;
-        self.copier.open_up(to)?;
+        self.copier.make_writable(to)?;
         // The metadata of a locked version cannot be changed, so such files are copied as a new version.
         let locked = &Mutex::new(Vec::new());
         let give = |item| async move {
@@ -297,7 +297,7 @@ impl SyncTree {
 
     /// Collects the destination entries that the source directory does not have. `names` holds the
     /// [`name_hash`]es of the source's entries.
-    async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &HashSet<u64>) -> Result {
+    async fn note_removals(&self, node: &SyncDirectory, to: &WriteEnd, names: &HashSet<u64>) -> Result {
         let Some(mut reader) = self.copier.read(to) else { return Ok(()) };
         let mut files = Vec::new();
         let mut directories = Vec::new();
@@ -314,21 +314,21 @@ impl SyncTree {
             let to = to.clone();
             let path = node.path.clone();
             let state = node.state.clone();
-            self.removals.lock().push(Removal { to, path, state, files, directories });
+            self.removals.lock().push(SyncRemoval { to, path, state, files, directories });
         }
         Ok(())
     }
 }
 
 /// Returns the fixed-size hash that represents an item in a set of names.
-fn name_hash(names: &HashSet<u64>, item: &Item) -> u64 {
+fn name_hash(names: &HashSet<u64>, item: &SyncItem) -> u64 {
     names.hasher().hash_one((&item.name[..], item.state.is_directory()))
 }
 
 impl Visitor for SyncTree {
-    type Node = Node;
+    type Node = SyncDirectory;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut SyncDirectory, entered: &mut Entered<SyncDirectory>) -> Result {
         // Equal attributes do not prove that this is the same directory, unless the walk before the removals
         // has already visited it.
         let was_visited = node.is_same && self.has_removed.load(Relaxed);
@@ -336,7 +336,7 @@ impl Visitor for SyncTree {
             let run = &self.copier.transfer.run;
             rollback::bring_back(run, &self.options, &node.from, &node.to, &node.path).await?;
         }
-        let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
+        let to = self.copier.open_destination(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
         let mut names = HashSet::new();
         // Exempt the top directory, because the source itself may be a link to its file system.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
@@ -353,7 +353,7 @@ impl Visitor for SyncTree {
         while let Some(page) = source.next().await? {
             entered.broken |= page.broken;
             for (path, lacks) in page.not_kept {
-                self.copier.transfer.lacks(path, lacks);
+                self.copier.transfer.note_not_kept(path, lacks);
             }
             self.has_entries.fetch_or(!page.items.is_empty(), Relaxed);
             let mut files = Vec::new();
@@ -368,7 +368,7 @@ impl Visitor for SyncTree {
                 }
                 if is_directory {
                     entered.children.extend(self.child(node, &to, &there, known.as_ref(), item)?);
-                } else if self.makes_room.load(Relaxed) {
+                } else if self.is_planning_removals.load(Relaxed) {
                 } else {
                     files.push(item);
                 }
@@ -382,7 +382,7 @@ impl Visitor for SyncTree {
     }
 
     /// Sets the attributes last, because adding files changes the modification time.
-    async fn leave(&self, node: &Node, _: bool) -> Result {
+    async fn leave(&self, node: &SyncDirectory, _: bool) -> Result {
         if self.options.dry_run || node.is_same {
             return Ok(());
         }

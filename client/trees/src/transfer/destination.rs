@@ -7,7 +7,7 @@ use eggs_client::{
 use eggs_proto::{InodeId, Time};
 
 use crate::path::behind_links;
-use crate::xattrs::{self, Mirrored, Xattrs};
+use crate::xattrs::{self, MirroredXattrs, Xattrs};
 use crate::{ClusterPath, Result};
 
 pub(crate) const INTO_ITSELF: &str = "cannot copy a directory into itself";
@@ -49,7 +49,7 @@ pub(crate) async fn make_or_update(
     name: &[u8],
     attributes: NewAttributes,
     more: MoreAttributes,
-    mirrored: Mirrored,
+    mirrored: MirroredXattrs,
 ) -> eggs_client::Result<Directory> {
     let directory = match parent.mkdir_with(name, Some(attributes), more.clone()).await {
         Err(error) => find_instead(parent, name, error).await?,
@@ -83,7 +83,7 @@ pub(crate) async fn update(
     found: &Metadata,
     attributes: NewAttributes,
     xattrs: &Xattrs,
-    mirrored: Mirrored,
+    mirrored: MirroredXattrs,
 ) -> eggs_client::Result<()> {
     let Some(changes) = xattrs::changes(found, attributes, xattrs, mirrored) else { return Ok(()) };
     client.set_attributes_inode(found.inode, changes).await

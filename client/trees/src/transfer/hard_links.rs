@@ -26,13 +26,13 @@ const FILES_MAX: usize = 1 << 20;
 
 /// Device and inode number of a local file, or version and identity of one in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(crate) struct FileId(u64, u64);
+pub(crate) struct HardLinkFileId(u64, u64);
 
 /// A hard-linked file that is being copied. The size and time are included because, during a copy, a local
 /// file may be rewritten or its inode number reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct LinkedFile {
-    file: FileId,
+    file: HardLinkFileId,
     size: u64,
     modified: Option<SystemTime>,
 }
@@ -41,14 +41,14 @@ impl LinkedFile {
     /// Returns `None` if the file has only one name, as do the other constructors.
     pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<LinkedFile> {
         (file.nlink() > 1).then(|| LinkedFile {
-            file: FileId::of_local(file),
+            file: HardLinkFileId::of_local(file),
             size: file.len(),
             modified: file.modified().ok(),
         })
     }
 
     pub(crate) fn of(file: &Metadata) -> Option<LinkedFile> {
-        (file.links() > 1).then_some(LinkedFile { file: FileId::of(file), size: file.size, modified: None })
+        (file.links() > 1).then_some(LinkedFile { file: HardLinkFileId::of(file), size: file.size, modified: None })
     }
 
     pub(crate) fn of_entry(entry: &Entry) -> Option<LinkedFile> {
@@ -56,13 +56,13 @@ impl LinkedFile {
     }
 }
 
-impl FileId {
-    pub(crate) fn of(file: &Metadata) -> FileId {
-        FileId(file.inode.0, file.identity)
+impl HardLinkFileId {
+    pub(crate) fn of(file: &Metadata) -> HardLinkFileId {
+        HardLinkFileId(file.inode.0, file.identity)
     }
 
-    pub(crate) fn of_local(file: &std::fs::Metadata) -> FileId {
-        FileId(file.dev(), file.ino())
+    pub(crate) fn of_local(file: &std::fs::Metadata) -> HardLinkFileId {
+        HardLinkFileId(file.dev(), file.ino())
     }
 
     /// Returns the version of a file in the cluster.
@@ -70,8 +70,8 @@ impl FileId {
         InodeId(self.0)
     }
 
-    fn at(path: &Path) -> Option<FileId> {
-        path.symlink_metadata().ok().map(|file| FileId::of_local(&file))
+    fn at(path: &Path) -> Option<HardLinkFileId> {
+        path.symlink_metadata().ok().map(|file| HardLinkFileId::of_local(&file))
     }
 }
 
@@ -88,26 +88,26 @@ impl CopyName {
         CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
     }
 
-    async fn file(&self) -> Option<FileId> {
+    async fn file(&self) -> Option<HardLinkFileId> {
         match self {
-            CopyName::Local(path) => FileId::at(path),
+            CopyName::Local(path) => HardLinkFileId::at(path),
             CopyName::Cluster(directory, name) => {
-                directory.lookup(name).await.ok().map(|found| FileId(found.inode.0, found.metadata.identity))
+                directory.lookup(name).await.ok().map(|found| HardLinkFileId(found.inode.0, found.metadata.identity))
             }
         }
     }
 }
 
 /// The copy to which further names are linked, once there is one.
-type First = tokio::sync::Mutex<Option<(CopyName, FileId)>>;
+type FirstCopy = tokio::sync::Mutex<Option<(CopyName, HardLinkFileId)>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct HardLinks {
     /// The first copy of each original.
-    firsts: Mutex<HashMap<LinkedFile, Arc<First>>>,
+    firsts: Mutex<HashMap<LinkedFile, Arc<FirstCopy>>>,
     /// Maps each hard-linked file that already existed at the destination to the original whose copy it
     /// remains.
-    claims: Mutex<HashMap<FileId, FileId>>,
+    claims: Mutex<HashMap<HardLinkFileId, HardLinkFileId>>,
     /// Whether the local disk has turned out not to support hard links.
     are_unsupported: AtomicBool,
 }
@@ -115,7 +115,7 @@ pub(crate) struct HardLinks {
 impl HardLinks {
     /// Returns the slot for the first copy of `original`, or `None` if a hard link cannot be preserved at
     /// `to`.
-    fn first(&self, original: LinkedFile, to: &CopyName) -> Option<Arc<First>> {
+    fn first(&self, original: LinkedFile, to: &CopyName) -> Option<Arc<FirstCopy>> {
         let mut firsts = self.firsts.lock();
         let can_link = match to {
             CopyName::Local(_) => !self.are_unsupported.load(Relaxed),
@@ -127,7 +127,7 @@ impl HardLinks {
 
     /// Links `to` to the first copy. Returns false on failure, for example if another file has taken the
     /// first copy's name.
-    async fn link(&self, (first, file): &(CopyName, FileId), to: &CopyName, replace: Replace) -> bool {
+    async fn link(&self, (first, file): &(CopyName, HardLinkFileId), to: &CopyName, replace: Replace) -> bool {
         match (first, to) {
             (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
                 let version = InodeId(file.0);
@@ -136,7 +136,7 @@ impl HardLinks {
                 let identity = if version.shard() == from.inode().shard() { 0 } else { file.1 };
                 from.link_to((name, Some((version, identity))), to, new_name, replace).await.is_ok()
             }
-            (CopyName::Local(_), CopyName::Local(to)) if FileId::at(to) == Some(*file) => true,
+            (CopyName::Local(_), CopyName::Local(to)) if HardLinkFileId::at(to) == Some(*file) => true,
             (CopyName::Local(first), CopyName::Local(to)) => {
                 let partial = Partial::create_hard_link(to, first);
                 let no_clobber = replace == Replace::Refuse;
@@ -144,7 +144,7 @@ impl HardLinks {
                 self.are_unsupported
                     .fetch_or(matches!(errno, Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP)), Relaxed);
                 partial.is_ok_and(|partial| {
-                    FileId::at(partial.path()) == Some(*file)
+                    HardLinkFileId::at(partial.path()) == Some(*file)
                         && check_replaceable(to, no_clobber)
                             .and_then(|()| partial.rename(to, no_clobber))
                             .is_ok()
@@ -193,7 +193,7 @@ impl Transfer {
 
     /// Returns whether the hard-linked file `existing` can remain as the copy of `original`. It can be
     /// claimed for only one original.
-    pub(crate) fn claim(&self, existing: FileId, original: FileId) -> bool {
+    pub(crate) fn claim(&self, existing: HardLinkFileId, original: HardLinkFileId) -> bool {
         let mut claims = self.hard_links.claims.lock();
         let has_room = claims.len() < FILES_MAX || claims.contains_key(&existing);
         !has_room || *claims.entry(existing).or_insert(original) == original

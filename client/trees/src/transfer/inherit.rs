@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 const SETUID: u32 = 0o4000;
 
 /// The attributes with which a copy is created.
-pub(crate) struct Carried {
+pub(crate) struct CopyAttributes {
     pub(crate) attributes: NewAttributes,
     pub(crate) more: MoreAttributes,
 }
 
-impl Carried {
+impl CopyAttributes {
     /// Applies the group and the default ACL that are inherited from a directory.
-    pub(crate) fn below(self, client: &Client, directory: &Permissions, kind: InodeType) -> Carried {
+    pub(crate) fn below(self, client: &Client, directory: &Permissions, kind: InodeType) -> CopyAttributes {
         let NewAttributes { mode, uid, gid, .. } = self.attributes;
         let original = Permissions { mode, uid, gid, xattrs: self.more.xattrs.clone() };
         self.with(&directory.of_copy(original, kind, client.own_attributes(0).gid))
     }
 
-    fn with(mut self, permissions: &Permissions) -> Carried {
+    fn with(mut self, permissions: &Permissions) -> CopyAttributes {
         let &Permissions { mode, uid, gid, .. } = permissions;
         permissions.give_to(&mut self.more.xattrs);
-        Carried { attributes: NewAttributes { mode, uid, gid, ..self.attributes }, ..self }
+        CopyAttributes { attributes: NewAttributes { mode, uid, gid, ..self.attributes }, ..self }
     }
 }
 
@@ -49,9 +49,9 @@ pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_direc
 /// Cached permissions of the destination directories that were empty when the copy entered them. Their new
 /// entries need no lookup.
 #[derive(Default)]
-pub(crate) struct Filling(Mutex<BTreeMap<InodeId, Permissions>>);
+pub(crate) struct EmptyDestinationCache(Mutex<BTreeMap<InodeId, Permissions>>);
 
-impl Filling {
+impl EmptyDestinationCache {
     pub(crate) async fn enter(&self, client: &Client, directory: InodeId) -> Result<()> {
         let mut listing = client.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
         let (found, first) = tokio::join!(client.stat_inode(directory), listing.next());
@@ -71,12 +71,12 @@ impl Filling {
     pub(crate) async fn inherit(
         &self,
         client: &Client,
-        carried: Carried,
+        carried: CopyAttributes,
         kind: InodeType,
         into: &Directory,
         name: &[u8],
         replace: Replace,
-    ) -> Result<Carried> {
+    ) -> Result<CopyAttributes> {
         let known = self.0.lock().get(&into.inode()).cloned();
         if let Some(directory) = known {
             return Ok(carried.below(client, &directory, kind));

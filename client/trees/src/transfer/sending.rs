@@ -15,8 +15,8 @@ use eggs_client::{
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 
-use super::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
-use crate::local::notes::{Begun, Identity, Note};
+use super::{RESUMED_BYTES_MIN, Transfer, InterruptionReporter, can_continue};
+use crate::local::notes::{ResumeState, SourceFingerprint, Note};
 use crate::local::read::LocalFile;
 use crate::{About, Error, Event, Restart, Result};
 
@@ -28,7 +28,7 @@ pub(crate) enum Original<'a> {
 }
 
 /// The upload of one file.
-pub(crate) struct Sending<'a> {
+pub(crate) struct ClusterFileUpload<'a> {
     pub(crate) transfer: &'a Transfer,
     pub(crate) source: Original<'a>,
     pub(crate) directory: &'a Directory,
@@ -48,14 +48,14 @@ pub(crate) fn span_bytes_max(directory: &Directory) -> u64 {
 }
 
 /// The state that an interrupted run left in the cluster.
-enum Remains {
+enum InterruptedUpload {
     Nothing,
     Part(Box<FileWriter>, Unfinished),
     /// The file is complete, because the run was killed after publishing it.
     Whole,
 }
 
-impl Sending<'_> {
+impl ClusterFileUpload<'_> {
     /// Sends the file. The future is boxed, because it is embedded in the futures of whole operations.
     pub(crate) fn run(&self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
@@ -63,7 +63,7 @@ impl Sending<'_> {
                 Original::Local(file, _) => file.metadata.len(),
                 Original::Cluster(file, _) => file.size(),
             };
-            let sent = if bytes >= RESUMED_BYTES_MIN { self.resumable().await } else { self.at_once().await };
+            let sent = if bytes >= RESUMED_BYTES_MIN { self.resumable().await } else { self.without_resume().await };
             match sent {
                 Ok(result) => result,
                 Err(error) => Err(self.error(error).await),
@@ -85,26 +85,26 @@ impl Sending<'_> {
     /// it was read.
     async fn resumable(&self) -> eggs_client::Result<Result> {
         let taken = Note::take_put(self.transfer.client().cluster_id(), self.directory.inode(), self.name);
-        let Some((mut note, begun)) = taken else { return self.at_once().await };
+        let Some((mut note, begun)) = taken else { return self.without_resume().await };
         let made_from = self.identity();
         let (mut writer, unfinished) = match self.remains(&made_from, begun).await? {
-            Remains::Part(writer, unfinished) => (*writer, unfinished),
-            Remains::Whole => {
+            InterruptedUpload::Part(writer, unfinished) => (*writer, unfinished),
+            InterruptedUpload::Whole => {
                 note.remove();
                 return Ok(Ok(()));
             }
-            Remains::Nothing => {
+            InterruptedUpload::Nothing => {
                 let mut writer = self.create().await?;
                 let unfinished = writer.leave().await?;
                 let Unfinished { file, cookie } = unfinished;
-                if note.write(&Begun::Put { file: file.0, cookie, source: made_from }).is_err() {
+                if note.write(&ResumeState::Put { file: file.0, cookie, source: made_from }).is_err() {
                     self.transfer.client().abandon(unfinished).await;
-                    return self.at_once().await;
+                    return self.without_resume().await;
                 }
                 (writer, unfinished)
             }
         };
-        let mut underway = Underway::new(self.transfer, self.to, true);
+        let mut underway = InterruptionReporter::new(self.transfer, self.to, true);
         underway.is_resumable = writer.written() > 0;
         let mut count = self.transfer.progress.counter(writer.written(), self.share);
         let mut progress = |bytes| {
@@ -139,8 +139,8 @@ impl Sending<'_> {
     }
 
     /// Sends the file without support for resuming, so that its space is freed on interruption. The result
-    /// has the same meaning as for [`Sending::resumable`].
-    async fn at_once(&self) -> eggs_client::Result<Result> {
+    /// has the same meaning as for [`ClusterFileUpload::resumable`].
+    async fn without_resume(&self) -> eggs_client::Result<Result> {
         let mut count = self.transfer.progress.counter(0, self.share);
         let mut writer = self.create().await?;
         self.write(&mut writer, &mut count).await?;
@@ -151,9 +151,9 @@ impl Sending<'_> {
         writer.finish().await.map(|_| Ok(()))
     }
 
-    async fn remains(&self, made_from: &Identity, begun: Option<Begun>) -> eggs_client::Result<Remains> {
-        let Some(Begun::Put { file, cookie, source: was_made_from }) = begun else {
-            return Ok(Remains::Nothing);
+    async fn remains(&self, made_from: &SourceFingerprint, begun: Option<ResumeState>) -> eggs_client::Result<InterruptedUpload> {
+        let Some(ResumeState::Put { file, cookie, source: was_made_from }) = begun else {
+            return Ok(InterruptedUpload::Nothing);
         };
         let unfinished = Unfinished { file: InodeId(file), cookie };
         let path = &self.to.to_string();
@@ -168,13 +168,13 @@ impl Sending<'_> {
                     if writer.written() > 0 {
                         self.transfer.inform(Event::Resumed { path, bytes: writer.written() });
                     }
-                    return Ok(Remains::Part(Box::new(writer), unfinished));
+                    return Ok(InterruptedUpload::Part(Box::new(writer), unfinished));
                 }
                 Err(error) if error.refusal().is_none() || can_continue(&error) => return Err(error),
                 Err(error) if error.refusal() == Some(Refusal::Expired) => {
                     let there = self.directory.lookup(self.name).await;
                     if there.is_ok_and(|there| there.inode == unfinished.file) {
-                        return Ok(Remains::Whole);
+                        return Ok(InterruptedUpload::Whole);
                     }
                     Restart::Expired
                 }
@@ -183,15 +183,15 @@ impl Sending<'_> {
         };
         self.transfer.client().abandon(unfinished).await;
         self.transfer.inform(Event::StartedOver { path, reason });
-        Ok(Remains::Nothing)
+        Ok(InterruptedUpload::Nothing)
     }
 
-    fn identity(&self) -> Identity {
+    fn identity(&self) -> SourceFingerprint {
         match &self.source {
-            Original::Local(file, _) => Identity::of(&file.metadata),
+            Original::Local(file, _) => SourceFingerprint::of(&file.metadata),
             Original::Cluster(file, _) => {
                 let attributes = self.options.attributes.unwrap_or_default();
-                Identity::of_copy(file.inode(), attributes, &self.more.xattrs)
+                SourceFingerprint::of_copy(file.inode(), attributes, &self.more.xattrs)
             }
         }
     }

@@ -8,12 +8,12 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use crate::error::unless_missing;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, Result, TreePath};
 
 #[derive(Debug, Default)]
-pub(super) struct Whereabouts {
+pub(super) struct MovedEntryLocations {
     /// The owning dead entry of each deleted inode.
     pub(super) deaths: BTreeMap<InodeId, Death>,
     /// The current path of each living inode.
@@ -25,13 +25,13 @@ pub(super) struct Whereabouts {
 /// Searches a directory tree for the `wanted` inodes, among living entries and those that died after `since`.
 /// Reads at most `entries_max` entries.
 pub(super) async fn search(
-    run: &Run,
+    run: &OperationRun,
     (directory, path): (InodeId, &TreePath),
     since: Time,
     wanted: BTreeSet<InodeId>,
     entries_max: usize,
-) -> Result<Whereabouts> {
-    let search = Search { run: run.clone(), since, wanted, entries_max, found: Mutex::default() };
+) -> Result<MovedEntryLocations> {
+    let search = MovedEntrySearch { run: run.clone(), since, wanted, entries_max, found: Mutex::default() };
     let search = Arc::new(search);
     if !search.wanted.is_empty() {
         walk::visit(search.clone(), vec![(directory, path.clone())], run).await?;
@@ -44,15 +44,15 @@ pub(super) fn leads_to(entry: &Entry) -> impl Iterator<Item = InodeId> {
     std::iter::once(entry.target).chain(entry.metadata.as_ref().map(|version| version.inode))
 }
 
-struct Search {
-    run: Run,
+struct MovedEntrySearch {
+    run: OperationRun,
     since: Time,
     wanted: BTreeSet<InodeId>,
     entries_max: usize,
-    found: Mutex<Whereabouts>,
+    found: Mutex<MovedEntryLocations>,
 }
 
-impl Search {
+impl MovedEntrySearch {
     fn is_over(&self) -> bool {
         let found = self.found.lock();
         let is_found = |inode| found.deaths.contains_key(inode) || found.living.contains_key(inode);
@@ -85,7 +85,7 @@ impl Search {
     }
 }
 
-impl Visitor for Search {
+impl Visitor for MovedEntrySearch {
     type Node = (InodeId, TreePath);
 
     async fn enter(&self, (directory, path): &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {

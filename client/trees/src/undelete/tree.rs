@@ -22,7 +22,7 @@ use super::{Undeleted, UndeletedContents as Contents};
 use crate::copy::CopyTree;
 use crate::error::unless_missing;
 use crate::remove::remove_tree;
-use crate::run::Run;
+use crate::run::OperationRun;
 use crate::transfer::Transfer;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
@@ -37,7 +37,7 @@ const DIRECTORIES_AT_ONCE: usize = 32;
 pub(super) const ENTRIES_MAX: usize = 1_000_000;
 
 pub(super) struct UndeleteTree {
-    pub(super) run: Run,
+    pub(super) run: OperationRun,
     pub(super) contents: Contents,
     /// Whether to delete existing entries whose names are needed.
     pub(super) replace: bool,
@@ -45,11 +45,11 @@ pub(super) struct UndeleteTree {
     pub(super) copier: Option<Arc<CopyTree>>,
     pub(super) dry_run: bool,
     pub(super) done: Mutex<Undeleted>,
-    pub(super) moved: Mutex<Vec<Node>>,
+    pub(super) moved: Mutex<Vec<UndeleteTarget>>,
 }
 
 /// An entry to restore, with its former location.
-pub(super) struct Node {
+pub(super) struct UndeleteTarget {
     /// The former parent directory.
     pub(super) directory: InodeId,
     pub(super) inode: InodeId,
@@ -57,7 +57,7 @@ pub(super) struct Node {
     pub(super) path: TreePath,
 }
 
-impl Node {
+impl UndeleteTarget {
     fn name(&self) -> &[u8] {
         self.path.name().unwrap_or_default()
     }
@@ -75,14 +75,14 @@ impl Node {
     }
 
     /// Returns the former location of an entry that died in this directory.
-    fn below(&self, death: &Death) -> Node {
-        Node { directory: self.inode, inode: death.target, path: self.path.join(&death.name) }
+    fn below(&self, death: &Death) -> UndeleteTarget {
+        UndeleteTarget { directory: self.inode, inode: death.target, path: self.path.join(&death.name) }
     }
 }
 
 impl UndeleteTree {
     /// Restores the former contents of a living directory, recursively.
-    pub(super) async fn all(self: &Arc<Self>, root: Node) -> Result {
+    pub(super) async fn all(self: &Arc<Self>, root: UndeleteTarget) -> Result {
         let top = (root.inode, root.path.clone());
         let mut directories = vec![root];
         let mut moved = Vec::new();
@@ -97,7 +97,7 @@ impl UndeleteTree {
             wanted.retain(|inode| !here.deaths.contains_key(inode) && !here.living.contains_key(inode));
             let whole = (InodeId::ROOT, &TreePath::from(&ClusterPath::root()));
             let mut elsewhere = look(whole, wanted, ENTRIES_MAX).await?;
-            let died = |node: &Node| {
+            let died = |node: &UndeleteTarget| {
                 here.deaths.contains_key(&node.inode) || elsewhere.deaths.contains_key(&node.inode)
             };
             // Restoring the dead entries may replace the inodes that the others refer to, so in that case the
@@ -119,7 +119,7 @@ impl UndeleteTree {
                         // If the entry lives in this tree, restore its contents at its current location. A
                         // copy already has them.
                         let lives = lives.filter(|_| self.copier.is_none());
-                        named.map(|()| lives.map(|path| Node { path: path.clone(), ..node }))
+                        named.map(|()| lives.map(|path| UndeleteTarget { path: path.clone(), ..node }))
                     }
                 };
                 match back {
@@ -135,7 +135,7 @@ impl UndeleteTree {
     }
 
     /// Restores one dead entry under its former name. Returns the inode that now has that name.
-    pub(super) async fn one(&self, death: &Death, node: &Node) -> Result<InodeId> {
+    pub(super) async fn one(&self, death: &Death, node: &UndeleteTarget) -> Result<InodeId> {
         if self.is_version_elsewhere(death, node).await? {
             return Box::pin(self.copy_version(node)).await;
         }
@@ -147,11 +147,11 @@ impl UndeleteTree {
             undeleted => undeleted,
         };
         undeleted.about(&node.path)?;
-        self.is_back(node)?;
+        self.note_restored(node)?;
         Ok(node.inode)
     }
 
-    async fn is_version_elsewhere(&self, death: &Death, node: &Node) -> Result<bool> {
+    async fn is_version_elsewhere(&self, death: &Death, node: &UndeleteTarget) -> Result<bool> {
         // Hard links are not copied, because the copy would no longer be the same link.
         if !death.target.is_file() || death.target.is_link() {
             return Ok(false);
@@ -163,7 +163,7 @@ impl UndeleteTree {
 
     /// Returns whether a newer version of the file still has its original name. The restored file would then
     /// have the same identity, which mounts use for inode numbers and locks.
-    async fn would_be_twin(&self, death: &Death, node: &Node) -> eggs_client::Result<bool> {
+    async fn would_be_twin(&self, death: &Death, node: &UndeleteTarget) -> eggs_client::Result<bool> {
         if death.directory == node.directory && death.name == node.name() {
             return Ok(false);
         }
@@ -176,7 +176,7 @@ impl UndeleteTree {
 
     /// Restores a deleted file as a copy, so that the original stays a version of its own key. Returns the
     /// copy.
-    async fn copy_version(&self, node: &Node) -> Result<InodeId> {
+    async fn copy_version(&self, node: &UndeleteTarget) -> Result<InodeId> {
         let client = self.run.client();
         let metadata = client.stat_inode(node.inode).await.about(&node.path)?;
         match self.look(node).await {
@@ -191,13 +191,13 @@ impl UndeleteTree {
             Arc::new(copier).copy_into(into.clone(), node.entry(metadata), node.path.clone()).await?;
             copy = into.lookup(node.name()).await.about(&node.path)?.inode;
         }
-        self.is_back(node)?;
+        self.note_restored(node)?;
         Ok(copy)
     }
 
     /// Frees the name for a copy, but only if a directory has it. A file stays until the copy replaces it, so
     /// that a failed copy deletes nothing.
-    async fn make_way_for_copy(&self, node: &Node) -> Result {
+    async fn make_way_for_copy(&self, node: &UndeleteTarget) -> Result {
         let directory = self.run.client().names_in(node.directory, "").about(&node.path)?;
         let there = directory.lookup(node.name()).await.about(&node.path)?;
         if there.inode.is_directory() {
@@ -207,7 +207,7 @@ impl UndeleteTree {
     }
 
     /// Undeletes one entry. A dry run only checks whether that would succeed.
-    async fn undelete(&self, death: &Death, node: &Node) -> eggs_client::Result<()> {
+    async fn undelete(&self, death: &Death, node: &UndeleteTarget) -> eggs_client::Result<()> {
         let client = self.run.client();
         if self.dry_run {
             client.check_may_undelete(death, node.directory, node.name()).await?;
@@ -216,7 +216,7 @@ impl UndeleteTree {
         client.undelete(death, node.directory, node.name()).await.map(drop)
     }
 
-    fn is_back(&self, node: &Node) -> Result {
+    fn note_restored(&self, node: &UndeleteTarget) -> Result {
         if node.inode.is_directory() {
             self.done.lock().directories += 1;
         } else {
@@ -228,7 +228,7 @@ impl UndeleteTree {
 
     /// Checks whether the name is free, returning the errors that the cluster would return. Used for dry
     /// runs.
-    async fn look(&self, node: &Node) -> eggs_client::Result<()> {
+    async fn look(&self, node: &UndeleteTarget) -> eggs_client::Result<()> {
         let prefix = Bytes::copy_from_slice(node.name());
         let options = ListOptions { prefix, page: 1, ..ListOptions::default() };
         match self.run.client().list_inode(node.directory, options).next().await {
@@ -244,7 +244,7 @@ impl UndeleteTree {
     }
 
     /// Refuses to displace a directory whose settings would be lost with it (ADR 0058).
-    async fn check_settings(&self, node: &Node) -> Result {
+    async fn check_settings(&self, node: &UndeleteTarget) -> Result {
         let client = self.run.client();
         let there = client.names_in(node.directory, "").about(&node.path)?.lookup(node.name()).await;
         let there = unless_missing(there).about(&node.path)?;
@@ -267,7 +267,7 @@ impl UndeleteTree {
     }
 
     /// Removes the entry that currently has the name.
-    async fn remove(&self, node: &Node) -> Result {
+    async fn remove(&self, node: &UndeleteTarget) -> Result {
         self.check_settings(node).await?;
         self.run.report(Event::Displaced { path: &node.path, inode: node.inode })?;
         if self.dry_run {
@@ -283,7 +283,7 @@ impl UndeleteTree {
     }
 
     /// Handles an entry that lives under another name, and stays there.
-    pub(super) async fn elsewhere(&self, node: &Node, lives: Option<&TreePath>) -> Result {
+    pub(super) async fn elsewhere(&self, node: &UndeleteTarget, lives: Option<&TreePath>) -> Result {
         let metadata = unless_missing(self.run.client().stat_inode(node.inode).await).about(&node.path)?;
         let metadata =
             metadata.ok_or_else(|| Error::refused(&node.path, "cannot be restored: it was purged"))?;
@@ -315,7 +315,7 @@ impl UndeleteTree {
 
     /// Restores the dead entries of a directory. Files are batched into requests, and directories are
     /// restored concurrently.
-    async fn many(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
+    async fn many(&self, node: &UndeleteTarget, deaths: Vec<Death>, entered: &mut Entered<UndeleteTarget>) -> Result {
         let (directories, files): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.target.is_directory());
         for deaths in files.chunks(NAMES_AT_ONCE).chain(directories.chunks(DIRECTORIES_AT_ONCE)) {
@@ -324,13 +324,13 @@ impl UndeleteTree {
             } else {
                 self.run.client().undelete_many(node.inode, deaths).await
             };
-            self.are_back(node, deaths, undeleted, entered).await?;
+            self.note_all_restored(node, deaths, undeleted, entered).await?;
         }
         Ok(())
     }
 
     /// Restores entries concurrently, with one request each. The results are in the order of `deaths`.
-    async fn each(&self, node: &Node, deaths: &[Death]) -> Vec<eggs_client::Result<()>> {
+    async fn each(&self, node: &UndeleteTarget, deaths: &[Death]) -> Vec<eggs_client::Result<()>> {
         let undeletes = deaths.iter().cloned().map(|death| async move {
             let place = node.below(&death);
             self.undelete(&death, &place).await
@@ -339,17 +339,17 @@ impl UndeleteTree {
     }
 
     /// Counts the restored entries and reports the failed ones. Queues the restored directories for visiting.
-    async fn are_back(
+    async fn note_all_restored(
         &self,
-        node: &Node,
+        node: &UndeleteTarget,
         deaths: &[Death],
         undeleted: Vec<eggs_client::Result<()>>,
-        entered: &mut Entered<Node>,
+        entered: &mut Entered<UndeleteTarget>,
     ) -> Result {
         for (death, undeleted) in deaths.iter().zip(undeleted) {
             let place = node.below(death);
             let back = match undeleted {
-                Ok(()) => self.is_back(&place),
+                Ok(()) => self.note_restored(&place),
                 Err(error) if error.is_exists() && self.replace => self.one(death, &place).await.map(drop),
                 Err(error) => Err(Error::of(&place.path, error)),
             };
@@ -382,7 +382,7 @@ impl UndeleteTree {
 
     /// Reports an error if history lacks some of the names to restore, which are those that the directory had
     /// at the instant, or that the removal deleted. The remaining names are still restored.
-    async fn check_whole(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
+    async fn check_whole(&self, node: &UndeleteTarget, entered: &mut Entered<UndeleteTarget>) -> Result {
         let client = self.run.client();
         let checked = match self.contents {
             Contents::Removed { since, until } => client.check_deaths(node.inode, since, until).await,
@@ -418,12 +418,12 @@ impl UndeleteTree {
     /// entries of `moved` that still have other names.
     async fn living(
         &self,
-        node: &Node,
+        node: &UndeleteTarget,
         at: Time,
         mut moved: BTreeMap<Bytes, InodeId>,
-        entered: &mut Entered<Node>,
-    ) -> Result<Vec<Node>> {
-        let place = |name: &[u8], inode| Node { directory: node.inode, inode, path: node.path.join(name) };
+        entered: &mut Entered<UndeleteTarget>,
+    ) -> Result<Vec<UndeleteTarget>> {
+        let place = |name: &[u8], inode| UndeleteTarget { directory: node.inode, inode, path: node.path.join(name) };
         let mut listing = self.run.client().list_inode(node.inode, ListOptions::default()).with_links();
         loop {
             let page = match listing.next_page().await {
@@ -453,11 +453,11 @@ impl UndeleteTree {
 }
 
 impl Visitor for UndeleteTree {
-    type Node = Node;
+    type Node = UndeleteTarget;
 
     /// Restores the files and then the directories. Queues both the restored directories and those that were
     /// never deleted.
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut UndeleteTarget, entered: &mut Entered<UndeleteTarget>) -> Result {
         let mut moved = BTreeMap::new();
         let since = self.contents.since();
         let until = self.contents.until();

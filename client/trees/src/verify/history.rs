@@ -7,7 +7,7 @@ use eggs_client::{Death, Entry, ListOptions, Listing, Metadata};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
 
-use super::{File, VerifyTree};
+use super::{FileToVerify, VerifyTree};
 use crate::error::unless_missing;
 use crate::path::{behind_links, find_behind_links};
 use crate::walk::{self, Entered, Visitor, with_attributes};
@@ -17,7 +17,7 @@ use crate::{About, ClusterPath, Error, Hint, Result, TreePath};
 const VERSIONS_AT_ONCE: usize = 256;
 
 /// A directory, or the anchor of a file with hard links.
-pub(super) struct Node {
+pub(super) struct VerifyHistoryNode {
     inode: InodeId,
     /// The directory's path or, for an anchor, the first name by which it was found.
     path: TreePath,
@@ -34,7 +34,7 @@ impl VerifyTree {
 
     /// Verifies the files that have had the name of `path`, and returns the directories and anchors that the
     /// name has pointed to.
-    async fn roots(&self, path: &ClusterPath) -> Result<Vec<Node>> {
+    async fn roots(&self, path: &ClusterPath) -> Result<Vec<VerifyHistoryNode>> {
         let view = self.run.client().at(Time::ZERO);
         let mut roots = Entered::new();
         let named = unless_missing(view.stat(path.as_bytes()).await).about(path)?;
@@ -60,7 +60,7 @@ impl VerifyTree {
     }
 
     /// Returns whether anything was deleted or replaced under this name.
-    async fn versions(&self, path: &ClusterPath, entered: &mut Entered<Node>) -> Result<bool> {
+    async fn versions(&self, path: &ClusterPath, entered: &mut Entered<VerifyHistoryNode>) -> Result<bool> {
         let mut listing = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?;
         let mut deaths = Vec::new();
         let mut has_versions = false;
@@ -77,20 +77,20 @@ impl VerifyTree {
 
     /// Returns the directory or anchor that holds more history of `found`. An anchor is returned only for the
     /// first of its names.
-    fn node(&self, found: &Metadata, path: TreePath) -> Option<Node> {
+    fn node(&self, found: &Metadata, path: TreePath) -> Option<VerifyHistoryNode> {
         if found.is_directory() {
-            return Some(Node { inode: found.inode, path, lives: true });
+            return Some(VerifyHistoryNode { inode: found.inode, path, lives: true });
         }
         let inode = found.anchor()?;
-        self.anchors.lock().insert(inode).then_some(Node { inode, path, lives: false })
+        self.anchors.lock().insert(inode).then_some(VerifyHistoryNode { inode, path, lives: false })
     }
 
     /// Verifies the files among dead entries, and queues the directories and anchors. Entries that do not own
     /// their target are skipped, because it was moved elsewhere.
-    async fn deaths(&self, mut deaths: Vec<(TreePath, Death)>, entered: &mut Entered<Node>) -> Result {
+    async fn deaths(&self, mut deaths: Vec<(TreePath, Death)>, entered: &mut Entered<VerifyHistoryNode>) -> Result {
         deaths.retain(|(_, death)| death.owned);
         for (path, death) in deaths.extract_if(.., |(_, death)| death.target.is_directory()) {
-            entered.children.push(Node { inode: death.target, path, lives: false });
+            entered.children.push(VerifyHistoryNode { inode: death.target, path, lives: false });
         }
         deaths.retain(|(_, death)| death.target.is_file());
         let stats = deaths.iter().map(|(_, death)| self.run.client().stat_inode(death.target));
@@ -102,7 +102,7 @@ impl VerifyTree {
             if death.target.is_link() {
                 entered.children.extend(self.node(&found, path.clone()));
             }
-            files.push(File { path, inode: found.inode, size: found.size, died_at: Some(death.died_at) });
+            files.push(FileToVerify { path, inode: found.inode, size: found.size, died_at: Some(death.died_at) });
         }
         entered.broken |= self.files(files).await?;
         Ok(())
@@ -111,9 +111,9 @@ impl VerifyTree {
     /// Returns the next page, or `None` if the directory is refused or has been purged in the meantime.
     async fn next_page(
         &self,
-        node: &Node,
+        node: &VerifyHistoryNode,
         listing: &mut Listing,
-        entered: &mut Entered<Node>,
+        entered: &mut Entered<VerifyHistoryNode>,
     ) -> Result<Option<Vec<Entry>>> {
         let page = unless_missing(listing.next_page().await).about(&node.path);
         Ok(self.unless_refused(&node.path, page, entered)?.flatten())
@@ -124,7 +124,7 @@ impl VerifyTree {
         &self,
         path: &TreePath,
         result: Result<Option<T>>,
-        entered: &mut Entered<Node>,
+        entered: &mut Entered<VerifyHistoryNode>,
     ) -> Result<Option<T>> {
         result.or_else(|error| {
             entered.broken = true;
@@ -135,9 +135,9 @@ impl VerifyTree {
 }
 
 impl Visitor for VerifyTree {
-    type Node = Node;
+    type Node = VerifyHistoryNode;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut VerifyHistoryNode, entered: &mut Entered<VerifyHistoryNode>) -> Result {
         let client = self.run.client();
         if node.lives {
             let mut living = client.list_inode(node.inode, with_attributes());

@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 const IN_USE: &str = "another watch uses this cursor file";
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Cursor {
+pub(super) struct WatchCursor {
     /// All changes up to this instant are committed.
     pub(super) at: Time,
     /// The end of the batch that has been returned but not yet committed.
@@ -30,7 +30,7 @@ pub(super) struct Cursor {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct StoredWatchCursor {
     cluster: String,
     path: String,
     at_ns: u64,
@@ -53,7 +53,7 @@ impl CursorFile {
         place: &Path,
         cluster: ClusterId,
         watched: &ClusterPath,
-    ) -> Result<(CursorFile, Option<Cursor>)> {
+    ) -> Result<(CursorFile, Option<WatchCursor>)> {
         let typed = place.to_owned();
         let (real, locked, text) = blocking(move || lock_and_read(&typed)).await?.about(place.display())?;
         let file = CursorFile {
@@ -66,7 +66,7 @@ impl CursorFile {
             return Ok((file, None));
         }
         let refused = |why: &str| Error::refused(place.display(), why);
-        let stored = serde_json::from_slice::<Stored>(&text).ok();
+        let stored = serde_json::from_slice::<StoredWatchCursor>(&text).ok();
         let stored =
             stored.filter(|stored| stored.at_ns > 0 && stored.next_ns.is_none_or(|next| next > stored.at_ns));
         let stored = stored.ok_or_else(|| refused("it is not the cursor file of a watch"))?;
@@ -78,12 +78,12 @@ impl CursorFile {
             let why = "it is the cursor of another cluster, or of this one before it was restored";
             return Err(refused(why).with_hint(Hint::WatchAfresh));
         }
-        Ok((file, Some(Cursor { at: Time(stored.at_ns), next: stored.next_ns.map(Time) })))
+        Ok((file, Some(WatchCursor { at: Time(stored.at_ns), next: stored.next_ns.map(Time) })))
     }
 
     /// Saves the cursor and syncs it to disk.
-    pub(super) async fn save(&self, cursor: Cursor) -> Result {
-        let stored = Stored {
+    pub(super) async fn save(&self, cursor: WatchCursor) -> Result {
+        let stored = StoredWatchCursor {
             cluster: self.cluster.clone(),
             path: self.watched.clone(),
             at_ns: cursor.at.0,
@@ -117,7 +117,7 @@ fn lock_and_read(place: &Path) -> io::Result<(PathBuf, File, Vec<u8>)> {
     Ok((real, file, text))
 }
 
-fn replace(place: &Path, locked: &mut File, stored: &Stored) -> io::Result<()> {
+fn replace(place: &Path, locked: &mut File, stored: &StoredWatchCursor) -> io::Result<()> {
     let mut temporary = place.as_os_str().to_owned();
     temporary.push(".eggsctl-new");
     // A killed watch may have left the temporary file behind.

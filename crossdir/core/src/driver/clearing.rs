@@ -3,8 +3,8 @@
 
 use eggs_proto::{Time, TransactionId, pb};
 
-use super::{Driver, Output, Phase, RECORD_TIMEOUT, Running, Timer, propose};
-use crate::moves::{Claim, Leave};
+use super::{Driver, Output, TransactionPhase, RECORD_TIMEOUT, RunningTransaction, DriverTimer, propose};
+use crate::moves::{MoveClaim, MoveDecision};
 
 impl Driver {
     /// Handles a move that has read its ancestors. If `reply` is set, the move is impossible, and it read
@@ -12,7 +12,7 @@ impl Driver {
     pub(super) fn clear(
         &mut self,
         transaction: TransactionId,
-        claim: Claim,
+        claim: MoveClaim,
         reply: Option<pb::CrossdirReply>,
         now: Time,
         out: &mut Vec<Output>,
@@ -23,21 +23,21 @@ impl Driver {
             Some(_) => self.moves.refuse(transaction, claim),
         };
         match (leave, reply) {
-            (Leave::Clear, None) => {
-                running.phase = Phase::Clearing { proposed_at: None };
+            (MoveDecision::Clear, None) => {
+                running.phase = TransactionPhase::Clearing { proposed_at: None };
                 self.to_clear.push(transaction);
             }
             // No shard remembers the reason for this refusal. If the caller were answered or the locks were
             // released now, the move could end differently after a crash.
-            (Leave::Clear, Some(reply)) => {
+            (MoveDecision::Clear, Some(reply)) => {
                 running.recorded_answer = Some(reply);
-                running.phase = Phase::Over { proposed_at: None };
+                running.phase = TransactionPhase::Over { proposed_at: None };
                 self.move_over(transaction, now, out);
                 self.to_finish.push_back(transaction);
                 self.collect_finish(now, out);
             }
-            (Leave::Wait, _) => running.phase = Phase::InTheWay,
-            (Leave::ReadAgain, _) => {
+            (MoveDecision::Wait, _) => running.phase = TransactionPhase::Blocked,
+            (MoveDecision::ReadAgain, _) => {
                 let request = running.steps.first();
                 self.ask(transaction, request, now, out);
             }
@@ -49,10 +49,10 @@ impl Driver {
         let mut transactions = Vec::with_capacity(self.to_clear.len());
         for transaction in std::mem::take(&mut self.to_clear) {
             let Some(running) = self.running.get_mut(&transaction) else { continue };
-            running.phase = Phase::Clearing { proposed_at: Some(now) };
+            running.phase = TransactionPhase::Clearing { proposed_at: Some(now) };
             transactions.push(transaction.0);
             let again = now.saturating_add(RECORD_TIMEOUT);
-            self.timers.insert((again, Timer::ClearProposal(transaction)));
+            self.timers.insert((again, DriverTimer::ClearProposal(transaction)));
         }
         if !transactions.is_empty() {
             let clear = pb::ClearMoves { driver: self.id, transactions };
@@ -65,7 +65,7 @@ impl Driver {
         if let Some(running) = self.running.get_mut(&transaction)
             && running.clear_timer() == Some(at)
         {
-            running.phase = Phase::Clearing { proposed_at: None };
+            running.phase = TransactionPhase::Clearing { proposed_at: None };
             self.to_clear.push(transaction);
         }
     }
@@ -78,7 +78,7 @@ impl Driver {
             let Some(at) = running.clear_timer() else { continue };
             let Some(request) = running.steps.clear() else { continue };
             running.cleared = true;
-            self.timers.remove(&(at, Timer::ClearProposal(transaction)));
+            self.timers.remove(&(at, DriverTimer::ClearProposal(transaction)));
             self.ask(transaction, request, now, out);
         }
     }
@@ -93,11 +93,11 @@ impl Driver {
     }
 }
 
-impl Running {
+impl RunningTransaction {
     /// Returns when the current clearance proposal times out.
     fn clear_timer(&self) -> Option<Time> {
         match self.phase {
-            Phase::Clearing { proposed_at: Some(proposed_at) } => {
+            TransactionPhase::Clearing { proposed_at: Some(proposed_at) } => {
                 Some(proposed_at.saturating_add(RECORD_TIMEOUT))
             }
             _ => None,

@@ -7,10 +7,10 @@ use std::time::Duration;
 use eggs_proto::{ShardId, Time, TransactionId, pb};
 
 use super::{
-    Asked, Driver, Output, Phase, RECORD_BATCH, RECORD_DELAY, RECORD_TIMEOUT, STEP_TIMEOUT, Timer, backoff,
+    RequestOwner, Driver, Output, TransactionPhase, RECORD_BATCH, RECORD_DELAY, RECORD_TIMEOUT, STEP_TIMEOUT, DriverTimer, backoff,
     propose,
 };
-use crate::transaction::Outcome;
+use crate::transaction::StepOutcome;
 
 /// Maximum number of transactions in one `ForgetTransactions`.
 pub const FORGET_BATCH: usize = 256;
@@ -25,13 +25,13 @@ pub const LATE_MAX: Duration = Duration::from_secs(60);
 
 /// A finished transaction.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct EndedTransaction {
     kind: &'static str,
     started_at: Time,
     reply: pb::CrossdirReply,
     /// The shards that may still remember the transaction.
     shards: BTreeSet<ShardId>,
-    told: bool,
+    forget_queued: bool,
     /// When the transaction's retirement was last proposed.
     proposed_at: Option<Time>,
 }
@@ -52,12 +52,12 @@ pub(super) struct Forgetting {
 struct Batches {
     waiting: BTreeSet<TransactionId>,
     /// The unanswered request to this shard. There is at most one.
-    flight: Option<Flight>,
+    flight: Option<InFlightForget>,
     timer: Option<Time>,
 }
 
 #[derive(Debug)]
-struct Flight {
+struct InFlightForget {
     tag: u64,
     transactions: Vec<TransactionId>,
     floor: TransactionId,
@@ -65,14 +65,14 @@ struct Flight {
     sent: bool,
 }
 
-impl Ended {
+impl EndedTransaction {
     pub(super) fn new(
         kind: &'static str,
         started_at: Time,
         shards: BTreeSet<ShardId>,
         reply: pb::CrossdirReply,
-    ) -> Ended {
-        Ended { kind, started_at, reply, shards, told: false, proposed_at: None }
+    ) -> EndedTransaction {
+        EndedTransaction { kind, started_at, reply, shards, forget_queued: false, proposed_at: None }
     }
 
     pub(super) fn reply(&self) -> &pb::CrossdirReply {
@@ -105,13 +105,13 @@ impl Driver {
         } else if self.finish_at.is_none() {
             let at = now.saturating_add(RECORD_DELAY);
             self.finish_at = Some(at);
-            self.timers.insert((at, Timer::Finish));
+            self.timers.insert((at, DriverTimer::Finish));
         }
     }
 
     pub(super) fn flush_finish(&mut self, now: Time, out: &mut Vec<Output>) {
         if let Some(at) = self.finish_at.take() {
-            self.timers.remove(&(at, Timer::Finish));
+            self.timers.remove(&(at, DriverTimer::Finish));
         }
         while !self.to_finish.is_empty() {
             let count = self.to_finish.len().min(RECORD_BATCH);
@@ -119,8 +119,8 @@ impl Driver {
             for transaction in self.to_finish.drain(..count) {
                 let Some(running) = self.running.get_mut(&transaction) else { continue };
                 let again = now.saturating_add(RECORD_TIMEOUT);
-                running.phase = Phase::Over { proposed_at: Some(now) };
-                self.timers.insert((again, Timer::FinishProposal(transaction)));
+                running.phase = TransactionPhase::Over { proposed_at: Some(now) };
+                self.timers.insert((again, DriverTimer::FinishProposal(transaction)));
                 batch.push(pb::FinishedTransaction {
                     transaction: transaction.0,
                     reply: running.answer.as_ref().or(running.recorded_answer.as_ref()).cloned(),
@@ -142,10 +142,10 @@ impl Driver {
         out: &mut Vec<Output>,
     ) {
         if let Some(running) = self.running.get_mut(&transaction)
-            && let Phase::Over { proposed_at: Some(proposed_at) } = running.phase
+            && let TransactionPhase::Over { proposed_at: Some(proposed_at) } = running.phase
             && proposed_at.saturating_add(RECORD_TIMEOUT) == at
         {
-            running.phase = Phase::Over { proposed_at: None };
+            running.phase = TransactionPhase::Over { proposed_at: None };
             self.to_finish.push_back(transaction);
             self.collect_finish(now, out);
         }
@@ -155,14 +155,14 @@ impl Driver {
     pub(super) fn finished(&mut self, finished: &[TransactionId], now: Time, out: &mut Vec<Output>) {
         for &transaction in finished {
             // The end was proposed by another driver, or it was recorded twice.
-            let over = |running: &super::Running| matches!(running.phase, Phase::Over { .. });
+            let over = |running: &super::RunningTransaction| matches!(running.phase, TransactionPhase::Over { .. });
             if !self.running.get(&transaction).is_some_and(over) {
                 continue;
             }
             let Some(running) = self.running.remove(&transaction) else { continue };
-            if let Phase::Over { proposed_at: Some(proposed_at) } = running.phase {
+            if let TransactionPhase::Over { proposed_at: Some(proposed_at) } = running.phase {
                 let at = proposed_at.saturating_add(RECORD_TIMEOUT);
-                self.timers.remove(&(at, Timer::FinishProposal(transaction)));
+                self.timers.remove(&(at, DriverTimer::FinishProposal(transaction)));
             }
             let kind = running.steps.kind();
             if let Some(reply) = &running.recorded_answer {
@@ -170,12 +170,12 @@ impl Driver {
                 self.release(transaction, now, out);
             }
             let reply = running.answer.or(running.recorded_answer).unwrap_or_default();
-            self.end(transaction, Ended::new(kind, running.started_at, running.shards, reply), now);
+            self.end(transaction, EndedTransaction::new(kind, running.started_at, running.shards, reply), now);
         }
         self.forget_what_is_safe(now, out);
     }
 
-    pub(super) fn end(&mut self, transaction: TransactionId, ended: Ended, now: Time) {
+    pub(super) fn end(&mut self, transaction: TransactionId, ended: EndedTransaction, now: Time) {
         self.forgetting.held.insert(transaction);
         self.forgetting.held_since.push_back((now, transaction));
         self.ended.insert(transaction, ended);
@@ -206,21 +206,21 @@ impl Driver {
             }
         }
         for transaction in safe {
-            self.tell(transaction, now, out);
+            self.queue_forget(transaction, now, out);
         }
         if let Some(at) = self.forgetting.timer.take() {
-            self.timers.remove(&(at, Timer::Forgettable));
+            self.timers.remove(&(at, DriverTimer::Forgettable));
         }
         if let Some(&(since, _)) = self.forgetting.held_since.front() {
             let at = since.saturating_add(LATE_MAX).next();
             self.forgetting.timer = Some(at);
-            self.timers.insert((at, Timer::Forgettable));
+            self.timers.insert((at, DriverTimer::Forgettable));
         }
     }
 
-    fn tell(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
+    fn queue_forget(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         let Some(ended) = self.ended.get_mut(&transaction) else { return };
-        ended.told = true;
+        ended.forget_queued = true;
         let shards: Vec<ShardId> = ended.shards.iter().copied().collect();
         if shards.is_empty() {
             self.collect_retire(transaction, now, out);
@@ -243,9 +243,9 @@ impl Driver {
     fn set_forget_timer(&mut self, shard: ShardId, at: Time) {
         let Some(batches) = self.forgetting.shards.get_mut(&shard) else { return };
         if let Some(old) = batches.timer.replace(at) {
-            self.timers.remove(&(old, Timer::Forget(shard)));
+            self.timers.remove(&(old, DriverTimer::Forget(shard)));
         }
-        self.timers.insert((at, Timer::Forget(shard)));
+        self.timers.insert((at, DriverTimer::Forget(shard)));
     }
 
     /// Sends the next batch, or the last one again. The timer runs for the delay of a batch, for the pause
@@ -277,9 +277,9 @@ impl Driver {
                 if transactions.is_empty() {
                     return;
                 }
-                self.tags.insert(next_tag, Asked::Forgetting(shard));
+                self.tags.insert(next_tag, RequestOwner::Forgetting(shard));
                 self.next_tag += 1;
-                batches.flight.insert(Flight { tag: next_tag, transactions, floor, attempts: 1, sent: true })
+                batches.flight.insert(InFlightForget { tag: next_tag, transactions, floor, attempts: 1, sent: true })
             }
         };
         let forget = pb::ForgetTransactions {
@@ -297,13 +297,13 @@ impl Driver {
         &mut self,
         shard: ShardId,
         tag: u64,
-        outcome: Result<Outcome, String>,
+        outcome: Result<StepOutcome, String>,
         now: Time,
         out: &mut Vec<Output>,
     ) {
         let Some(batches) = self.forgetting.shards.get_mut(&shard) else { return };
         let Some(flight) = batches.flight.as_mut().filter(|flight| flight.tag == tag) else { return };
-        if !matches!(outcome, Ok(Outcome::Done { .. })) {
+        if !matches!(outcome, Ok(StepOutcome::Done { .. })) {
             if std::mem::take(&mut flight.sent) {
                 let at = now.saturating_add(backoff(flight.attempts));
                 self.set_forget_timer(shard, at);
@@ -314,7 +314,7 @@ impl Driver {
         let transactions = std::mem::take(&mut flight.transactions);
         batches.flight = None;
         if let Some(at) = batches.timer.take() {
-            self.timers.remove(&(at, Timer::Forget(shard)));
+            self.timers.remove(&(at, DriverTimer::Forget(shard)));
         }
         match batches.waiting.len() {
             0 => {
@@ -341,23 +341,23 @@ impl Driver {
         } else if self.retire_at.is_none() {
             let at = now.saturating_add(FORGET_DELAY);
             self.retire_at = Some(at);
-            self.timers.insert((at, Timer::Retire));
+            self.timers.insert((at, DriverTimer::Retire));
         }
     }
 
     pub(super) fn flush_retire(&mut self, now: Time, out: &mut Vec<Output>) {
         if let Some(at) = self.retire_at.take() {
-            self.timers.remove(&(at, Timer::Retire));
+            self.timers.remove(&(at, DriverTimer::Retire));
         }
         while !self.to_retire.is_empty() {
             let count = self.to_retire.len().min(RECORD_BATCH);
             let mut batch = Vec::with_capacity(count);
             for transaction in self.to_retire.drain(..count) {
                 let Some(ended) = self.ended.get_mut(&transaction) else { continue };
-                debug_assert!(ended.told && ended.shards.is_empty(), "XD-4");
+                debug_assert!(ended.forget_queued && ended.shards.is_empty(), "XD-4");
                 ended.proposed_at = Some(now);
                 let again = now.saturating_add(RECORD_TIMEOUT);
-                self.timers.insert((again, Timer::RetireProposal(transaction)));
+                self.timers.insert((again, DriverTimer::RetireProposal(transaction)));
                 batch.push(transaction.0);
             }
             if !batch.is_empty() {
@@ -385,9 +385,9 @@ impl Driver {
     pub(super) fn retired(&mut self, retired: &[TransactionId]) {
         for transaction in retired {
             debug_assert!(!self.running.contains_key(transaction), "XD-4");
-            if let Some(Ended { proposed_at: Some(made), .. }) = self.ended.remove(transaction) {
+            if let Some(EndedTransaction { proposed_at: Some(made), .. }) = self.ended.remove(transaction) {
                 let at = made.saturating_add(RECORD_TIMEOUT);
-                self.timers.remove(&(at, Timer::RetireProposal(*transaction)));
+                self.timers.remove(&(at, DriverTimer::RetireProposal(*transaction)));
             }
         }
     }

@@ -28,29 +28,29 @@ use eggs_proto::{CrossdirError, InodeId, ShardId, Time, TransactionId, pb};
 use pb::write_op::Op;
 
 use super::{
-    Moved, Next, Outcome, Request, Steps, impossible, lock_edge, other_name, refusal, refused, reply,
+    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, lock_edge, other_name, refusal, refused, reply,
     unlock_edge,
 };
 use crate::locks::{LockSet, Mode, Resource};
-use crate::moves::Claim;
+use crate::moves::MoveClaim;
 
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(super) struct ExchangeTransaction {
     transaction: TransactionId,
     op: pb::ExchangeAcross,
-    state: State,
+    state: ExchangeState,
 }
 
 #[derive(Debug)]
-enum State {
-    Checking(Check),
+enum ExchangeState {
+    Checking(AncestorWalk),
     /// Re-reading the new parent. Holds the directories that were read, the new parent, and the reply to give
     /// if it still exists.
     LookingAgain(Vec<InodeId>, InodeId, pb::CrossdirReply),
     Locking,
     Exchanging,
     /// When the exchange happened, and the requests that are still to be sent.
-    SettingOwners(Time, VecDeque<Request>),
+    SettingOwners(Time, VecDeque<StepRequest>),
     /// The answer, and when the exchange happened.
     Settling(pb::CrossdirReply, Time),
     Unlocking(pb::CrossdirReply),
@@ -58,7 +58,7 @@ enum State {
 
 /// The state of reading ancestors.
 #[derive(Debug, Default)]
-struct Check {
+struct AncestorWalk {
     read: Vec<InodeId>,
     /// The new parent at which the walk started.
     from: InodeId,
@@ -70,9 +70,9 @@ struct Check {
     then: Option<InodeId>,
 }
 
-impl Exchange {
+impl ExchangeTransaction {
     pub(super) fn new(transaction: TransactionId, op: pb::ExchangeAcross) -> Self {
-        Exchange { transaction, op, state: State::Locking }
+        ExchangeTransaction { transaction, op, state: ExchangeState::Locking }
     }
 
     fn directory(&self) -> InodeId {
@@ -92,13 +92,13 @@ impl Exchange {
         both.into_iter().filter(|(target, _)| target.is_directory())
     }
 
-    fn claim(&self, ancestors: Vec<InodeId>) -> Claim {
-        Claim { targets: self.owned(), ancestors }
+    fn claim(&self, ancestors: Vec<InodeId>) -> MoveClaim {
+        MoveClaim { targets: self.owned(), ancestors }
     }
 
     /// Continues with the owner of the directory just read, then with the other new parent, and then ends the
     /// check.
-    fn climb(&mut self, mut check: Check, owner: Option<InodeId>) -> Next {
+    fn climb(&mut self, mut check: AncestorWalk, owner: Option<InodeId>) -> NextAction {
         let at = check.at;
         let root = InodeId::ROOT;
         check.read.push(at);
@@ -117,38 +117,38 @@ impl Exchange {
             }
             Some(owner) => {
                 let height = check.height + 1;
-                return self.look_at(Check { at: owner, height, ..check });
+                return self.look_at(AncestorWalk { at: owner, height, ..check });
             }
         };
         match (refusal, check.then.take()) {
             (None, Some(next)) if !check.read.contains(&next) => {
-                self.look_at(Check { from: next, at: next, height: 0, ..check })
+                self.look_at(AncestorWalk { from: next, at: next, height: 0, ..check })
             }
             // Re-read the new parent before refusing, as a single directory move does
             // ([`super::move_inode`]).
             (Some(refusal), _) if check.height > 0 && !owner.is_none_or(InodeId::is_null) => {
-                self.state = State::LookingAgain(check.read, check.from, refusal);
-                Next::Step(Request::Stat(check.from))
+                self.state = ExchangeState::LookingAgain(check.read, check.from, refusal);
+                NextAction::Step(StepRequest::Stat(check.from))
             }
-            (refusal, _) => Next::Clear(self.claim(check.read), refusal),
+            (refusal, _) => NextAction::Clear(self.claim(check.read), refusal),
         }
     }
 
-    fn look_at(&mut self, check: Check) -> Next {
+    fn look_at(&mut self, check: AncestorWalk) -> NextAction {
         let at = check.at;
-        self.state = State::Checking(check);
-        Next::Step(Request::Stat(at))
+        self.state = ExchangeState::Checking(check);
+        NextAction::Step(StepRequest::Stat(at))
     }
 
-    fn lock(&self) -> Request {
+    fn lock(&self) -> StepRequest {
         lock_edge(self.transaction, self.directory(), &self.op.name, self.op.target)
     }
 
-    fn unlock(&self) -> Request {
+    fn unlock(&self) -> StepRequest {
         unlock_edge(self.transaction, self.directory(), &self.op.name)
     }
 
-    fn exchange(&self) -> Request {
+    fn exchange(&self) -> StepRequest {
         let step = pb::ExchangeEdge {
             transaction: self.transaction.0,
             directory: self.op.other_directory,
@@ -159,24 +159,24 @@ impl Exchange {
             by: String::new(),
             areas: Vec::new(),
         };
-        Request::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
+        StepRequest::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
     }
 
     /// Builds one request per shard, because a shard treats a second step of the same kind as a retry of the
     /// first.
-    fn set_owners(&self) -> VecDeque<Request> {
+    fn set_owners(&self) -> VecDeque<StepRequest> {
         let mut shards: BTreeMap<ShardId, Vec<pb::DirectoryOwner>> = BTreeMap::new();
         for (directory, owner) in self.moved_directories() {
             let owners = shards.entry(directory.shard()).or_default();
             owners.push(pb::DirectoryOwner { directory: directory.0, owner: owner.0 });
         }
         let request = |(shard, owners)| {
-            Request::Write(shard, Op::SetOwners(pb::SetOwners { transaction: self.transaction.0, owners }))
+            StepRequest::Write(shard, Op::SetOwners(pb::SetOwners { transaction: self.transaction.0, owners }))
         };
         shards.into_iter().map(request).collect()
     }
 
-    fn settle(&self, exchanged_at: Time) -> Request {
+    fn settle(&self, exchanged_at: Time) -> StepRequest {
         let step = pb::SettleEdge {
             transaction: self.transaction.0,
             directory: self.op.directory,
@@ -187,26 +187,26 @@ impl Exchange {
             other: other_name(self.op.other_directory, &self.op.other_name),
             by: String::new(),
         };
-        Request::Write(self.directory().shard(), Op::SettleEdge(step))
+        StepRequest::Write(self.directory().shard(), Op::SettleEdge(step))
     }
 
     /// Sets the remaining owners, then answers and changes the locked name.
-    fn go_on(&mut self, at: Time, mut owners: VecDeque<Request>) -> Next {
+    fn go_on(&mut self, at: Time, mut owners: VecDeque<StepRequest>) -> NextAction {
         if let Some(next) = owners.pop_front() {
-            self.state = State::SettingOwners(at, owners);
-            return Next::Step(next);
+            self.state = ExchangeState::SettingOwners(at, owners);
+            return NextAction::Step(next);
         }
         let exchanged = pb::ExchangeReply { exchanged_at: at.0 };
         self.answer_then_settle(reply(pb::crossdir_reply::Result::Exchange(exchanged)), at)
     }
 
-    fn answer_then_settle(&mut self, answer: pb::CrossdirReply, at: Time) -> Next {
-        self.state = State::Settling(answer.clone(), at);
-        Next::AnswerThen(answer, self.settle(at))
+    fn answer_then_settle(&mut self, answer: pb::CrossdirReply, at: Time) -> NextAction {
+        self.state = ExchangeState::Settling(answer.clone(), at);
+        NextAction::AnswerThen(answer, self.settle(at))
     }
 }
 
-impl Steps for Exchange {
+impl TransactionSteps for ExchangeTransaction {
     fn kind(&self) -> &'static str {
         "exchange"
     }
@@ -224,25 +224,25 @@ impl Steps for Exchange {
         edges.into_iter().chain(self.owned().into_iter().map(InodeId::shard)).collect()
     }
 
-    fn first(&mut self) -> Request {
+    fn first(&mut self) -> StepRequest {
         let mut parents = self.moved_directories().map(|(_, parent)| parent);
         let first = parents.next();
         let then = parents.next();
         drop(parents);
         match first {
             Some(at) => {
-                self.state = State::Checking(Check { from: at, at, then, ..Check::default() });
-                Request::Stat(at)
+                self.state = ExchangeState::Checking(AncestorWalk { from: at, at, then, ..AncestorWalk::default() });
+                StepRequest::Stat(at)
             }
             None => {
-                self.state = State::Locking;
+                self.state = ExchangeState::Locking;
                 self.lock()
             }
         }
     }
 
-    fn clear(&mut self) -> Option<Request> {
-        self.state = State::Locking;
+    fn clear(&mut self) -> Option<StepRequest> {
+        self.state = ExchangeState::Locking;
         Some(self.lock())
     }
 
@@ -250,77 +250,77 @@ impl Steps for Exchange {
         self.moved_directories().map(|(directory, _)| directory).collect()
     }
 
-    fn next(&mut self, outcome: Outcome) -> Next {
+    fn next(&mut self, outcome: StepOutcome) -> NextAction {
         match (&mut self.state, outcome) {
-            (State::Checking(check), Outcome::Attributes(attributes)) => {
+            (ExchangeState::Checking(check), StepOutcome::Attributes(attributes)) => {
                 let check = std::mem::take(check);
                 self.climb(check, attributes.parent.map(InodeId))
             }
-            (State::Checking(check), Outcome::Refused(error, message)) => {
+            (ExchangeState::Checking(check), StepOutcome::Refused(error, message)) => {
                 let mut check = std::mem::take(check);
                 check.read.push(check.at);
-                Next::Clear(self.claim(check.read), Some(refused(error, message)))
+                NextAction::Clear(self.claim(check.read), Some(refused(error, message)))
             }
-            (State::LookingAgain(read, from, reply), Outcome::Attributes(attributes)) => {
+            (ExchangeState::LookingAgain(read, from, reply), StepOutcome::Attributes(attributes)) => {
                 let gone = attributes.parent.is_some_and(|owner| InodeId(owner).is_null());
                 let reply = if gone { refusal(CrossdirError::NotFound, *from) } else { reply.clone() };
                 let read = std::mem::take(read);
-                Next::Clear(self.claim(read), Some(reply))
+                NextAction::Clear(self.claim(read), Some(reply))
             }
-            (State::LookingAgain(read, ..), Outcome::Refused(error, message)) => {
+            (ExchangeState::LookingAgain(read, ..), StepOutcome::Refused(error, message)) => {
                 let read = std::mem::take(read);
-                Next::Clear(self.claim(read), Some(refused(error, message)))
+                NextAction::Clear(self.claim(read), Some(refused(error, message)))
             }
-            (State::Locking, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
-            (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                self.state = State::Exchanging;
-                Next::Step(self.exchange())
+            (ExchangeState::Locking, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (ExchangeState::Locking, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                self.state = ExchangeState::Exchanging;
+                NextAction::Step(self.exchange())
             }
-            (State::Exchanging, Outcome::Linked { link, .. }) => {
+            (ExchangeState::Exchanging, StepOutcome::Linked { link, .. }) => {
                 let owners = self.set_owners();
                 self.go_on(Time(link.created_at), owners)
             }
-            (State::Exchanging, Outcome::Refused(error, message)) => {
-                self.state = State::Unlocking(refused(error, message));
-                Next::Step(self.unlock())
+            (ExchangeState::Exchanging, StepOutcome::Refused(error, message)) => {
+                self.state = ExchangeState::Unlocking(refused(error, message));
+                NextAction::Step(self.unlock())
             }
-            (State::SettingOwners(at, rest), Outcome::Done { .. } | Outcome::Linked { .. }) => {
+            (ExchangeState::SettingOwners(at, rest), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 let at = *at;
                 let rest = std::mem::take(rest);
                 self.go_on(at, rest)
             }
             // Continue anyway, so that each name points to one inode. fsck will find the wrong owner.
-            (&mut State::SettingOwners(at, _), outcome) => {
+            (&mut ExchangeState::SettingOwners(at, _), outcome) => {
                 let answer = impossible(self.transaction, self.step(), &outcome);
                 self.answer_then_settle(answer, at)
             }
             (
-                State::Settling(answer, _) | State::Unlocking(answer),
-                Outcome::Done { .. } | Outcome::Linked { .. },
-            ) => Next::Finish(answer.clone()),
-            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+                ExchangeState::Settling(answer, _) | ExchangeState::Unlocking(answer),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => NextAction::Finish(answer.clone()),
+            (_, outcome) => NextAction::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
-    fn moved(&self) -> Moved {
+    fn moved(&self) -> MoveProgress {
         match self.state {
-            State::Checking(_) | State::LookingAgain(..) | State::Locking => Moved::NotYet,
-            State::Unlocking(_) => Moved::Never,
-            State::Exchanging => Moved::Perhaps,
-            State::SettingOwners(at, _) | State::Settling(_, at) => {
-                Moved::Exchanged(at, InodeId(self.op.other_target))
+            ExchangeState::Checking(_) | ExchangeState::LookingAgain(..) | ExchangeState::Locking => MoveProgress::NotYet,
+            ExchangeState::Unlocking(_) => MoveProgress::Never,
+            ExchangeState::Exchanging => MoveProgress::Perhaps,
+            ExchangeState::SettingOwners(at, _) | ExchangeState::Settling(_, at) => {
+                MoveProgress::Exchanged(at, InodeId(self.op.other_target))
             }
         }
     }
 
     fn step(&self) -> &'static str {
         match self.state {
-            State::Checking(_) | State::LookingAgain(..) => "checking for loops",
-            State::Locking => "locking the name",
-            State::Exchanging => "exchanging the other name",
-            State::SettingOwners(..) => "setting the owners",
-            State::Settling(..) => "exchanging the name",
-            State::Unlocking(_) => "unlocking the name",
+            ExchangeState::Checking(_) | ExchangeState::LookingAgain(..) => "checking for loops",
+            ExchangeState::Locking => "locking the name",
+            ExchangeState::Exchanging => "exchanging the other name",
+            ExchangeState::SettingOwners(..) => "setting the owners",
+            ExchangeState::Settling(..) => "exchanging the name",
+            ExchangeState::Unlocking(_) => "unlocking the name",
         }
     }
 }

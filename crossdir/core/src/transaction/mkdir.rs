@@ -22,73 +22,73 @@ use eggs_proto::{InodeId, ShardError, ShardId, TransactionId, pb};
 use pb::crossdir_reply::Result as Reply;
 use pb::write_op::Op;
 
-use super::{Next, Outcome, Request, Steps, impossible, link_edge, refused, reply};
+use super::{NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, link_edge, refused, reply};
 use crate::locks::LockSet;
 
 #[derive(Debug)]
 pub(super) struct Mkdir {
     transaction: TransactionId,
-    new: New,
+    new: NewDirectories,
     parent: InodeId,
     /// The name of the first new directory.
     name: Bytes,
     shard: ShardId,
-    state: State,
+    state: MkdirState,
 }
 
 /// The directories to make.
 #[derive(Debug)]
-pub(super) enum New {
+pub(super) enum NewDirectories {
     One(pb::Mkdir),
     Path(pb::MkdirPath),
 }
 
 #[derive(Debug)]
-enum State {
+enum MkdirState {
     Creating,
     Linking(InodeId),
     Discarding(pb::CrossdirReply),
 }
 
 impl Mkdir {
-    pub(super) fn new(transaction: TransactionId, new: New, shard: ShardId) -> Self {
+    pub(super) fn new(transaction: TransactionId, new: NewDirectories, shard: ShardId) -> Self {
         let (parent, name) = match &new {
-            New::One(op) => (op.parent, op.name.clone()),
-            New::Path(op) => (op.parent, op.names.first().cloned().unwrap_or_default()),
+            NewDirectories::One(op) => (op.parent, op.name.clone()),
+            NewDirectories::Path(op) => (op.parent, op.names.first().cloned().unwrap_or_default()),
         };
-        Mkdir { transaction, new, parent: InodeId(parent), name, shard, state: State::Creating }
+        Mkdir { transaction, new, parent: InodeId(parent), name, shard, state: MkdirState::Creating }
     }
 
     /// Returns the IDs of the new directories, which are consecutive.
     fn inodes(&self, first: InodeId) -> Range<u64> {
         match &self.new {
-            New::One(_) => first.0..first.0 + 1,
-            New::Path(op) => first.0..first.0 + op.names.len() as u64,
+            NewDirectories::One(_) => first.0..first.0 + 1,
+            NewDirectories::Path(op) => first.0..first.0 + op.names.len() as u64,
         }
     }
 
-    fn link(&self, first: InodeId) -> Request {
+    fn link(&self, first: InodeId) -> StepRequest {
         link_edge(self.transaction, (self.parent, &self.name), first, None)
     }
 
-    fn discard(&self, first: InodeId) -> Request {
+    fn discard(&self, first: InodeId) -> StepRequest {
         let transaction = self.transaction.0;
         let directory = first.0;
         let step = match &self.new {
-            New::One(_) => Op::DiscardDirectory(pb::DiscardDirectory { transaction, directory }),
-            New::Path(op) => {
+            NewDirectories::One(_) => Op::DiscardDirectory(pb::DiscardDirectory { transaction, directory }),
+            NewDirectories::Path(op) => {
                 Op::DiscardDirectories(pb::DiscardDirectories { transaction, directory, names: below(op) })
             }
         };
-        Request::Write(self.shard, step)
+        StepRequest::Write(self.shard, step)
     }
 }
 
-impl Steps for Mkdir {
+impl TransactionSteps for Mkdir {
     fn kind(&self) -> &'static str {
         match self.new {
-            New::One(_) => "mkdir",
-            New::Path(_) => "mkdir path",
+            NewDirectories::One(_) => "mkdir",
+            NewDirectories::Path(_) => "mkdir path",
         }
     }
 
@@ -100,11 +100,11 @@ impl Steps for Mkdir {
         BTreeSet::from([self.shard, self.parent.shard()])
     }
 
-    fn first(&mut self) -> Request {
+    fn first(&mut self) -> StepRequest {
         let transaction = self.transaction.0;
         let owner = self.parent.0;
         let step = match &self.new {
-            New::One(op) => {
+            NewDirectories::One(op) => {
                 let attributes = op.attributes;
                 let more = op.more.clone();
                 Op::CreateDirectory(pb::CreateDirectory {
@@ -115,7 +115,7 @@ impl Steps for Mkdir {
                     areas: Vec::new(),
                 })
             }
-            New::Path(op) => Op::CreateDirectories(pb::CreateDirectories {
+            NewDirectories::Path(op) => Op::CreateDirectories(pb::CreateDirectories {
                 transaction,
                 owner,
                 names: below(op),
@@ -124,51 +124,51 @@ impl Steps for Mkdir {
                 areas: Vec::new(),
             }),
         };
-        Request::Write(self.shard, step)
+        StepRequest::Write(self.shard, step)
     }
 
-    fn next(&mut self, outcome: Outcome) -> Next {
+    fn next(&mut self, outcome: StepOutcome) -> NextAction {
         match (&self.state, outcome) {
-            (State::Creating, Outcome::Linked { link, .. }) if InodeId(link.inode).is_directory() => {
+            (MkdirState::Creating, StepOutcome::Linked { link, .. }) if InodeId(link.inode).is_directory() => {
                 let directory = InodeId(link.inode);
                 if self.inodes(directory).contains(&self.parent.0) {
                     let answer = no_parent(self.parent);
-                    self.state = State::Discarding(answer.clone());
-                    return Next::AnswerThen(answer, self.discard(directory));
+                    self.state = MkdirState::Discarding(answer.clone());
+                    return NextAction::AnswerThen(answer, self.discard(directory));
                 }
-                self.state = State::Linking(directory);
-                Next::Step(self.link(directory))
+                self.state = MkdirState::Linking(directory);
+                NextAction::Step(self.link(directory))
             }
-            (State::Creating, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
-            (State::Linking(directory), Outcome::Linked { link, .. }) => {
+            (MkdirState::Creating, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (MkdirState::Linking(directory), StepOutcome::Linked { link, .. }) => {
                 let inodes = self.inodes(*directory);
                 let created_at = link.created_at;
-                Next::Finish(reply(match self.new {
-                    New::One(_) => Reply::Mkdir(pb::MkdirReply { inode: directory.0, created_at }),
-                    New::Path(_) => {
+                NextAction::Finish(reply(match self.new {
+                    NewDirectories::One(_) => Reply::Mkdir(pb::MkdirReply { inode: directory.0, created_at }),
+                    NewDirectories::Path(_) => {
                         Reply::MkdirPath(pb::MkdirPathReply { inodes: inodes.collect(), created_at })
                     }
                 }))
             }
-            (State::Linking(directory), Outcome::Refused(error, message)) => {
+            (MkdirState::Linking(directory), StepOutcome::Refused(error, message)) => {
                 let discard = self.discard(*directory);
                 let answer = refused(error, message);
-                self.state = State::Discarding(answer.clone());
-                Next::AnswerThen(answer, discard)
+                self.state = MkdirState::Discarding(answer.clone());
+                NextAction::AnswerThen(answer, discard)
             }
             // A directory that could not be discarded stays invisible.
-            (State::Discarding(answer), _) => Next::Finish(answer.clone()),
-            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+            (MkdirState::Discarding(answer), _) => NextAction::Finish(answer.clone()),
+            (_, outcome) => NextAction::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
     fn step(&self) -> &'static str {
         match (&self.state, &self.new) {
-            (State::Creating, New::One(_)) => "creating the directory",
-            (State::Creating, New::Path(_)) => "creating the directories",
-            (State::Linking(_), _) => "linking the name",
-            (State::Discarding(_), New::One(_)) => "discarding the directory",
-            (State::Discarding(_), New::Path(_)) => "discarding the directories",
+            (MkdirState::Creating, NewDirectories::One(_)) => "creating the directory",
+            (MkdirState::Creating, NewDirectories::Path(_)) => "creating the directories",
+            (MkdirState::Linking(_), _) => "linking the name",
+            (MkdirState::Discarding(_), NewDirectories::One(_)) => "discarding the directory",
+            (MkdirState::Discarding(_), NewDirectories::Path(_)) => "discarding the directories",
         }
     }
 }
@@ -195,10 +195,10 @@ mod tests {
     fn a_directory_is_not_its_own_parent() {
         let made = InodeId::new(InodeType::Directory, ShardId(5), 1);
         let op = pb::Mkdir { parent: made.0, name: "n".into(), ..pb::Mkdir::default() };
-        let mut mkdir = Mkdir::new(TransactionId(1), New::One(op), ShardId(5));
+        let mut mkdir = Mkdir::new(TransactionId(1), NewDirectories::One(op), ShardId(5));
         mkdir.first();
         let link = pb::LinkReply { inode: made.0, ..pb::LinkReply::default() };
-        let next = mkdir.next(Outcome::Linked { link, time: Time(1) });
-        assert_eq!(next, Next::AnswerThen(no_parent(made), mkdir.discard(made)));
+        let next = mkdir.next(StepOutcome::Linked { link, time: Time(1) });
+        assert_eq!(next, NextAction::AnswerThen(no_parent(made), mkdir.discard(made)));
     }
 }

@@ -20,21 +20,21 @@ use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, ShardId, Time
 use pb::write_op::Op;
 
 use crate::locks::LockSet;
-use crate::moves::Claim;
+use crate::moves::MoveClaim;
 
 /// One request to one shard.
 #[expect(clippy::large_enum_variant, reason = "there is one for each transaction that is under way")]
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Request {
+pub(crate) enum StepRequest {
     Write(ShardId, Op),
     Stat(InodeId),
 }
 
-impl Request {
+impl StepRequest {
     /// Adds the caller's login to a step that can end an entry, and the area list to a step that depends on
     /// it.
     pub fn sign(&mut self, login: &str, of_directories: &[u64]) {
-        if let Request::Write(
+        if let StepRequest::Write(
             _,
             Op::CreateDirectory(pb::CreateDirectory { areas, .. })
             | Op::CreateDirectories(pb::CreateDirectories { areas, .. })
@@ -46,7 +46,7 @@ impl Request {
         {
             of_directories.clone_into(areas);
         }
-        if let Request::Write(
+        if let StepRequest::Write(
             _,
             Op::LinkEdge(pb::LinkEdge { by, .. })
             | Op::UnlinkEdge(pb::UnlinkEdge { by, .. })
@@ -61,7 +61,7 @@ impl Request {
 
 /// The outcome of a step. It is certain, and a repetition would not change it.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Outcome {
+pub(crate) enum StepOutcome {
     Done { time: Time },
     Linked { link: pb::LinkReply, time: Time },
     Attributes(Box<pb::Attributes>),
@@ -69,19 +69,19 @@ pub(crate) enum Outcome {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Next {
-    Step(Request),
+pub(crate) enum NextAction {
+    Step(StepRequest),
     /// Answer the caller, then run a step that cleans up. The caller cannot see what that step changes.
-    AnswerThen(pb::CrossdirReply, Request),
+    AnswerThen(pb::CrossdirReply, StepRequest),
     Finish(pb::CrossdirReply),
     /// A directory move has read the ancestors of its new parent (XD-8). It requests permission to continue
     /// or, if a reply is given, to end with that reply.
-    Clear(Claim, Option<pb::CrossdirReply>),
+    Clear(MoveClaim, Option<pb::CrossdirReply>),
 }
 
 /// The progress of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Moved {
+pub(crate) enum MoveProgress {
     /// The deciding step has not been sent.
     NotYet,
     /// The move was refused, or this is not a move.
@@ -95,17 +95,17 @@ pub(crate) enum Moved {
 }
 
 /// A running transaction.
-pub(crate) trait Steps: Debug {
+pub(crate) trait TransactionSteps: Debug {
     fn kind(&self) -> &'static str;
     fn locks(&self) -> LockSet;
     /// Returns every shard that may have to remember the transaction.
     fn shards(&self) -> BTreeSet<ShardId>;
     /// Returns the first request, once the transaction has its locks. This is also used to restart the
     /// transaction if the data it has read may have changed.
-    fn first(&mut self) -> Request;
+    fn first(&mut self) -> StepRequest;
     /// Returns the first request of a directory move after it is cleared, or `None` for all other
     /// transactions.
-    fn clear(&mut self) -> Option<Request> {
+    fn clear(&mut self) -> Option<StepRequest> {
         None
     }
     /// Returns the directories that get a new owner. If there are any, the transaction must be cleared.
@@ -113,10 +113,10 @@ pub(crate) trait Steps: Debug {
         Vec::new()
     }
     /// Processes the outcome of the last request and returns the next action.
-    fn next(&mut self, outcome: Outcome) -> Next;
+    fn next(&mut self, outcome: StepOutcome) -> NextAction;
     /// Returns the progress of a move, which determines the name that is currently visible.
-    fn moved(&self) -> Moved {
-        Moved::Never
+    fn moved(&self) -> MoveProgress {
+        MoveProgress::Never
     }
     /// The current step, described for operators.
     fn step(&self) -> &'static str;
@@ -126,15 +126,15 @@ pub(crate) trait Steps: Debug {
 pub(crate) fn steps_of(
     transaction: TransactionId,
     begin: &pb::BeginTransaction,
-) -> Option<Box<dyn Steps + Send>> {
+) -> Option<Box<dyn TransactionSteps + Send>> {
     use pb::begin_transaction::Op as Intent;
     let shard = ShardId(begin.shard as u8);
     Some(match begin.op.clone()? {
-        Intent::Mkdir(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::New::One(op), shard)),
-        Intent::MkdirPath(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::New::Path(op), shard)),
+        Intent::Mkdir(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::NewDirectories::One(op), shard)),
+        Intent::MkdirPath(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::NewDirectories::Path(op), shard)),
         Intent::Rmdir(op) => Box::new(rmdir::Rmdir::new(transaction, op)),
-        Intent::Move(op) => Box::new(move_inode::Move::new(transaction, op)),
-        Intent::Exchange(op) => Box::new(exchange::Exchange::new(transaction, op)),
+        Intent::Move(op) => Box::new(move_inode::MoveTransaction::new(transaction, op)),
+        Intent::Exchange(op) => Box::new(exchange::ExchangeTransaction::new(transaction, op)),
         Intent::UndeleteInode(op) => Box::new(undelete::Undelete::new(transaction, op)),
         Intent::PurgeInode(op) => Box::new(purge::Purge::new(transaction, op)),
     })
@@ -151,7 +151,7 @@ fn link_edge(
     (directory, name): (InodeId, &Bytes),
     target: InodeId,
     came_from: Option<pb::OtherName>,
-) -> Request {
+) -> StepRequest {
     let step = pb::LinkEdge {
         transaction: transaction.0,
         directory: directory.0,
@@ -163,11 +163,11 @@ fn link_edge(
         by: String::new(),
         areas: Vec::new(),
     };
-    Request::Write(directory.shard(), Op::LinkEdge(step))
+    StepRequest::Write(directory.shard(), Op::LinkEdge(step))
 }
 
 /// Builds the step that keeps a name pointing to `target` until the transaction changes or unlocks it.
-fn lock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes, target: u64) -> Request {
+fn lock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes, target: u64) -> StepRequest {
     let step = pb::LockEdge {
         transaction: transaction.0,
         directory: directory.0,
@@ -175,12 +175,12 @@ fn lock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes, targe
         target,
         areas: Vec::new(),
     };
-    Request::Write(directory.shard(), Op::LockEdge(step))
+    StepRequest::Write(directory.shard(), Op::LockEdge(step))
 }
 
-fn unlock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes) -> Request {
+fn unlock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes) -> StepRequest {
     let step = pb::UnlockEdge { transaction: transaction.0, directory: directory.0, name: name.clone() };
-    Request::Write(directory.shard(), Op::UnlockEdge(step))
+    StepRequest::Write(directory.shard(), Op::UnlockEdge(step))
 }
 
 fn reply(result: pb::crossdir_reply::Result) -> pb::CrossdirReply {
@@ -197,9 +197,9 @@ fn refusal(error: CrossdirError, what: impl std::fmt::Display) -> pb::CrossdirRe
 
 /// Returns the reply for a step that failed although it should never fail. This indicates a bug or a damaged
 /// shard, so it is always reported.
-fn impossible(transaction: TransactionId, step: &str, outcome: &Outcome) -> pb::CrossdirReply {
+fn impossible(transaction: TransactionId, step: &str, outcome: &StepOutcome) -> pb::CrossdirReply {
     let what = match outcome {
-        Outcome::Refused(_, message) => message.as_str(),
+        StepOutcome::Refused(_, message) => message.as_str(),
         _ => "a reply of another kind",
     };
     refusal(CrossdirError::Internal, format!("transaction {}, {step}: {what}", transaction.0))

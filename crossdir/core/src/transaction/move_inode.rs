@@ -67,21 +67,21 @@ use pb::write_op::Op;
 
 use super::rmdir::{lock_directory, remove_directory, unlock_directory};
 use super::{
-    Moved, Next, Outcome, Request, Steps, impossible, lock_edge, other_name, refusal, refused, reply,
+    MoveProgress, NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, lock_edge, other_name, refusal, refused, reply,
     unlock_edge,
 };
 use crate::locks::{LockSet, Mode, Resource};
-use crate::moves::Claim;
+use crate::moves::MoveClaim;
 
 #[derive(Debug)]
-pub(super) struct Move {
+pub(super) struct MoveTransaction {
     transaction: TransactionId,
     op: pb::Move,
-    state: State,
+    state: MoveStep,
 }
 
 #[derive(Debug)]
-enum State {
+enum MoveStep {
     /// The directories that were read already, and the one that is being read.
     Checking(Vec<InodeId>, InodeId),
     /// Re-reading the new parent. Holds the directories that were read, and the reply to give if the new
@@ -99,9 +99,9 @@ enum State {
     Unlocking(pb::CrossdirReply),
 }
 
-impl Move {
+impl MoveTransaction {
     pub(super) fn new(transaction: TransactionId, op: pb::Move) -> Self {
-        Move { transaction, op, state: State::Locking }
+        MoveTransaction { transaction, op, state: MoveStep::Locking }
     }
 
     fn old_directory(&self) -> InodeId {
@@ -121,16 +121,16 @@ impl Move {
         Some(InodeId(self.op.replaced_directory)).filter(|replaced| !replaced.is_null())
     }
 
-    fn lock(&self) -> Request {
+    fn lock(&self) -> StepRequest {
         lock_edge(self.transaction, self.old_directory(), &self.op.old_name, self.op.target)
     }
 
-    fn unlock(&mut self, refusal: pb::CrossdirReply) -> Next {
-        self.state = State::Unlocking(refusal);
-        Next::Step(unlock_edge(self.transaction, self.old_directory(), &self.op.old_name))
+    fn unlock(&mut self, refusal: pb::CrossdirReply) -> NextAction {
+        self.state = MoveStep::Unlocking(refusal);
+        NextAction::Step(unlock_edge(self.transaction, self.old_directory(), &self.op.old_name))
     }
 
-    fn link(&mut self) -> Next {
+    fn link(&mut self) -> NextAction {
         let replace = if self.target().is_directory() { pb::Replace::Refuse } else { self.op.replace() };
         let step = pb::LinkEdge {
             transaction: self.transaction.0,
@@ -143,12 +143,12 @@ impl Move {
             by: String::new(),
             areas: Vec::new(),
         };
-        self.state = State::Linking;
-        Next::Step(Request::Write(self.new_directory().shard(), Op::LinkEdge(step)))
+        self.state = MoveStep::Linking;
+        NextAction::Step(StepRequest::Write(self.new_directory().shard(), Op::LinkEdge(step)))
     }
 
     /// Ends the old name, at the time the new one appeared.
-    fn answer_then_unlink(&mut self, answer: pb::CrossdirReply, moved_at: Time) -> Next {
+    fn answer_then_unlink(&mut self, answer: pb::CrossdirReply, moved_at: Time) -> NextAction {
         let step = pb::UnlinkEdge {
             transaction: self.transaction.0,
             directory: self.op.old_directory,
@@ -159,12 +159,12 @@ impl Move {
             went_to: other_name(self.op.new_directory, &self.op.new_name),
             by: String::new(),
         };
-        self.state = State::Unlinking(answer.clone(), moved_at);
-        Next::AnswerThen(answer, Request::Write(self.old_directory().shard(), Op::UnlinkEdge(step)))
+        self.state = MoveStep::Unlinking(answer.clone(), moved_at);
+        NextAction::AnswerThen(answer, StepRequest::Write(self.old_directory().shard(), Op::UnlinkEdge(step)))
     }
 
     /// Continues with the owner of the directory just read, or ends the check.
-    fn climb(&mut self, mut read: Vec<InodeId>, at: InodeId, owner: Option<InodeId>) -> Next {
+    fn climb(&mut self, mut read: Vec<InodeId>, at: InodeId, owner: Option<InodeId>) -> NextAction {
         read.push(at);
         let target = self.target();
         let root = InodeId::ROOT;
@@ -183,37 +183,37 @@ impl Move {
                 self.checked(read, None)
             }
             Some(owner) => {
-                self.state = State::Checking(read, owner);
-                Next::Step(Request::Stat(owner))
+                self.state = MoveStep::Checking(read, owner);
+                NextAction::Step(StepRequest::Stat(owner))
             }
         }
     }
 
     /// Ends the check, with a reply if the move is refused.
-    fn checked(&self, ancestors: Vec<InodeId>, reply: Option<pb::CrossdirReply>) -> Next {
-        Next::Clear(Claim { targets: vec![self.target()], ancestors }, reply)
+    fn checked(&self, ancestors: Vec<InodeId>, reply: Option<pb::CrossdirReply>) -> NextAction {
+        NextAction::Clear(MoveClaim { targets: vec![self.target()], ancestors }, reply)
     }
 
     /// Reads the new parent again, unless it was the last directory read.
-    fn look_again(&mut self, read: Vec<InodeId>, reply: pb::CrossdirReply) -> Next {
+    fn look_again(&mut self, read: Vec<InodeId>, reply: pb::CrossdirReply) -> NextAction {
         if read.len() == 1 {
             return self.checked(read, Some(reply));
         }
-        self.state = State::LookingAgain(read, reply);
-        Next::Step(Request::Stat(self.new_directory()))
+        self.state = MoveStep::LookingAgain(read, reply);
+        NextAction::Step(StepRequest::Stat(self.new_directory()))
     }
 
-    fn set_owner(&self) -> Request {
+    fn set_owner(&self) -> StepRequest {
         let step = pb::SetOwner {
             transaction: self.transaction.0,
             directory: self.op.target,
             owner: self.op.new_directory,
         };
-        Request::Write(self.target().shard(), Op::SetOwner(step))
+        StepRequest::Write(self.target().shard(), Op::SetOwner(step))
     }
 }
 
-impl Steps for Move {
+impl TransactionSteps for MoveTransaction {
     fn kind(&self) -> &'static str {
         if self.target().is_directory() { "move directory" } else { "move file" }
     }
@@ -237,17 +237,17 @@ impl Steps for Move {
         parents.chain(self.owned()).chain(self.replaced()).map(InodeId::shard).collect()
     }
 
-    fn first(&mut self) -> Request {
+    fn first(&mut self) -> StepRequest {
         if !self.target().is_directory() {
             return self.lock();
         }
         let at = self.new_directory();
-        self.state = State::Checking(Vec::new(), at);
-        Request::Stat(at)
+        self.state = MoveStep::Checking(Vec::new(), at);
+        StepRequest::Stat(at)
     }
 
-    fn clear(&mut self) -> Option<Request> {
-        self.state = State::Locking;
+    fn clear(&mut self) -> Option<StepRequest> {
+        self.state = MoveStep::Locking;
         self.target().is_directory().then(|| self.lock())
     }
 
@@ -255,101 +255,101 @@ impl Steps for Move {
         if self.target().is_directory() { vec![self.target()] } else { Vec::new() }
     }
 
-    fn next(&mut self, outcome: Outcome) -> Next {
+    fn next(&mut self, outcome: StepOutcome) -> NextAction {
         let replaced = self.replaced();
         match (&mut self.state, outcome) {
-            (State::Checking(read, at), Outcome::Attributes(attributes)) => {
+            (MoveStep::Checking(read, at), StepOutcome::Attributes(attributes)) => {
                 let read = std::mem::take(read);
                 let at = *at;
                 self.climb(read, at, attributes.parent.map(InodeId))
             }
-            (State::Checking(read, at), Outcome::Refused(error, message)) => {
+            (MoveStep::Checking(read, at), StepOutcome::Refused(error, message)) => {
                 let mut ancestors = std::mem::take(read);
                 ancestors.push(*at);
                 self.checked(ancestors, Some(refused(error, message)))
             }
-            (State::LookingAgain(read, reply), Outcome::Attributes(attributes)) => {
+            (MoveStep::LookingAgain(read, reply), StepOutcome::Attributes(attributes)) => {
                 let read = std::mem::take(read);
                 let reply = reply.clone();
                 let gone = attributes.parent.is_some_and(|owner| InodeId(owner).is_null());
                 let not_found = || refusal(CrossdirError::NotFound, self.new_directory());
                 self.checked(read, Some(if gone { not_found() } else { reply }))
             }
-            (State::LookingAgain(read, _), Outcome::Refused(error, message)) => {
+            (MoveStep::LookingAgain(read, _), StepOutcome::Refused(error, message)) => {
                 let read = std::mem::take(read);
                 self.checked(read, Some(refused(error, message)))
             }
-            (State::Locking, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
-            (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
+            (MoveStep::Locking, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (MoveStep::Locking, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 let Some(replaced) = replaced else { return self.link() };
-                self.state = State::LockingReplaced;
-                Next::Step(lock_directory(self.transaction, replaced, self.new_directory()))
+                self.state = MoveStep::LockingReplaced;
+                NextAction::Step(lock_directory(self.transaction, replaced, self.new_directory()))
             }
-            (State::LockingReplaced, Outcome::Done { .. }) => self.link(),
-            (State::LockingReplaced, Outcome::Refused(error, message)) => {
+            (MoveStep::LockingReplaced, StepOutcome::Done { .. }) => self.link(),
+            (MoveStep::LockingReplaced, StepOutcome::Refused(error, message)) => {
                 self.unlock(refused(error, message))
             }
-            (State::Linking, Outcome::Linked { link, .. }) => {
+            (MoveStep::Linking, StepOutcome::Linked { link, .. }) => {
                 if !self.target().is_directory() || self.old_directory() == self.new_directory() {
                     return self.answer_then_unlink(moved(link.replaced), Time(link.created_at));
                 }
-                self.state = State::SettingOwner(Time(link.created_at));
-                Next::Step(self.set_owner())
+                self.state = MoveStep::SettingOwner(Time(link.created_at));
+                NextAction::Step(self.set_owner())
             }
-            (State::Linking, Outcome::Refused(error, message)) => {
+            (MoveStep::Linking, StepOutcome::Refused(error, message)) => {
                 let Some(replaced) = replaced else { return self.unlock(refused(error, message)) };
-                self.state = State::UnlockingReplaced(refused(error, message));
-                Next::Step(unlock_directory(self.transaction, replaced))
+                self.state = MoveStep::UnlockingReplaced(refused(error, message));
+                NextAction::Step(unlock_directory(self.transaction, replaced))
             }
-            (State::UnlockingReplaced(refusal), Outcome::Done { .. }) => {
+            (MoveStep::UnlockingReplaced(refusal), StepOutcome::Done { .. }) => {
                 let refusal = refusal.clone();
                 self.unlock(refusal)
             }
-            (&mut State::SettingOwner(moved_at), outcome) => {
+            (&mut MoveStep::SettingOwner(moved_at), outcome) => {
                 let answer = match outcome {
-                    Outcome::Done { .. } | Outcome::Linked { .. } => moved(self.op.replaced_directory),
+                    StepOutcome::Done { .. } | StepOutcome::Linked { .. } => moved(self.op.replaced_directory),
                     // Continue, so that one edge is left and not two. fsck finds the wrong owner.
                     other => impossible(self.transaction, self.step(), &other),
                 };
                 self.answer_then_unlink(answer, moved_at)
             }
-            (State::Unlinking(answer, moved_at), Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                let Some(replaced) = replaced else { return Next::Finish(answer.clone()) };
-                self.state = State::RemovingReplaced(answer.clone(), *moved_at);
-                Next::Step(remove_directory(self.transaction, replaced))
+            (MoveStep::Unlinking(answer, moved_at), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                let Some(replaced) = replaced else { return NextAction::Finish(answer.clone()) };
+                self.state = MoveStep::RemovingReplaced(answer.clone(), *moved_at);
+                NextAction::Step(remove_directory(self.transaction, replaced))
             }
             (
-                State::RemovingReplaced(answer, _) | State::Unlocking(answer),
-                Outcome::Done { .. } | Outcome::Linked { .. },
-            ) => Next::Finish(answer.clone()),
-            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+                MoveStep::RemovingReplaced(answer, _) | MoveStep::Unlocking(answer),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => NextAction::Finish(answer.clone()),
+            (_, outcome) => NextAction::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
-    fn moved(&self) -> Moved {
+    fn moved(&self) -> MoveProgress {
         match self.state {
-            State::Checking(..) | State::LookingAgain(..) | State::Locking | State::LockingReplaced => {
-                Moved::NotYet
+            MoveStep::Checking(..) | MoveStep::LookingAgain(..) | MoveStep::Locking | MoveStep::LockingReplaced => {
+                MoveProgress::NotYet
             }
-            State::UnlockingReplaced(_) | State::Unlocking(_) => Moved::Never,
-            State::Linking => Moved::Perhaps,
-            State::SettingOwner(at) | State::Unlinking(_, at) | State::RemovingReplaced(_, at) => {
-                Moved::At(at)
+            MoveStep::UnlockingReplaced(_) | MoveStep::Unlocking(_) => MoveProgress::Never,
+            MoveStep::Linking => MoveProgress::Perhaps,
+            MoveStep::SettingOwner(at) | MoveStep::Unlinking(_, at) | MoveStep::RemovingReplaced(_, at) => {
+                MoveProgress::At(at)
             }
         }
     }
 
     fn step(&self) -> &'static str {
         match self.state {
-            State::Checking(..) | State::LookingAgain(..) => "checking for loops",
-            State::Locking => "locking the old name",
-            State::LockingReplaced => "locking the replaced directory",
-            State::Linking => "linking the new name",
-            State::SettingOwner(_) => "setting the owner",
-            State::Unlinking(..) => "unlinking the old name",
-            State::RemovingReplaced(..) => "removing the replaced directory",
-            State::UnlockingReplaced(_) => "unlocking the replaced directory",
-            State::Unlocking(_) => "unlocking the old name",
+            MoveStep::Checking(..) | MoveStep::LookingAgain(..) => "checking for loops",
+            MoveStep::Locking => "locking the old name",
+            MoveStep::LockingReplaced => "locking the replaced directory",
+            MoveStep::Linking => "linking the new name",
+            MoveStep::SettingOwner(_) => "setting the owner",
+            MoveStep::Unlinking(..) => "unlinking the old name",
+            MoveStep::RemovingReplaced(..) => "removing the replaced directory",
+            MoveStep::UnlockingReplaced(_) => "unlocking the replaced directory",
+            MoveStep::Unlocking(_) => "unlocking the old name",
         }
     }
 }

@@ -33,18 +33,18 @@ use std::collections::BTreeSet;
 use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::{Next, Outcome, Request, Steps, impossible, refused, reply};
+use super::{NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, refused, reply};
 use crate::locks::{LockSet, Mode, Resource};
 
 #[derive(Debug)]
 pub(super) struct Purge {
     transaction: TransactionId,
     op: pb::PurgeInode,
-    state: State,
+    state: PurgeState,
 }
 
 #[derive(Debug)]
-enum State {
+enum PurgeState {
     Locking,
     PurgingEdge,
     Purging,
@@ -53,7 +53,7 @@ enum State {
 
 impl Purge {
     pub(super) fn new(transaction: TransactionId, op: pb::PurgeInode) -> Self {
-        let state = if InodeId(op.target).is_directory() { State::Locking } else { State::PurgingEdge };
+        let state = if InodeId(op.target).is_directory() { PurgeState::Locking } else { PurgeState::PurgingEdge };
         Purge { transaction, op, state }
     }
 
@@ -65,7 +65,7 @@ impl Purge {
         InodeId(self.op.target)
     }
 
-    fn purge_edge(&self) -> Request {
+    fn purge_edge(&self) -> StepRequest {
         let step = pb::PurgeDeadEdge {
             transaction: self.transaction.0,
             directory: self.op.directory,
@@ -74,15 +74,15 @@ impl Purge {
             target: self.op.target,
             removal: self.op.removal.clone(),
         };
-        Request::Write(self.directory().shard(), Op::PurgeDeadEdge(step))
+        StepRequest::Write(self.directory().shard(), Op::PurgeDeadEdge(step))
     }
 
-    fn on_target(&self, op: Op) -> Next {
-        Next::Step(Request::Write(self.target().shard(), op))
+    fn on_target(&self, op: Op) -> NextAction {
+        NextAction::Step(StepRequest::Write(self.target().shard(), op))
     }
 }
 
-impl Steps for Purge {
+impl TransactionSteps for Purge {
     fn kind(&self) -> &'static str {
         if self.target().is_directory() { "purge directory" } else { "purge file" }
     }
@@ -100,7 +100,7 @@ impl Steps for Purge {
         BTreeSet::from([self.directory().shard(), self.target().shard()])
     }
 
-    fn first(&mut self) -> Request {
+    fn first(&mut self) -> StepRequest {
         if !self.target().is_directory() {
             return self.purge_edge();
         }
@@ -110,49 +110,49 @@ impl Steps for Purge {
             owner: 0,
             removed: true,
         };
-        Request::Write(self.target().shard(), Op::LockDirectory(step))
+        StepRequest::Write(self.target().shard(), Op::LockDirectory(step))
     }
 
-    fn next(&mut self, outcome: Outcome) -> Next {
+    fn next(&mut self, outcome: StepOutcome) -> NextAction {
         let transaction = self.transaction.0;
         let directory = self.op.target;
         match (&self.state, outcome) {
-            (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                self.state = State::PurgingEdge;
-                Next::Step(self.purge_edge())
+            (PurgeState::Locking, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                self.state = PurgeState::PurgingEdge;
+                NextAction::Step(self.purge_edge())
             }
-            (State::PurgingEdge, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                self.state = State::Purging;
+            (PurgeState::PurgingEdge, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                self.state = PurgeState::Purging;
                 self.on_target(if self.target().is_directory() {
                     Op::PurgeDirectory(pb::PurgeDirectory { transaction, directory })
                 } else {
                     Op::PurgeFile(pb::PurgeFile { transaction, file: self.op.target })
                 })
             }
-            (State::PurgingEdge, Outcome::Refused(error, message)) if self.target().is_directory() => {
-                self.state = State::Unlocking(refused(error, message));
+            (PurgeState::PurgingEdge, StepOutcome::Refused(error, message)) if self.target().is_directory() => {
+                self.state = PurgeState::Unlocking(refused(error, message));
                 self.on_target(Op::UnlockDirectory(pb::UnlockDirectory { transaction, directory }))
             }
-            (State::Locking | State::PurgingEdge, Outcome::Refused(error, message)) => {
-                Next::Finish(refused(error, message))
+            (PurgeState::Locking | PurgeState::PurgingEdge, StepOutcome::Refused(error, message)) => {
+                NextAction::Finish(refused(error, message))
             }
-            (State::Purging, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                Next::Finish(reply(pb::crossdir_reply::Result::PurgeInode(pb::PurgeInodeReply {})))
+            (PurgeState::Purging, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                NextAction::Finish(reply(pb::crossdir_reply::Result::PurgeInode(pb::PurgeInodeReply {})))
             }
-            (State::Unlocking(answer), Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                Next::Finish(answer.clone())
+            (PurgeState::Unlocking(answer), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                NextAction::Finish(answer.clone())
             }
-            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+            (_, outcome) => NextAction::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
     fn step(&self) -> &'static str {
         match self.state {
-            State::Locking => "locking the directory",
-            State::PurgingEdge => "purging the dead name",
-            State::Purging if self.target().is_directory() => "purging the directory",
-            State::Purging => "purging the file",
-            State::Unlocking(_) => "unlocking the directory",
+            PurgeState::Locking => "locking the directory",
+            PurgeState::PurgingEdge => "purging the dead name",
+            PurgeState::Purging if self.target().is_directory() => "purging the directory",
+            PurgeState::Purging => "purging the file",
+            PurgeState::Unlocking(_) => "unlocking the directory",
         }
     }
 }

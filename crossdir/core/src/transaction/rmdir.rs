@@ -19,18 +19,18 @@ use std::collections::BTreeSet;
 use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::{Next, Outcome, Request, Steps, impossible, refused, reply};
+use super::{NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, refused, reply};
 use crate::locks::{LockSet, Mode, Resource};
 
 #[derive(Debug)]
 pub(super) struct Rmdir {
     transaction: TransactionId,
     op: pb::Rmdir,
-    state: State,
+    state: RmdirState,
 }
 
 #[derive(Debug)]
-enum State {
+enum RmdirState {
     Locking,
     Unlinking,
     Removing(pb::CrossdirReply),
@@ -39,7 +39,7 @@ enum State {
 
 impl Rmdir {
     pub(super) fn new(transaction: TransactionId, op: pb::Rmdir) -> Self {
-        Rmdir { transaction, op, state: State::Locking }
+        Rmdir { transaction, op, state: RmdirState::Locking }
     }
 
     fn parent(&self) -> InodeId {
@@ -50,7 +50,7 @@ impl Rmdir {
         InodeId(self.op.target)
     }
 
-    fn unlink(&self) -> Request {
+    fn unlink(&self) -> StepRequest {
         let step = pb::UnlinkEdge {
             transaction: self.transaction.0,
             directory: self.op.parent,
@@ -61,32 +61,32 @@ impl Rmdir {
             went_to: None,
             by: String::new(),
         };
-        Request::Write(self.parent().shard(), Op::UnlinkEdge(step))
+        StepRequest::Write(self.parent().shard(), Op::UnlinkEdge(step))
     }
 }
 
 /// Builds the step that locks a directory owned by `owner`, so that it stays empty.
-pub(super) fn lock_directory(transaction: TransactionId, directory: InodeId, owner: InodeId) -> Request {
+pub(super) fn lock_directory(transaction: TransactionId, directory: InodeId, owner: InodeId) -> StepRequest {
     let step = pb::LockDirectory {
         transaction: transaction.0,
         directory: directory.0,
         owner: owner.0,
         removed: false,
     };
-    Request::Write(directory.shard(), Op::LockDirectory(step))
+    StepRequest::Write(directory.shard(), Op::LockDirectory(step))
 }
 
-pub(super) fn unlock_directory(transaction: TransactionId, directory: InodeId) -> Request {
+pub(super) fn unlock_directory(transaction: TransactionId, directory: InodeId) -> StepRequest {
     let step = pb::UnlockDirectory { transaction: transaction.0, directory: directory.0 };
-    Request::Write(directory.shard(), Op::UnlockDirectory(step))
+    StepRequest::Write(directory.shard(), Op::UnlockDirectory(step))
 }
 
-pub(super) fn remove_directory(transaction: TransactionId, directory: InodeId) -> Request {
+pub(super) fn remove_directory(transaction: TransactionId, directory: InodeId) -> StepRequest {
     let step = pb::RemoveDirectory { transaction: transaction.0, directory: directory.0 };
-    Request::Write(directory.shard(), Op::RemoveDirectory(step))
+    StepRequest::Write(directory.shard(), Op::RemoveDirectory(step))
 }
 
-impl Steps for Rmdir {
+impl TransactionSteps for Rmdir {
     fn kind(&self) -> &'static str {
         "rmdir"
     }
@@ -101,41 +101,41 @@ impl Steps for Rmdir {
         BTreeSet::from([self.target().shard(), self.parent().shard()])
     }
 
-    fn first(&mut self) -> Request {
+    fn first(&mut self) -> StepRequest {
         lock_directory(self.transaction, self.target(), self.parent())
     }
 
-    fn next(&mut self, outcome: Outcome) -> Next {
+    fn next(&mut self, outcome: StepOutcome) -> NextAction {
         match (&self.state, outcome) {
-            (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                self.state = State::Unlinking;
-                Next::Step(self.unlink())
+            (RmdirState::Locking, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                self.state = RmdirState::Unlinking;
+                NextAction::Step(self.unlink())
             }
-            (State::Locking, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
-            (State::Unlinking, Outcome::Done { time } | Outcome::Linked { time, .. }) => {
+            (RmdirState::Locking, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (RmdirState::Unlinking, StepOutcome::Done { time } | StepOutcome::Linked { time, .. }) => {
                 let removed = pb::RmdirReply { died_at: time.0 };
                 let answer = reply(pb::crossdir_reply::Result::Rmdir(removed));
-                self.state = State::Removing(answer.clone());
-                Next::AnswerThen(answer, remove_directory(self.transaction, self.target()))
+                self.state = RmdirState::Removing(answer.clone());
+                NextAction::AnswerThen(answer, remove_directory(self.transaction, self.target()))
             }
-            (State::Unlinking, Outcome::Refused(error, message)) => {
-                self.state = State::Unlocking(refused(error, message));
-                Next::Step(unlock_directory(self.transaction, self.target()))
+            (RmdirState::Unlinking, StepOutcome::Refused(error, message)) => {
+                self.state = RmdirState::Unlocking(refused(error, message));
+                NextAction::Step(unlock_directory(self.transaction, self.target()))
             }
             (
-                State::Unlocking(answer) | State::Removing(answer),
-                Outcome::Done { .. } | Outcome::Linked { .. },
-            ) => Next::Finish(answer.clone()),
-            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+                RmdirState::Unlocking(answer) | RmdirState::Removing(answer),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => NextAction::Finish(answer.clone()),
+            (_, outcome) => NextAction::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
     fn step(&self) -> &'static str {
         match self.state {
-            State::Locking => "locking the directory",
-            State::Unlinking => "unlinking the name",
-            State::Removing(_) => "removing the directory",
-            State::Unlocking(_) => "unlocking the directory",
+            RmdirState::Locking => "locking the directory",
+            RmdirState::Unlinking => "unlinking the name",
+            RmdirState::Removing(_) => "removing the directory",
+            RmdirState::Unlocking(_) => "unlocking the directory",
         }
     }
 }

@@ -38,18 +38,18 @@ use std::collections::BTreeSet;
 use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::{Next, Outcome, Request, Steps, impossible, link_edge, other_name, refused, reply};
+use super::{NextAction, StepOutcome, StepRequest, TransactionSteps, impossible, link_edge, other_name, refused, reply};
 use crate::locks::{LockSet, Mode, Resource};
 
 #[derive(Debug)]
 pub(super) struct Undelete {
     transaction: TransactionId,
     op: pb::UndeleteInode,
-    state: State,
+    state: UndeleteState,
 }
 
 #[derive(Debug)]
-enum State {
+enum UndeleteState {
     Reviving,
     Undeleting,
     LockingDead,
@@ -62,7 +62,7 @@ enum State {
 
 impl Undelete {
     pub(super) fn new(transaction: TransactionId, op: pb::UndeleteInode) -> Self {
-        let state = if InodeId(op.target).is_directory() { State::Reviving } else { State::LockingDead };
+        let state = if InodeId(op.target).is_directory() { UndeleteState::Reviving } else { UndeleteState::LockingDead };
         Undelete { transaction, op, state }
     }
 
@@ -78,7 +78,7 @@ impl Undelete {
         InodeId(self.op.target)
     }
 
-    fn lock(&self) -> Request {
+    fn lock(&self) -> StepRequest {
         let step = pb::LockDeadEdge {
             transaction: self.transaction.0,
             directory: self.op.directory,
@@ -87,17 +87,17 @@ impl Undelete {
             target: self.op.target,
             areas: Vec::new(),
         };
-        Request::Write(self.old_directory().shard(), Op::LockDeadEdge(step))
+        StepRequest::Write(self.old_directory().shard(), Op::LockDeadEdge(step))
     }
 
-    fn link(&self) -> Request {
+    fn link(&self) -> StepRequest {
         let name = (self.new_directory(), &self.op.new_name);
         let came_from = other_name(self.op.directory, &self.op.name)
             .map(|name| pb::OtherName { died_at: self.op.died_at, ..name });
         link_edge(self.transaction, name, self.target(), came_from)
     }
 
-    fn free(&self, lives: bool) -> Request {
+    fn free(&self, lives: bool) -> StepRequest {
         let step = pb::FreeDeadEdge {
             transaction: self.transaction.0,
             directory: self.op.directory,
@@ -105,11 +105,11 @@ impl Undelete {
             died_at: self.op.died_at,
             lives,
         };
-        Request::Write(self.old_directory().shard(), Op::FreeDeadEdge(step))
+        StepRequest::Write(self.old_directory().shard(), Op::FreeDeadEdge(step))
     }
 
     /// Builds the single step used when both edges are in the same directory.
-    fn undelete(&self) -> Request {
+    fn undelete(&self) -> StepRequest {
         let step = pb::UndeleteEdge {
             transaction: self.transaction.0,
             directory: self.op.directory,
@@ -118,28 +118,28 @@ impl Undelete {
             target: self.op.target,
             new_name: self.op.new_name.clone(),
         };
-        Request::Write(self.old_directory().shard(), Op::UndeleteEdge(step))
+        StepRequest::Write(self.old_directory().shard(), Op::UndeleteEdge(step))
     }
 
     /// Ends the transaction. A directory is unlocked first if it `lives`, and otherwise removed again.
-    fn end(&mut self, answer: pb::CrossdirReply, lives: bool) -> Next {
+    fn end(&mut self, answer: pb::CrossdirReply, lives: bool) -> NextAction {
         if !self.target().is_directory() {
-            return Next::Finish(answer);
+            return NextAction::Finish(answer);
         }
         let transaction = self.transaction.0;
         let directory = self.op.target;
         let step = if lives {
-            self.state = State::Unlocking(answer);
+            self.state = UndeleteState::Unlocking(answer);
             Op::UnlockDirectory(pb::UnlockDirectory { transaction, directory })
         } else {
-            self.state = State::Removing(answer);
+            self.state = UndeleteState::Removing(answer);
             Op::RemoveDirectory(pb::RemoveDirectory { transaction, directory })
         };
-        Next::Step(Request::Write(self.target().shard(), step))
+        NextAction::Step(StepRequest::Write(self.target().shard(), step))
     }
 }
 
-impl Steps for Undelete {
+impl TransactionSteps for Undelete {
     fn kind(&self) -> &'static str {
         if self.target().is_directory() { "undelete directory" } else { "undelete file" }
     }
@@ -160,7 +160,7 @@ impl Steps for Undelete {
         edges.into_iter().chain(self.target().is_directory().then(|| self.target().shard())).collect()
     }
 
-    fn first(&mut self) -> Request {
+    fn first(&mut self) -> StepRequest {
         if !self.target().is_directory() {
             return self.lock();
         }
@@ -169,57 +169,57 @@ impl Steps for Undelete {
             directory: self.op.target,
             owner: self.op.new_directory,
         };
-        Request::Write(self.target().shard(), Op::ReviveDirectory(step))
+        StepRequest::Write(self.target().shard(), Op::ReviveDirectory(step))
     }
 
-    fn next(&mut self, outcome: Outcome) -> Next {
+    fn next(&mut self, outcome: StepOutcome) -> NextAction {
         match (&self.state, outcome) {
-            (State::Reviving, Outcome::Done { .. } | Outcome::Linked { .. }) => {
+            (UndeleteState::Reviving, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 let (state, request) = if self.old_directory() == self.new_directory() {
-                    (State::Undeleting, self.undelete())
+                    (UndeleteState::Undeleting, self.undelete())
                 } else {
-                    (State::LockingDead, self.lock())
+                    (UndeleteState::LockingDead, self.lock())
                 };
                 self.state = state;
-                Next::Step(request)
+                NextAction::Step(request)
             }
-            (State::Reviving, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
-            (State::Undeleting, Outcome::Linked { link, .. }) => self.end(undeleted(link.created_at), true),
-            (State::Undeleting | State::LockingDead, Outcome::Refused(error, message)) => {
+            (UndeleteState::Reviving, StepOutcome::Refused(error, message)) => NextAction::Finish(refused(error, message)),
+            (UndeleteState::Undeleting, StepOutcome::Linked { link, .. }) => self.end(undeleted(link.created_at), true),
+            (UndeleteState::Undeleting | UndeleteState::LockingDead, StepOutcome::Refused(error, message)) => {
                 self.end(refused(error, message), false)
             }
-            (State::LockingDead, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                self.state = State::Linking;
-                Next::Step(self.link())
+            (UndeleteState::LockingDead, StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
+                self.state = UndeleteState::Linking;
+                NextAction::Step(self.link())
             }
-            (State::Linking, Outcome::Linked { link, .. }) => {
-                self.state = State::Freeing(undeleted(link.created_at), true);
-                Next::Step(self.free(true))
+            (UndeleteState::Linking, StepOutcome::Linked { link, .. }) => {
+                self.state = UndeleteState::Freeing(undeleted(link.created_at), true);
+                NextAction::Step(self.free(true))
             }
-            (State::Linking, Outcome::Refused(error, message)) => {
-                self.state = State::Freeing(refused(error, message), false);
-                Next::Step(self.free(false))
+            (UndeleteState::Linking, StepOutcome::Refused(error, message)) => {
+                self.state = UndeleteState::Freeing(refused(error, message), false);
+                NextAction::Step(self.free(false))
             }
-            (State::Freeing(answer, lives), Outcome::Done { .. } | Outcome::Linked { .. }) => {
+            (UndeleteState::Freeing(answer, lives), StepOutcome::Done { .. } | StepOutcome::Linked { .. }) => {
                 self.end(answer.clone(), *lives)
             }
             (
-                State::Unlocking(answer) | State::Removing(answer),
-                Outcome::Done { .. } | Outcome::Linked { .. },
-            ) => Next::Finish(answer.clone()),
-            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+                UndeleteState::Unlocking(answer) | UndeleteState::Removing(answer),
+                StepOutcome::Done { .. } | StepOutcome::Linked { .. },
+            ) => NextAction::Finish(answer.clone()),
+            (_, outcome) => NextAction::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
     fn step(&self) -> &'static str {
         match self.state {
-            State::Reviving => "reviving the directory",
-            State::Undeleting => "undeleting the name",
-            State::LockingDead => "locking the dead name",
-            State::Linking => "linking the new name",
-            State::Freeing(..) => "freeing the dead name",
-            State::Unlocking(_) => "unlocking the directory",
-            State::Removing(_) => "removing the directory again",
+            UndeleteState::Reviving => "reviving the directory",
+            UndeleteState::Undeleting => "undeleting the name",
+            UndeleteState::LockingDead => "locking the dead name",
+            UndeleteState::Linking => "linking the new name",
+            UndeleteState::Freeing(..) => "freeing the dead name",
+            UndeleteState::Unlocking(_) => "unlocking the directory",
+            UndeleteState::Removing(_) => "removing the directory again",
         }
     }
 }

@@ -12,7 +12,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::world::{
-    Weather, World, exchange, made, mkdir, put_small, rename, rmdir, tables, undelete, unlink,
+    FaultRates, World, exchange, made, mkdir, put_small, rename, rmdir, tables, undelete, unlink,
 };
 
 const ROOT: u64 = InodeId::ROOT.0;
@@ -35,7 +35,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, bug: Option<Bug>) -> Run {
-        let mut run = Run { world: World::new(seed, Weather::default()), bug, tops: [0; 2], names: 0 };
+        let mut run = Run { world: World::new(seed, FaultRates::default()), bug, tops: [0; 2], names: 0 };
         (0..4).for_each(|shard| run.world.shard(ShardId(shard)).raise());
         let mut directories = vec![ROOT];
         for parent in [0, 1, 2, 1, 0, 5] {
@@ -47,7 +47,7 @@ impl Run {
             directories.push(directory);
         }
         run.tops = [directories[1], directories[2]];
-        run.world.weather = Weather { lose: 3, double: 5, late_ms: 20, crash: 1 };
+        run.world.weather = FaultRates { lose: 3, double: 5, late_ms: 20, crash: 1 };
         run
     }
 

@@ -3,7 +3,7 @@
 //! XD-11).
 
 use crate::world::{
-    Weather, World, code, exchange, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables, undelete,
+    FaultRates, World, code, exchange, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables, undelete,
     unlink,
 };
 use eggs_proto::{CrossdirError, InodeId, ServiceError, pb};
@@ -191,8 +191,8 @@ fn scenarios() -> Vec<Scenario> {
 
 /// Runs one scenario, killing the driver before output `kill_at`. Returns the resulting namespace without
 /// times, the number of outputs and the number of kills.
-fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: Weather) -> (Vec<String>, u64, u64) {
-    let mut world = World::new(7, Weather::default());
+fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: FaultRates) -> (Vec<String>, u64, u64) {
+    let mut world = World::new(7, FaultRates::default());
     let tree = plant(&mut world);
     world.rng.0 = seed;
     world.weather = weather;
@@ -232,10 +232,10 @@ fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: Weather) -
 fn killed_before_every_output_it_ends_the_same() {
     let mut killed = 0;
     for scenario in scenarios() {
-        let (undisturbed, outputs, _) = run(&scenario, None, 1, Weather::default());
+        let (undisturbed, outputs, _) = run(&scenario, None, 1, FaultRates::default());
         assert!(outputs >= 5, "{}: {outputs} outputs", scenario.0);
         for kill_at in 1..=outputs {
-            let (state, _, kills) = run(&scenario, Some(kill_at), 1, Weather::default());
+            let (state, _, kills) = run(&scenario, Some(kill_at), 1, FaultRates::default());
             assert_eq!(kills, 1, "{} killed before output {kill_at}", scenario.0);
             assert_eq!(state, undisturbed, "{} killed before output {kill_at}", scenario.0);
             killed += kills;
@@ -247,10 +247,10 @@ fn killed_before_every_output_it_ends_the_same() {
 #[test]
 #[ignore = "in the full suite"]
 fn lost_doubled_and_late_messages_change_nothing() {
-    let weather = Weather { lose: 25, double: 25, late_ms: 20_000, crash: 10 };
+    let weather = FaultRates { lose: 25, double: 25, late_ms: 20_000, crash: 10 };
     for scenario in scenarios() {
         for seed in 1..=20 {
-            let (undisturbed, ..) = run(&scenario, None, seed, Weather::default());
+            let (undisturbed, ..) = run(&scenario, None, seed, FaultRates::default());
             let (state, ..) = run(&scenario, None, seed, weather);
             assert_eq!(state, undisturbed, "{} seed {seed}", scenario.0);
         }
@@ -260,7 +260,7 @@ fn lost_doubled_and_late_messages_change_nothing() {
 /// DESIGN 7: one coordinator write, two shard writes, one batched completion.
 #[test]
 fn mkdir_costs_what_the_design_says() {
-    let mut world = World::new(1, Weather::default());
+    let mut world = World::new(1, FaultRates::default());
     let first = world.begin(&mkdir(ROOT, b"x"), 0, 0).unwrap();
     assert!(world.run_until(1, |world| world.answers.contains_key(&first)));
     assert_eq!((world.writes, world.proposals), (2, 0), "before the answer");
@@ -276,7 +276,7 @@ fn mkdir_costs_what_the_design_says() {
 /// A shard without a leader stops only the transactions that need it and those that conflict with them.
 #[test]
 fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
-    let mut world = World::new(1, Weather::default());
+    let mut world = World::new(1, FaultRates::default());
     let tree = plant(&mut world);
     let stuck_shard = InodeId(tree.d).shard();
     let b_shard = InodeId(tree.b).shard();
@@ -322,7 +322,7 @@ fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
 #[test]
 fn a_directory_that_is_moved_on_has_its_last_owner() {
     for wait in 1..20 {
-        let mut world = World::new(wait, Weather::default());
+        let mut world = World::new(wait, FaultRates::default());
         let a = make(&mut world, ROOT, b"a");
         let b = make(&mut world, ROOT, b"b");
         // This directory is on a shard of its own, which the test cuts off.
@@ -361,7 +361,7 @@ fn a_directory_that_is_moved_on_has_its_last_owner() {
 /// It must not read the tree as later moves have left it.
 #[test]
 fn a_move_run_again_finds_the_tree_as_it_was() {
-    let mut world = World::new(1, Weather::default());
+    let mut world = World::new(1, FaultRates::default());
     let tree = plant(&mut world);
     world.mute = true;
     let moves = [
@@ -388,7 +388,7 @@ fn a_move_run_again_finds_the_tree_as_it_was() {
 /// Checks XD-10, and SH-13 on the shards' side.
 #[test]
 fn a_step_that_comes_after_the_end_does_not_run() {
-    let mut world = World::new(3, Weather::default());
+    let mut world = World::new(3, FaultRates::default());
     let tree = plant(&mut world);
     let op = rename((tree.a, b"f"), tree.f, (tree.b, b"f"), pb::Replace::Refuse);
     let first = world.begin(&op, 1, 1).unwrap();

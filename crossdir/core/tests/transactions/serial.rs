@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::world::model::Model;
 use crate::world::{
-    Rng, Weather, World, code, exchange, made, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables,
+    Rng, FaultRates, World, code, exchange, made, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables,
     undelete, unlink,
 };
 use bytes::Bytes;
@@ -196,11 +196,11 @@ fn fits(model: &Model, calls: &[Call], end: &Model, stuck: &mut Stuck) -> bool {
     false
 }
 
-fn storm(seed: u64) -> Weather {
+fn storm(seed: u64) -> FaultRates {
     match seed % 3 {
-        0 => Weather::default(),
-        1 => Weather { lose: 15, double: 15, late_ms: 5_000, crash: 0 },
-        _ => Weather { lose: 10, double: 20, late_ms: 20_000, crash: 4 },
+        0 => FaultRates::default(),
+        1 => FaultRates { lose: 15, double: 15, late_ms: 5_000, crash: 0 },
+        _ => FaultRates { lose: 10, double: 20, late_ms: 20_000, crash: 4 },
     }
 }
 
@@ -210,7 +210,7 @@ fn the_outcome_is_that_of_one_after_the_other() {
     let (mut kills, mut done, mut refusals) = (0, 0, BTreeMap::<u32, u32>::new());
     for seed in seeds() {
         let _replay = Seed(seed);
-        let mut world = World::new(seed, Weather::default());
+        let mut world = World::new(seed, FaultRates::default());
         world.shard(InodeId::ROOT.shard());
         plant(&mut world);
         let model = Model::of(&world.shards);
@@ -289,7 +289,7 @@ fn alone(rng: &mut Rng, world: &World, directory: u64) -> pb::WriteOp {
 fn the_namespace_is_whole_whatever_clients_do_meanwhile() {
     for seed in seeds() {
         let _replay = Seed(seed);
-        let mut world = World::new(seed, Weather::default());
+        let mut world = World::new(seed, FaultRates::default());
         world.shard(InodeId::ROOT.shard());
         plant(&mut world);
         world.shards.values_mut().for_each(tables::Group::raise);

@@ -56,7 +56,7 @@ enum Event {
 
 /// Fault injection rates, in percent of all messages.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Weather {
+pub struct FaultRates {
     pub lose: u64,
     pub double: u64,
     /// The longest delay of the second copy of a duplicated message.
@@ -68,7 +68,7 @@ pub struct Weather {
 pub struct World {
     pub now: u64,
     pub rng: Rng,
-    pub weather: Weather,
+    pub weather: FaultRates,
     pub coordinator: Group<CrossdirMachine>,
     pub shards: Shards,
     pub driver: Driver,
@@ -93,7 +93,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, weather: Weather) -> World {
+    pub fn new(seed: u64, weather: FaultRates) -> World {
         let mut coordinator = Group::new(CrossdirMachine);
         let now = 1_000_000_000 * MS;
         coordinator.apply(now, 0, 0, Driver::take_over().encode_to_vec());

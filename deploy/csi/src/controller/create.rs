@@ -17,9 +17,9 @@ use eggs_trees::{CopyOptions, Location, SyncOptions, Trees};
 use tonic::Code;
 
 use super::error::{CallError, Result};
-use super::names::Name;
-use super::plan::{Claim, Content, Parameters, Range, only_reads};
-use super::records::{Origin, OriginSnapshot, Root, Stage, Stored, VolumeRecord, cluster_path};
+use super::names::ResourceName;
+use super::plan::{VolumeClaim, Content, Parameters, SizeRange, only_reads};
+use super::records::{VolumeOrigin, OriginSnapshot, VolumesRoot, VolumeStage, StoredRecord, VolumeRecord, cluster_path};
 use super::{Controller, logins, snapshots, volumes};
 use crate::pb;
 use crate::volume::WRITABLE;
@@ -29,13 +29,13 @@ impl Controller {
         &self,
         request: pb::CreateVolumeRequest,
     ) -> Result<pb::CreateVolumeResponse> {
-        let name = Name::requested(&request.name)?;
-        let claim = Claim::parse(&request)?;
-        let range = Range::parse(request.capacity_range.as_ref())?;
+        let name = ResourceName::requested(&request.name)?;
+        let claim = VolumeClaim::parse(&request)?;
+        let range = SizeRange::parse(request.capacity_range.as_ref())?;
         let _turn = self.turn(name.volume_id())?;
         let root = self.root().await?;
         let mut volume = match after_deletion(&root, &name).await? {
-            Some(volume) if volume.record.stage == Stage::Deleted => {
+            Some(volume) if volume.record.stage == VolumeStage::Deleted => {
                 let why = format!("an earlier {} is still being deleted", volume.id);
                 return Err(CallError::new(Code::Aborted, why));
             }
@@ -58,9 +58,9 @@ impl Controller {
             // ends the retries, so clean up now.
             Err(error)
                 if matches!(error.code, Code::NotFound | Code::ResourceExhausted | Code::AlreadyExists)
-                    && volume.record.stage != Stage::Ready =>
+                    && volume.record.stage != VolumeStage::Ready =>
             {
-                self.give_up_volume(&root, &name, volume).await.map_err(CallError::unfinished)?;
+                self.mark_volume_deleted(&root, &name, volume).await.map_err(CallError::unfinished)?;
                 Err(error)
             }
             Err(error) => Err(error.unfinished()),
@@ -69,11 +69,11 @@ impl Controller {
 
     async fn begin_volume(
         &self,
-        root: &Root,
-        name: &Name,
-        claim: Claim,
-        range: Range,
-    ) -> Result<Stored<VolumeRecord>> {
+        root: &VolumesRoot,
+        name: &ResourceName,
+        claim: VolumeClaim,
+        range: SizeRange,
+    ) -> Result<StoredRecord<VolumeRecord>> {
         if root.inode_of(name).await?.is_some() {
             return Err(logins::taken(&root.path_of(name)));
         }
@@ -88,28 +88,28 @@ impl Controller {
         };
         let bytes = range.of_new(source_bytes)?;
         let record =
-            VolumeRecord { stage: Stage::Filling, bytes, claim, origin, directory: None, is_view: false };
-        let mut volume = Stored::new(name.volume_id(), record);
+            VolumeRecord { stage: VolumeStage::Filling, bytes, claim, origin, directory: None, is_view: false };
+        let mut volume = StoredRecord::new(name.volume_id(), record);
         root.save(&mut volume).await?;
         Ok(volume)
     }
 
     /// Runs the remaining creation steps. For a volume that is already ready, this restores a lost user,
     /// Secret or grant.
-    async fn finish_volume(&self, root: &Root, name: &Name, volume: &mut Stored<VolumeRecord>) -> Result {
-        self.give_login(&root.client, name).await?;
-        if volume.record.stage == Stage::Filling {
+    async fn finish_volume(&self, root: &VolumesRoot, name: &ResourceName, volume: &mut StoredRecord<VolumeRecord>) -> Result {
+        self.ensure_login(&root.client, name).await?;
+        if volume.record.stage == VolumeStage::Filling {
             volume.record.is_view = self.try_view(root, name, &volume.record).await?;
             if !volume.record.is_view {
                 make_directory(root, name, volume).await?;
                 self.fill(root, name, &volume.record).await?;
             }
-            volume.record.stage = Stage::Granting;
+            volume.record.stage = VolumeStage::Granting;
             root.save(volume).await?;
             // A deleted snapshot may have been kept for the copy.
             self.has_garbage.notify_one();
         }
-        let is_new = volume.record.stage == Stage::Granting;
+        let is_new = volume.record.stage == VolumeStage::Granting;
         if is_new {
             snapshots::remove_clone_pin(root, name, &volume.record).await?;
             volumes::set_limits(root, name, &volume.record).await?;
@@ -122,7 +122,7 @@ impl Controller {
         }
         logins::grant(&root.client, name, &path, role).await?;
         if is_new {
-            volume.record.stage = Stage::Ready;
+            volume.record.stage = VolumeStage::Ready;
             root.save(volume).await?;
             tracing::info!(id = volume.id, path, bytes = volume.record.bytes, "made a volume");
         }
@@ -132,15 +132,15 @@ impl Controller {
     /// Tries to grant a read-only claim the directory of its snapshot, and returns whether it succeeded. A
     /// deleted directory cannot be granted. A directory that the driver did not create is not granted either,
     /// because a grant restricts what can be moved out of it.
-    async fn try_view(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result<bool> {
+    async fn try_view(&self, root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result<bool> {
         let may_view = volume.claim.is_read_only && volume.directory.is_none();
         let Some(origin) = volume.origin.as_ref().filter(|_| may_view) else { return Ok(false) };
-        let Some(source) = Name::of_volume(&origin.volume) else { return Ok(false) };
+        let Some(source) = ResourceName::of_volume(&origin.volume) else { return Ok(false) };
         if logins::grant_of(&root.client, name).await?.is_some() {
             return Ok(true);
         }
         let _references = self.hold_references().await?;
-        let is_ready = root.volume(&source).await?.is_some_and(|source| source.record.stage == Stage::Ready);
+        let is_ready = root.volume(&source).await?.is_some_and(|source| source.record.stage == VolumeStage::Ready);
         if !is_ready || root.inode_of(&source).await? != Some(InodeId(origin.directory)) {
             return Ok(false);
         }
@@ -149,7 +149,7 @@ impl Controller {
     }
 
     /// Copies the origin, if there is one. A retried copy skips the files that were already copied.
-    async fn fill(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
+    async fn fill(&self, root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result {
         let Some(origin) = &volume.origin else { return Ok(()) };
         let instant = match &origin.snapshot {
             Some(snapshot) => Time(snapshot.instant),
@@ -176,12 +176,12 @@ impl Controller {
 }
 
 /// Returns the volume with this name. If it was just deleted, waits briefly for it to disappear.
-async fn after_deletion(root: &Root, name: &Name) -> Result<Option<Stored<VolumeRecord>>> {
+async fn after_deletion(root: &VolumesRoot, name: &ResourceName) -> Result<Option<StoredRecord<VolumeRecord>>> {
     const WAIT_MAX: Duration = Duration::from_secs(5);
     let began = Instant::now();
     loop {
         let volume = root.volume(name).await?;
-        if volume.as_ref().is_none_or(|volume| volume.record.stage != Stage::Deleted)
+        if volume.as_ref().is_none_or(|volume| volume.record.stage != VolumeStage::Deleted)
             || began.elapsed() > WAIT_MAX
         {
             return Ok(volume);
@@ -191,11 +191,11 @@ async fn after_deletion(root: &Root, name: &Name) -> Result<Option<Stored<Volume
 }
 
 /// Returns the directory that a content source refers to, and the size of its volume.
-async fn find_origin(root: &Root, content: &Content) -> Result<(Origin, u64)> {
+async fn find_origin(root: &VolumesRoot, content: &Content) -> Result<(VolumeOrigin, u64)> {
     match content {
         Content::Volume(id) => volumes::find_source(root, id).await,
         Content::Snapshot(id) => {
-            let name = Name::of_snapshot(id).ok_or_else(|| CallError::not_found(id))?;
+            let name = ResourceName::of_snapshot(id).ok_or_else(|| CallError::not_found(id))?;
             let found = root.snapshot(&name).await?.filter(|snapshot| !snapshot.record.is_deleted);
             let record = found.ok_or_else(|| CallError::not_found(id))?.record;
             // An admin may have removed the snapshot with `eggsctl`.
@@ -203,14 +203,14 @@ async fn find_origin(root: &Root, content: &Content) -> Result<(Origin, u64)> {
             let instant = instant.ok_or_else(|| CallError::not_found(id))?.0;
             let snapshot = Some(OriginSnapshot { id: id.clone(), instant });
             let origin =
-                Origin { path: record.path, directory: record.directory, volume: record.volume, snapshot };
+                VolumeOrigin { path: record.path, directory: record.directory, volume: record.volume, snapshot };
             Ok((origin, record.bytes))
         }
     }
 }
 
 /// Creates the volume's directory, and stores its inode in the record.
-async fn make_directory(root: &Root, name: &Name, volume: &mut Stored<VolumeRecord>) -> Result {
+async fn make_directory(root: &VolumesRoot, name: &ResourceName, volume: &mut StoredRecord<VolumeRecord>) -> Result {
     let inode = match root.inode_of(name).await? {
         Some(inode) if volume.record.directory == Some(inode.0) => return Ok(()),
         // An earlier attempt created the directory, but stopped before writing the record.
@@ -226,7 +226,7 @@ async fn make_directory(root: &Root, name: &Name, volume: &mut Stored<VolumeReco
     root.save(volume).await
 }
 
-pub(super) async fn is_empty_directory(root: &Root, inode: InodeId) -> Result<bool> {
+pub(super) async fn is_empty_directory(root: &VolumesRoot, inode: InodeId) -> Result<bool> {
     let options = ListOptions { page: 1, ..ListOptions::default() };
     Ok(inode.is_directory() && root.client.list_inode(inode, options).next().await?.is_none())
 }

@@ -6,8 +6,8 @@ use eggs_client::{Client, ClusterRole, Grant, UserRole};
 use tonic::Code;
 
 use super::error::{CallError, Result, unless_missing};
-use super::names::Name;
-use super::secrets::Owner;
+use super::names::ResourceName;
+use super::secrets::SecretOwner;
 use super::{Controller, WAIT_MAX};
 
 /// Initial delay between polls of a grant. The delay doubles up to `PAUSE_MAX`.
@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 impl Controller {
     /// Refuses a new volume whose user or Secret belongs to something else, since both would be deleted with
     /// the volume.
-    pub(super) async fn check_login_is_free(&self, client: &Client, name: &Name) -> Result {
+    pub(super) async fn check_login_is_free(&self, client: &Client, name: &ResourceName) -> Result {
         if !client.cluster_map().await?.access.is_some_and(|access| access.closed) {
             let why = "the cluster is open, so a login cannot be limited to its volume: run `eggsctl close`";
             return Err(CallError::new(Code::FailedPrecondition, why));
@@ -30,7 +30,7 @@ impl Controller {
 
     /// Creates the user and the Secret, unless both exist. A login that a node may be using is never
     /// replaced.
-    pub(super) async fn give_login(&self, client: &Client, name: &Name) -> Result {
+    pub(super) async fn ensure_login(&self, client: &Client, name: &ResourceName) -> Result {
         let has_secret = self.has_secret(name).await?;
         let login = if has_user(client, name).await? {
             if has_secret {
@@ -51,15 +51,15 @@ impl Controller {
     }
 
     /// Removes the user with its grant, and the Secret.
-    pub(super) async fn take_login(&self, client: &Client, name: &Name) -> Result {
+    pub(super) async fn remove_login(&self, client: &Client, name: &ResourceName) -> Result {
         unless_missing(client.remove_user(&name.user()).await)?;
         self.secrets.remove(name).await
     }
 
-    async fn has_secret(&self, name: &Name) -> Result<bool> {
+    async fn has_secret(&self, name: &ResourceName) -> Result<bool> {
         match self.secrets.owner(name).await? {
-            Owner::Other => Err(taken(&format!("the Secret {}", self.secrets.place(name)))),
-            owner => Ok(owner == Owner::Driver),
+            SecretOwner::Other => Err(taken(&format!("the Secret {}", self.secrets.place(name)))),
+            owner => Ok(owner == SecretOwner::Driver),
         }
     }
 }
@@ -69,17 +69,17 @@ pub(super) fn taken(what: &str) -> CallError {
     CallError::new(Code::FailedPrecondition, why)
 }
 
-async fn has_user(client: &Client, name: &Name) -> Result<bool> {
+async fn has_user(client: &Client, name: &ResourceName) -> Result<bool> {
     let user = name.user();
     Ok(client.accounts().await?.iter().any(|account| account.name == user))
 }
 
-pub(super) async fn grant_of(client: &Client, name: &Name) -> Result<Option<Grant>> {
+pub(super) async fn grant_of(client: &Client, name: &ResourceName) -> Result<Option<Grant>> {
     Ok(client.grants(Some(&name.user())).await?.pop())
 }
 
 /// Grants the directory to the volume's user, and waits until the janitor has marked everything in it.
-pub(super) async fn grant(client: &Client, name: &Name, path: &str, role: UserRole) -> Result {
+pub(super) async fn grant(client: &Client, name: &ResourceName, path: &str, role: UserRole) -> Result {
     let began = Instant::now();
     let mut pause = PAUSE_MIN;
     loop {

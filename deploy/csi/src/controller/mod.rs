@@ -30,10 +30,10 @@ use tonic::Code;
 
 pub use args::Args;
 use error::{CallError, Result, unless_missing};
-use records::Root;
+use records::VolumesRoot;
 use secrets::Secrets;
 
-use crate::grpc::{self, Routes};
+use crate::grpc::{self, GrpcRoutes};
 use crate::pb::controller_service_capability::{self, rpc};
 use crate::{identity, pb};
 
@@ -73,7 +73,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn routes(routes: Routes, controller: &Arc<Controller>) -> Routes {
+fn routes(routes: GrpcRoutes, controller: &Arc<Controller>) -> GrpcRoutes {
     macro_rules! to {
         ($method:ident) => {
             |controller: Arc<Controller>, request| async move {
@@ -128,12 +128,12 @@ struct Controller {
 }
 
 /// Guard that gives one call exclusive access to an ID.
-struct Turn<'a> {
+struct VolumeIdGuard<'a> {
     controller: &'a Controller,
     id: String,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for VolumeIdGuard<'_> {
     fn drop(&mut self) {
         self.controller.busy.lock().remove(&self.id);
     }
@@ -141,11 +141,11 @@ impl Drop for Turn<'_> {
 
 impl Controller {
     /// Claims an ID for this call. Fails with `Aborted` while another call holds the ID, as CSI requires.
-    fn turn(&self, id: String) -> Result<Turn<'_>> {
+    fn turn(&self, id: String) -> Result<VolumeIdGuard<'_>> {
         if !self.busy.lock().insert(id.clone()) {
             return Err(CallError::new(Code::Aborted, format!("an earlier call is still working on {id}")));
         }
-        Ok(Turn { controller: self, id })
+        Ok(VolumeIdGuard { controller: self, id })
     }
 
     async fn hold_references(&self) -> Result<MutexGuard<'_, ()>> {
@@ -154,7 +154,7 @@ impl Controller {
     }
 
     /// Returns the directory of the volumes, creating it if it is missing.
-    async fn root(&self) -> Result<Root> {
+    async fn root(&self) -> Result<VolumesRoot> {
         let connecting = self.client.get_or_try_init(|| self.cluster.clone().connect());
         let connected = timeout(WAIT_MAX, connecting).await;
         let client =
@@ -166,6 +166,6 @@ impl Controller {
                 client.directory(&self.root).await?
             }
         };
-        Ok(Root { client: client.clone(), directory, path: self.root.clone() })
+        Ok(VolumesRoot { client: client.clone(), directory, path: self.root.clone() })
     }
 }

@@ -15,37 +15,37 @@ const HASH_DIGITS: usize = 32;
 
 /// A name that is valid for a directory, a user and a Secret. It never has a slash, and is never `.` or `..`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Name(String);
+pub(super) struct ResourceName(String);
 
-impl Name {
+impl ResourceName {
     /// Converts a requested name. Kubernetes requests plain names, which are used unchanged. CSI allows
     /// almost any text, so other names are hashed.
-    pub fn requested(text: &str) -> Result<Name> {
+    pub fn requested(text: &str) -> Result<ResourceName> {
         let is_banned = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
         if text.is_empty() || text.len() > REQUESTED_BYTES_MAX || text.contains(is_banned) {
             let why = format!("a name has 1 to {REQUESTED_BYTES_MAX} bytes, and no control characters");
             return Err(CallError::invalid(why));
         }
-        let hashed = || Name(format!("hashed-{}", &blake3::hash(text.as_bytes()).to_hex()[..HASH_DIGITS]));
-        Ok(Name::plain(text).unwrap_or_else(hashed))
+        let hashed = || ResourceName(format!("hashed-{}", &blake3::hash(text.as_bytes()).to_hex()[..HASH_DIGITS]));
+        Ok(ResourceName::plain(text).unwrap_or_else(hashed))
     }
 
-    fn plain(text: &str) -> Option<Name> {
+    fn plain(text: &str) -> Option<ResourceName> {
         let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let is_label = |label: &str| {
             label.starts_with(is_plain)
                 && label.ends_with(is_plain)
                 && label.chars().all(|c| is_plain(c) || c == '-')
         };
-        (text.len() <= PLAIN_BYTES_MAX && text.split('.').all(is_label)).then(|| Name(text.to_owned()))
+        (text.len() <= PLAIN_BYTES_MAX && text.split('.').all(is_label)).then(|| ResourceName(text.to_owned()))
     }
 
-    pub fn of_volume(id: &str) -> Option<Name> {
-        Name::plain(id.strip_prefix(VOLUME)?)
+    pub fn of_volume(id: &str) -> Option<ResourceName> {
+        ResourceName::plain(id.strip_prefix(VOLUME)?)
     }
 
-    pub fn of_snapshot(id: &str) -> Option<Name> {
-        Name::plain(id.strip_prefix(SNAPSHOT)?)
+    pub fn of_snapshot(id: &str) -> Option<ResourceName> {
+        ResourceName::plain(id.strip_prefix(SNAPSHOT)?)
     }
 
     pub fn as_str(&self) -> &str {
@@ -81,7 +81,7 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -91,7 +91,7 @@ impl fmt::Display for Name {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum VolumeId {
     /// A volume that the controller created. Only these are ever deleted.
-    Claimed(Name),
+    Claimed(ResourceName),
     /// A directory that a PersistentVolume names by its path.
     Existing(String),
     Unknown,
@@ -99,7 +99,7 @@ pub(super) enum VolumeId {
 
 impl VolumeId {
     pub fn parse(id: &str) -> Result<VolumeId> {
-        match Name::of_volume(id) {
+        match ResourceName::of_volume(id) {
             Some(name) => Ok(VolumeId::Claimed(name)),
             None if id.is_empty() => Err(CallError::invalid("the id of the volume is missing")),
             None if is_plain_path(id) => Ok(VolumeId::Existing(id.to_owned())),
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn every_allowed_name_becomes_a_plain_one_of_its_own() {
         let claim = "pvc-0b6f3c0e-6a52-4f0b-9d0c-0123456789ab";
-        assert_eq!(Name::requested(claim).unwrap().as_str(), claim);
+        assert_eq!(ResourceName::requested(claim).unwrap().as_str(), claim);
         let odd = [
             "..",
             ".",
@@ -130,14 +130,14 @@ mod tests {
             &"a".repeat(60),
             &"a".repeat(128),
         ];
-        let names = odd.map(|text| Name::requested(text).unwrap());
+        let names = odd.map(|text| ResourceName::requested(text).unwrap());
         for (at, name) in names.iter().enumerate() {
-            assert_eq!(Name::of_volume(&name.volume_id()).as_ref(), Some(name));
+            assert_eq!(ResourceName::of_volume(&name.volume_id()).as_ref(), Some(name));
             assert!(eggs_proto::names::user_name(&name.user()), "{name}");
             assert!(!names[..at].contains(name), "{name}");
         }
         for text in ["", "a\0", "a\u{85}", &"a".repeat(129)] {
-            assert!(Name::requested(text).is_err(), "{text:?}");
+            assert!(ResourceName::requested(text).is_err(), "{text:?}");
         }
     }
 

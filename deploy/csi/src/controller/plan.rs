@@ -10,12 +10,12 @@ use tonic::Code;
 use super::error::{CallError, Result};
 use crate::pb;
 use crate::pb::volume_content_source::{self, SnapshotSource, VolumeSource};
-use crate::volume::Usage;
+use crate::volume::VolumeAccess;
 
 /// Prefix of the parameters meant for the sidecars, which may also add their own.
-const OF_KUBERNETES: &str = "csi.storage.k8s.io/";
+const KUBERNETES_PREFIX: &str = "csi.storage.k8s.io/";
 /// Default mode. Like an `emptyDir`, a volume is writable by pods running as any user.
-const USUAL_MODE: u32 = 0o777;
+const DEFAULT_MODE: u32 = 0o777;
 const MODE_MAX: u32 = 0o7777;
 /// Maximum entries per page. This keeps a reply far below the 4 MiB that gRPC clients accept.
 const PAGE_ENTRIES_MAX: usize = 1024;
@@ -32,7 +32,7 @@ pub(super) struct Parameters {
     pub files: Option<u64>,
     /// The history limit. `None` means the same as the volume's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<History>,
+    pub history: Option<HistoryLimit>,
     /// The `keep` policy. `None` means that it is inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<Duration>,
@@ -41,7 +41,7 @@ pub(super) struct Parameters {
 /// The limit on the deleted files and old versions of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum History {
+pub(super) enum HistoryLimit {
     Bytes(u64),
     Unlimited,
 }
@@ -49,7 +49,7 @@ pub(super) enum History {
 impl Parameters {
     pub fn parse(given: &HashMap<String, String>) -> Result<Parameters> {
         let mut parameters =
-            Parameters { mode: USUAL_MODE, uid: 0, gid: 0, files: None, history: None, keep: None };
+            Parameters { mode: DEFAULT_MODE, uid: 0, gid: 0, files: None, history: None, keep: None };
         for (key, value) in own(given) {
             let wrong =
                 |what: &str| CallError::invalid(format!("the parameter {key} is {value:?}, not {what}"));
@@ -65,12 +65,12 @@ impl Parameters {
                     let files = value.parse().ok().filter(|files| *files > 0);
                     parameters.files = Some(files.ok_or_else(|| wrong("a number above 0"))?);
                 }
-                "history" if value == "unlimited" => parameters.history = Some(History::Unlimited),
+                "history" if value == "unlimited" => parameters.history = Some(HistoryLimit::Unlimited),
                 "history" => {
                     // Kubernetes writes sizes like `10Gi`.
                     let bytes = sizes::typed(value.strip_suffix('i').unwrap_or(value));
                     parameters.history =
-                        Some(History::Bytes(bytes.map_err(|_| wrong("a size such as 10Gi, or unlimited"))?));
+                        Some(HistoryLimit::Bytes(bytes.map_err(|_| wrong("a size such as 10Gi, or unlimited"))?));
                 }
                 "keep" if value == "0" => parameters.keep = Some(Duration::ZERO),
                 "keep" => {
@@ -91,7 +91,7 @@ impl Parameters {
 
 /// The parameters that are meant for the driver.
 pub(super) fn own(given: &HashMap<String, String>) -> impl Iterator<Item = (&String, &String)> {
-    given.iter().filter(|(key, _)| !key.starts_with(OF_KUBERNETES))
+    given.iter().filter(|(key, _)| !key.starts_with(KUBERNETES_PREFIX))
 }
 
 /// The snapshot or volume that a new volume is filled from, by ID.
@@ -128,15 +128,15 @@ impl Content {
 
 /// The immutable parts of a volume request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(super) struct VolumeClaim {
     pub parameters: Parameters,
     pub content: Option<Content>,
     /// Whether the source is a snapshot and no access mode writes. The volume's user is then only a reader.
     pub is_read_only: bool,
 }
 
-impl Claim {
-    pub fn parse(request: &pb::CreateVolumeRequest) -> Result<Claim> {
+impl VolumeClaim {
+    pub fn parse(request: &pb::CreateVolumeRequest) -> Result<VolumeClaim> {
         let only_reads = only_reads(&request.volume_capabilities)?;
         if !request.mutable_parameters.is_empty() {
             return Err(CallError::invalid(
@@ -145,12 +145,12 @@ impl Claim {
         }
         let content = request.volume_content_source.as_ref().map(Content::parse).transpose()?;
         let is_read_only = only_reads && matches!(content, Some(Content::Snapshot(_)));
-        Ok(Claim { parameters: Parameters::parse(&request.parameters)?, content, is_read_only })
+        Ok(VolumeClaim { parameters: Parameters::parse(&request.parameters)?, content, is_read_only })
     }
 
     /// Checks that a volume created for this claim, with a current size of `bytes`, satisfies a repeated
     /// request.
-    pub fn check_same(&self, bytes: u64, again: &Claim, range: Range) -> Result {
+    pub fn check_same(&self, bytes: u64, again: &VolumeClaim, range: SizeRange) -> Result {
         let differs = if self.content != again.content {
             "another source".to_owned()
         } else if self.parameters != again.parameters {
@@ -173,7 +173,7 @@ pub(super) fn only_reads(capabilities: &[pb::VolumeCapability]) -> Result<bool> 
     }
     let mut only_reads = true;
     for capability in capabilities {
-        only_reads &= Usage::of(capability)?.is_read_only;
+        only_reads &= VolumeAccess::of(capability)?.is_read_only;
     }
     Ok(only_reads)
 }
@@ -181,16 +181,16 @@ pub(super) fn only_reads(capabilities: &[pb::VolumeCapability]) -> Result<bool> 
 /// The sizes that a request accepts. As in CSI, 0 stands for a bound that is not given, and for the size of a
 /// volume without a quota.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Range {
+pub(super) struct SizeRange {
     required: u64,
     limit: u64,
 }
 
-impl Range {
-    pub fn parse(range: Option<&pb::CapacityRange>) -> Result<Range> {
-        let Some(range) = range else { return Ok(Range::default()) };
+impl SizeRange {
+    pub fn parse(range: Option<&pb::CapacityRange>) -> Result<SizeRange> {
+        let Some(range) = range else { return Ok(SizeRange::default()) };
         let bytes = |bytes: i64| u64::try_from(bytes).map_err(|_| CallError::invalid("a size is negative"));
-        let range = Range { required: bytes(range.required_bytes)?, limit: bytes(range.limit_bytes)? };
+        let range = SizeRange { required: bytes(range.required_bytes)?, limit: bytes(range.limit_bytes)? };
         if range.limit != 0 && range.limit < range.required {
             return Err(CallError::invalid("the limit of the size is below the required size"));
         }
@@ -213,7 +213,7 @@ impl Range {
 
     /// Returns the size after expanding a volume whose current size is `now`. A volume never shrinks.
     pub fn of_expanded(self, now: u64) -> Result<u64> {
-        if self == Range::default() {
+        if self == SizeRange::default() {
             return Err(CallError::invalid("the new size is missing"));
         }
         let bytes = now.max(if self.required == 0 { self.limit } else { self.required });
@@ -228,13 +228,13 @@ impl Range {
 /// A requested page of a listing. A page's token is the ID of its first entry, so it stays valid while
 /// entries are added and removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Page<'a> {
+pub(super) struct PageRequest<'a> {
     first: &'a str,
     entries_max: usize,
 }
 
-impl<'a> Page<'a> {
-    pub fn parse(token: &'a str, max_entries: i32, is_id: impl Fn(&str) -> bool) -> Result<Page<'a>> {
+impl<'a> PageRequest<'a> {
+    pub fn parse(token: &'a str, max_entries: i32, is_id: impl Fn(&str) -> bool) -> Result<PageRequest<'a>> {
         let entries_max = match usize::try_from(max_entries) {
             Ok(0) => PAGE_ENTRIES_MAX,
             Ok(entries) => entries.min(PAGE_ENTRIES_MAX),
@@ -243,7 +243,7 @@ impl<'a> Page<'a> {
         if !token.is_empty() && !is_id(token) {
             return Err(CallError::new(Code::Aborted, "the token is not valid: list from the start"));
         }
-        Ok(Page { first: token, entries_max })
+        Ok(PageRequest { first: token, entries_max })
     }
 
     /// Takes the page from entries in the order of their ids. Returns it with the next token, which is empty
@@ -270,12 +270,12 @@ mod tests {
         Parameters::parse(&given.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect())
     }
 
-    fn range(required: u64, limit: u64) -> Range {
-        Range { required, limit }
+    fn range(required: u64, limit: u64) -> SizeRange {
+        SizeRange { required, limit }
     }
 
-    fn claim(modes: &[Mode], content: Option<Content>) -> Result<Claim> {
-        Claim::parse(&pb::CreateVolumeRequest {
+    fn claim(modes: &[Mode], content: Option<Content>) -> Result<VolumeClaim> {
+        VolumeClaim::parse(&pb::CreateVolumeRequest {
             volume_capabilities: modes.iter().copied().map(capability).collect(),
             volume_content_source: content.as_ref().map(Content::to_wire),
             ..Default::default()
@@ -288,7 +288,7 @@ mod tests {
         let usual = parameters(&[]).unwrap();
         assert_eq!(parameters(&given), Ok(Parameters { mode: 0o2770, gid: 100, files: Some(5), ..usual }));
         let limited = Parameters {
-            history: Some(History::Bytes(1 << 30)),
+            history: Some(HistoryLimit::Bytes(1 << 30)),
             keep: Some(Duration::from_hours(24)),
             ..usual
         };
@@ -326,8 +326,8 @@ mod tests {
         for fitting in [range(0, 0), range(10, 10), range(5, 0), range(0, 20)] {
             assert_eq!(empty.check_same(10, &empty, fitting), Ok(()));
         }
-        let clone = Claim { content: Some(Content::Volume("/a".to_owned())), ..empty.clone() };
-        let private = Claim { parameters: parameters(&[("mode", "700")]).unwrap(), ..empty.clone() };
+        let clone = VolumeClaim { content: Some(Content::Volume("/a".to_owned())), ..empty.clone() };
+        let private = VolumeClaim { parameters: parameters(&[("mode", "700")]).unwrap(), ..empty.clone() };
         for (again, range) in
             [(&empty, range(11, 0)), (&empty, range(0, 9)), (&clone, range(0, 0)), (&private, range(0, 0))]
         {
@@ -353,14 +353,14 @@ mod tests {
         assert_eq!(code(range(5, 6).of_expanded(7)), Err(Code::OutOfRange));
         assert_eq!(code(range(0, 0).of_expanded(7)), Err(Code::InvalidArgument));
         for (required_bytes, limit_bytes) in [(-1, 0), (0, -1), (2, 1)] {
-            assert!(Range::parse(Some(&pb::CapacityRange { required_bytes, limit_bytes })).is_err());
+            assert!(SizeRange::parse(Some(&pb::CapacityRange { required_bytes, limit_bytes })).is_err());
         }
     }
 
     #[test]
     fn a_token_outlives_its_entry() {
         let page = |token, entries, ids: &[&'static str]| {
-            Page::parse(token, entries, |id| id.len() == 1).map(|page| page.of(ids.iter().copied(), |id| id))
+            PageRequest::parse(token, entries, |id| id.len() == 1).map(|page| page.of(ids.iter().copied(), |id| id))
         };
         assert_eq!(page("", 2, &["a", "b", "c", "d"]), Ok((vec!["a", "b"], "c".to_owned())));
         assert_eq!(page("c", 0, &["a", "b", "d"]), Ok((vec!["d"], String::new())));

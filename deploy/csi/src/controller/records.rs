@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use tonic::Code;
 
 use super::error::{CallError, Result, unless_missing};
-use super::names::Name;
-use super::plan::Claim;
+use super::names::ResourceName;
+use super::plan::VolumeClaim;
 
 /// The lifecycle stage of a volume. It only moves forwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Stage {
+pub(super) enum VolumeStage {
     /// The directory is being created and the source copied into it.
     Filling,
     /// The contents are complete, and the quota and grant are being set.
@@ -30,11 +30,11 @@ pub(super) enum Stage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VolumeRecord {
-    pub stage: Stage,
+    pub stage: VolumeStage,
     /// The quota, or 0 if the volume has no quota.
     pub bytes: u64,
-    pub claim: Claim,
-    pub origin: Option<Origin>,
+    pub claim: VolumeClaim,
+    pub origin: Option<VolumeOrigin>,
     /// The inode of the directory that the controller created. No other directory is deleted with the volume.
     pub directory: Option<u64>,
     /// Whether the volume is a view, which has no directory of its own. Nodes mount its origin instead.
@@ -43,7 +43,7 @@ pub(super) struct VolumeRecord {
 
 /// The directory whose contents a volume gets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Origin {
+pub(super) struct VolumeOrigin {
     pub path: String,
     pub directory: u64,
     /// The ID of the volume that the directory belongs or belonged to.
@@ -61,7 +61,7 @@ pub(super) struct OriginSnapshot {
 impl VolumeRecord {
     /// Whether the snapshot with this id must stay for the volume, even if Kubernetes has deleted it.
     pub fn needs_snapshot(&self, id: &str) -> bool {
-        let still_reads = self.stage == Stage::Filling || (self.is_view && self.stage != Stage::Deleted);
+        let still_reads = self.stage == VolumeStage::Filling || (self.is_view && self.stage != VolumeStage::Deleted);
         still_reads && self.origin_snapshot().is_some_and(|snapshot| snapshot.id == id)
     }
 
@@ -70,7 +70,7 @@ impl VolumeRecord {
     }
 
     /// The origin of a view.
-    pub fn viewed(&self) -> Option<&Origin> {
+    pub fn viewed(&self) -> Option<&VolumeOrigin> {
         self.origin.as_ref().filter(|_| self.is_view)
     }
 }
@@ -90,22 +90,22 @@ pub(super) struct SnapshotRecord {
 
 /// A record, and the key that it was read from.
 #[derive(Debug, Clone)]
-pub(super) struct Stored<T> {
+pub(super) struct StoredRecord<T> {
     pub id: String,
     pub record: T,
     /// The key's version number, or 0 if the key does not exist yet.
     number: u64,
 }
 
-impl<T: DeserializeOwned> Stored<T> {
-    pub fn new(id: String, record: T) -> Stored<T> {
-        Stored { id, record, number: 0 }
+impl<T: DeserializeOwned> StoredRecord<T> {
+    pub fn new(id: String, record: T) -> StoredRecord<T> {
+        StoredRecord { id, record, number: 0 }
     }
 
-    fn read(key: &KeyValue) -> Result<Stored<T>> {
+    fn read(key: &KeyValue) -> Result<StoredRecord<T>> {
         let id = String::from_utf8_lossy(&key.name).into_owned();
         match serde_json::from_slice(&key.value) {
-            Ok(record) => Ok(Stored { id, record, number: key.number }),
+            Ok(record) => Ok(StoredRecord { id, record, number: key.number }),
             Err(error) => Err(CallError::new(Code::Internal, format!("the key {id} is no record: {error}"))),
         }
     }
@@ -113,72 +113,72 @@ impl<T: DeserializeOwned> Stored<T> {
 
 /// A handle to the directory of the volumes, used for one call.
 #[derive(Debug)]
-pub(super) struct Root {
+pub(super) struct VolumesRoot {
     pub client: Client,
     pub directory: Directory,
     pub path: String,
 }
 
-impl Root {
-    pub fn path_of(&self, name: &Name) -> String {
+impl VolumesRoot {
+    pub fn path_of(&self, name: &ResourceName) -> String {
         format!("{}/{name}", self.path)
     }
 
     /// Returns the inode that currently has the volume's name. Symlinks are not followed.
-    pub async fn inode_of(&self, name: &Name) -> Result<Option<InodeId>> {
+    pub async fn inode_of(&self, name: &ResourceName) -> Result<Option<InodeId>> {
         Ok(unless_missing(self.directory.lookup(name.as_str()).await)?.map(|found| found.inode))
     }
 
-    pub async fn volume(&self, name: &Name) -> Result<Option<Stored<VolumeRecord>>> {
+    pub async fn volume(&self, name: &ResourceName) -> Result<Option<StoredRecord<VolumeRecord>>> {
         self.get(&name.volume_id()).await
     }
 
     /// Returns the volume if it is ready for use, and `NotFound` otherwise.
-    pub async fn ready_volume(&self, name: &Name) -> Result<Stored<VolumeRecord>> {
-        let ready = self.volume(name).await?.filter(|volume| volume.record.stage == Stage::Ready);
+    pub async fn ready_volume(&self, name: &ResourceName) -> Result<StoredRecord<VolumeRecord>> {
+        let ready = self.volume(name).await?.filter(|volume| volume.record.stage == VolumeStage::Ready);
         ready.ok_or_else(|| CallError::not_found(&name.volume_id()))
     }
 
-    pub async fn snapshot(&self, name: &Name) -> Result<Option<Stored<SnapshotRecord>>> {
+    pub async fn snapshot(&self, name: &ResourceName) -> Result<Option<StoredRecord<SnapshotRecord>>> {
         self.get(&name.snapshot_id()).await
     }
 
     /// All volumes, in the order of their ids.
-    pub async fn volumes(&self) -> Result<Vec<(Name, Stored<VolumeRecord>)>> {
-        self.all(Name::of_volume).await
+    pub async fn volumes(&self) -> Result<Vec<(ResourceName, StoredRecord<VolumeRecord>)>> {
+        self.all(ResourceName::of_volume).await
     }
 
-    pub async fn snapshots(&self) -> Result<Vec<(Name, Stored<SnapshotRecord>)>> {
-        self.all(Name::of_snapshot).await
+    pub async fn snapshots(&self) -> Result<Vec<(ResourceName, StoredRecord<SnapshotRecord>)>> {
+        self.all(ResourceName::of_snapshot).await
     }
 
-    async fn get<T: DeserializeOwned>(&self, id: &str) -> Result<Option<Stored<T>>> {
-        self.directory.key(id)?.get().await?.as_ref().map(Stored::read).transpose()
+    async fn get<T: DeserializeOwned>(&self, id: &str) -> Result<Option<StoredRecord<T>>> {
+        self.directory.key(id)?.get().await?.as_ref().map(StoredRecord::read).transpose()
     }
 
     /// Reads all records of one kind. Damaged records are skipped, so that they do not block work on the
     /// others.
     async fn all<T: DeserializeOwned>(
         &self,
-        name: fn(&str) -> Option<Name>,
-    ) -> Result<Vec<(Name, Stored<T>)>> {
+        name: fn(&str) -> Option<ResourceName>,
+    ) -> Result<Vec<(ResourceName, StoredRecord<T>)>> {
         let read = |key: &KeyValue| {
             let name = name(str::from_utf8(&key.name).ok()?)?;
             let stored =
-                Stored::read(key).inspect_err(|error| tracing::warn!(%error, "leaving out a record"));
+                StoredRecord::read(key).inspect_err(|error| tracing::warn!(%error, "leaving out a record"));
             Some((name, stored.ok()?))
         };
         Ok(self.directory.keys().await?.iter().filter_map(read).collect())
     }
 
-    pub async fn save<T: Serialize>(&self, stored: &mut Stored<T>) -> Result {
+    pub async fn save<T: Serialize>(&self, stored: &mut StoredRecord<T>) -> Result {
         let json = serde_json::to_vec(&stored.record);
         let json = json.map_err(|error| CallError::new(Code::Internal, error.to_string()))?;
         stored.number = self.directory.key(&stored.id)?.if_number(stored.number).put(json).await?;
         Ok(())
     }
 
-    pub async fn forget<T>(&self, stored: &Stored<T>) -> Result {
+    pub async fn forget<T>(&self, stored: &StoredRecord<T>) -> Result {
         unless_missing(self.directory.key(&stored.id)?.if_number(stored.number).remove().await)?;
         Ok(())
     }
@@ -213,7 +213,7 @@ mod tests {
         let view: VolumeRecord = serde_json::from_str(VOLUME).unwrap();
         assert!(!view.needs_snapshot("snapshot:other"));
         let needs = |is_view| {
-            [Stage::Filling, Stage::Granting, Stage::Ready, Stage::Deleted]
+            [VolumeStage::Filling, VolumeStage::Granting, VolumeStage::Ready, VolumeStage::Deleted]
                 .map(|stage| VolumeRecord { stage, is_view, ..view.clone() }.needs_snapshot("snapshot:s"))
         };
         assert_eq!(needs(true), [true, true, true, false]);

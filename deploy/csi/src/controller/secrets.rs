@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::error::{CallError, Result};
-use super::names::Name;
+use super::names::ResourceName;
 use crate::volume::LOGIN;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ pub(super) struct KubernetesArgs {
 
 /// The owner of the Secret with a volume's Secret name, if such a Secret exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum SecretOwner {
     Nobody,
     Driver,
     Other,
@@ -92,20 +92,20 @@ impl Secrets {
     }
 
     /// The namespace and name of a volume's Secret, with a slash between them.
-    pub fn place(&self, volume: &Name) -> String {
+    pub fn place(&self, volume: &ResourceName) -> String {
         format!("{}/{}", self.namespace, volume.secret())
     }
 
-    pub async fn owner(&self, volume: &Name) -> Result<Owner> {
+    pub async fn owner(&self, volume: &ResourceName) -> Result<SecretOwner> {
         let url = format!("{}/{}", self.url, volume.secret());
         Ok(match self.send(Method::GET, &url, None).await? {
-            None => Owner::Nobody,
-            Some(secret) if secret["metadata"]["labels"][OWNER_LABEL] == self.driver => Owner::Driver,
-            Some(_) => Owner::Other,
+            None => SecretOwner::Nobody,
+            Some(secret) if secret["metadata"]["labels"][OWNER_LABEL] == self.driver => SecretOwner::Driver,
+            Some(_) => SecretOwner::Other,
         })
     }
 
-    pub async fn create(&self, volume: &Name, login: &Login) -> Result {
+    pub async fn create(&self, volume: &ResourceName, login: &Login) -> Result {
         let secret = json!({
             "apiVersion": "v1",
             "kind": "Secret",
@@ -119,8 +119,8 @@ impl Secrets {
     }
 
     /// Deletes a volume's Secret, if the driver has made one.
-    pub async fn remove(&self, volume: &Name) -> Result {
-        if self.owner(volume).await? == Owner::Driver {
+    pub async fn remove(&self, volume: &ResourceName) -> Result {
+        if self.owner(volume).await? == SecretOwner::Driver {
             self.send(Method::DELETE, &format!("{}/{}", self.url, volume.secret()), None).await?;
         }
         Ok(())

@@ -8,9 +8,9 @@ use eggs_proto::{InodeId, Time};
 use tonic::Code;
 
 use super::error::{CallError, Result, unless_missing};
-use super::names::{Name, VolumeId};
-use super::plan::{self, Page, signed};
-use super::records::{Root, SnapshotRecord, Stored, VolumeRecord};
+use super::names::{ResourceName, VolumeId};
+use super::plan::{self, PageRequest, signed};
+use super::records::{VolumesRoot, SnapshotRecord, StoredRecord, VolumeRecord};
 use super::{Controller, volumes};
 use crate::pb;
 
@@ -22,7 +22,7 @@ impl Controller {
         &self,
         request: pb::CreateSnapshotRequest,
     ) -> Result<pb::CreateSnapshotResponse> {
-        let name = Name::requested(&request.name)?;
+        let name = ResourceName::requested(&request.name)?;
         let source = &request.source_volume_id;
         VolumeId::parse(source)?;
         if let Some((key, _)) = plan::own(&request.parameters).next() {
@@ -49,7 +49,7 @@ impl Controller {
                 // Clean up, because Kubernetes assumes that the snapshot was never created and will not
                 // delete it.
                 Err(error) => {
-                    self.give_up_snapshot(&root, &name, snapshot).await.map_err(CallError::unfinished)?;
+                    self.mark_snapshot_deleted(&root, &name, snapshot).await.map_err(CallError::unfinished)?;
                     return Err(error);
                 }
             }
@@ -61,7 +61,7 @@ impl Controller {
 
     /// Finds or creates a cluster snapshot of the directory of the volume with the ID `volume`, and returns
     /// its instant. Fails with `NotFound` if the sweeper may have started to empty the volume.
-    pub(super) async fn pin(&self, root: &Root, pin: &str, volume: &str, directory: u64) -> Result<Time> {
+    pub(super) async fn pin(&self, root: &VolumesRoot, pin: &str, volume: &str, directory: u64) -> Result<Time> {
         if let Some(instant) = find_pin(root, pin, directory).await? {
             return Ok(instant);
         }
@@ -87,23 +87,23 @@ impl Controller {
         if request.snapshot_id.is_empty() {
             return Err(CallError::invalid("the id of the snapshot is missing"));
         }
-        if let Some(name) = Name::of_snapshot(&request.snapshot_id) {
+        if let Some(name) = ResourceName::of_snapshot(&request.snapshot_id) {
             let _turn = self.turn(name.snapshot_id())?;
             let root = self.root().await?;
             if let Some(snapshot) = root.snapshot(&name).await?.filter(|snapshot| !snapshot.record.is_deleted)
             {
-                self.give_up_snapshot(&root, &name, snapshot).await?;
+                self.mark_snapshot_deleted(&root, &name, snapshot).await?;
             }
         }
         Ok(pb::DeleteSnapshotResponse {})
     }
 
     /// Marks the snapshot as deleted. The sweeper removes it once no volume reads it.
-    async fn give_up_snapshot(
+    async fn mark_snapshot_deleted(
         &self,
-        root: &Root,
-        name: &Name,
-        mut snapshot: Stored<SnapshotRecord>,
+        root: &VolumesRoot,
+        name: &ResourceName,
+        mut snapshot: StoredRecord<SnapshotRecord>,
     ) -> Result {
         let _references = self.hold_references().await?;
         snapshot.record.is_deleted = true;
@@ -128,7 +128,7 @@ impl Controller {
         request: pb::ListSnapshotsRequest,
     ) -> Result<pb::ListSnapshotsResponse> {
         let page =
-            Page::parse(&request.starting_token, request.max_entries, |id| Name::of_snapshot(id).is_some())?;
+            PageRequest::parse(&request.starting_token, request.max_entries, |id| ResourceName::of_snapshot(id).is_some())?;
         let all = self.root().await?.snapshots().await?;
         let fits = |wanted: &str, id: &str| wanted.is_empty() || wanted == id;
         let wanted = all.iter().filter_map(|(_, snapshot)| describe(snapshot)).filter(|snapshot| {
@@ -143,7 +143,7 @@ impl Controller {
     }
 }
 
-async fn begin_snapshot(root: &Root, name: &Name, volume: &str) -> Result<Stored<SnapshotRecord>> {
+async fn begin_snapshot(root: &VolumesRoot, name: &ResourceName, volume: &str) -> Result<StoredRecord<SnapshotRecord>> {
     let (source, bytes) = volumes::find_source(root, volume).await?;
     if let Some(shown) = source.snapshot {
         return Err(CallError::invalid(format!("{volume} shows {}: use that snapshot", shown.id)));
@@ -156,13 +156,13 @@ async fn begin_snapshot(root: &Root, name: &Name, volume: &str) -> Result<Stored
         instant: None,
         is_deleted: false,
     };
-    let mut snapshot = Stored::new(name.snapshot_id(), record);
+    let mut snapshot = StoredRecord::new(name.snapshot_id(), record);
     root.save(&mut snapshot).await?;
     Ok(snapshot)
 }
 
 /// Converts a record to a CSI snapshot. Returns `None` if the snapshot is not created yet, or is deleted.
-fn describe(Stored { id, record, .. }: &Stored<SnapshotRecord>) -> Option<pb::Snapshot> {
+fn describe(StoredRecord { id, record, .. }: &StoredRecord<SnapshotRecord>) -> Option<pb::Snapshot> {
     let instant = Duration::from_nanos(record.instant.filter(|_| !record.is_deleted)?);
     let time =
         prost_types::Timestamp { seconds: signed(instant.as_secs()), nanos: instant.subsec_nanos() as i32 };
@@ -176,13 +176,13 @@ fn describe(Stored { id, record, .. }: &Stored<SnapshotRecord>) -> Option<pb::Sn
     })
 }
 
-pub(super) async fn find_pin(root: &Root, pin: &str, directory: u64) -> Result<Option<Time>> {
+pub(super) async fn find_pin(root: &VolumesRoot, pin: &str, directory: u64) -> Result<Option<Time>> {
     let all = root.client.snapshots().await?;
     let found = all.iter().find(|snapshot| snapshot.directory.0 == directory && snapshot.name == pin);
     Ok(found.map(|snapshot| snapshot.instant))
 }
 
-pub(super) async fn remove_snapshot(root: &Root, name: &Name, snapshot: &Stored<SnapshotRecord>) -> Result {
+pub(super) async fn remove_snapshot(root: &VolumesRoot, name: &ResourceName, snapshot: &StoredRecord<SnapshotRecord>) -> Result {
     remove_pin(root, &name.snapshot_pin(), snapshot.record.directory).await?;
     root.forget(snapshot).await?;
     tracing::info!(id = snapshot.id, "deleted a snapshot");
@@ -190,7 +190,7 @@ pub(super) async fn remove_snapshot(root: &Root, name: &Name, snapshot: &Stored<
 }
 
 /// Removes the temporary cluster snapshot that a volume clone may have.
-pub(super) async fn remove_clone_pin(root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
+pub(super) async fn remove_clone_pin(root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result {
     match &volume.origin {
         Some(origin) if origin.snapshot.is_none() => {
             remove_pin(root, &name.clone_pin(), origin.directory).await
@@ -199,7 +199,7 @@ pub(super) async fn remove_clone_pin(root: &Root, name: &Name, volume: &VolumeRe
     }
 }
 
-async fn remove_pin(root: &Root, pin: &str, directory: u64) -> Result {
+async fn remove_pin(root: &VolumesRoot, pin: &str, directory: u64) -> Result {
     unless_missing(root.client.remove_snapshot(InodeId(directory), pin).await)?;
     Ok(())
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use eggs_trees::{RemoveOptions, Trees};
 
 use super::error::{Result, unless_missing};
-use super::names::Name;
-use super::records::{Root, Stage, Stored, VolumeRecord, cluster_path};
+use super::names::ResourceName;
+use super::records::{VolumesRoot, VolumeStage, StoredRecord, VolumeRecord, cluster_path};
 use super::{Controller, create, snapshots};
 
 /// The pause after a round that has failed. It doubles up to `PAUSE_MAX`.
@@ -50,7 +50,7 @@ impl Controller {
                 outcome = outcome.and(snapshots::remove_snapshot(&root, name, snapshot).await);
             }
         }
-        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.record.stage == Stage::Deleted) {
+        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.record.stage == VolumeStage::Deleted) {
             outcome = outcome.and(self.remove_volume(&root, name, volume).await);
         }
         outcome
@@ -58,11 +58,11 @@ impl Controller {
 
     pub(super) async fn remove_volume(
         &self,
-        root: &Root,
-        name: &Name,
-        volume: &Stored<VolumeRecord>,
+        root: &VolumesRoot,
+        name: &ResourceName,
+        volume: &StoredRecord<VolumeRecord>,
     ) -> Result {
-        self.take_login(&root.client, name).await?;
+        self.remove_login(&root.client, name).await?;
         snapshots::remove_clone_pin(root, name, &volume.record).await?;
         let path = root.path_of(name);
         match (root.inode_of(name).await?, volume.record.directory) {

@@ -9,15 +9,15 @@ use tonic::Code;
 
 use super::Controller;
 use super::error::{CallError, Result, unless_missing};
-use super::names::{Name, VolumeId};
-use super::plan::{self, History, Page, Parameters, Range, signed};
-use super::records::{Origin, Root, Stage, Stored, VolumeRecord};
+use super::names::{ResourceName, VolumeId};
+use super::plan::{self, HistoryLimit, PageRequest, Parameters, SizeRange, signed};
+use super::records::{VolumeOrigin, VolumesRoot, VolumeStage, StoredRecord, VolumeRecord};
 use crate::pb;
 use crate::pb::validate_volume_capabilities_response::Confirmed;
-use crate::volume::{AT, PATH, SECRET, Source, Usage};
+use crate::volume::{AT, PATH, SECRET, VolumeMountSource, VolumeAccess};
 
 impl Controller {
-    pub(super) fn describe(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> pb::Volume {
+    pub(super) fn describe(&self, root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> pb::Volume {
         let path = volume.viewed().map_or_else(|| root.path_of(name), |origin| origin.path.clone());
         let mut context =
             HashMap::from([(PATH.to_owned(), path), (SECRET.to_owned(), self.secrets.place(name))]);
@@ -43,23 +43,23 @@ impl Controller {
             let _turn = self.turn(name.volume_id())?;
             let root = self.root().await?;
             if let Some(volume) = root.volume(&name).await? {
-                self.give_up_volume(&root, &name, volume).await?;
-                self.take_login(&root.client, &name).await?;
+                self.mark_volume_deleted(&root, &name, volume).await?;
+                self.remove_login(&root.client, &name).await?;
             }
         }
         Ok(pb::DeleteVolumeResponse {})
     }
 
     /// Marks a volume for the sweeper.
-    pub(super) async fn give_up_volume(
+    pub(super) async fn mark_volume_deleted(
         &self,
-        root: &Root,
-        name: &Name,
-        mut volume: Stored<VolumeRecord>,
+        root: &VolumesRoot,
+        name: &ResourceName,
+        mut volume: StoredRecord<VolumeRecord>,
     ) -> Result {
-        if volume.record.stage != Stage::Deleted {
+        if volume.record.stage != VolumeStage::Deleted {
             let _references = self.hold_references().await?;
-            volume.record.stage = Stage::Deleted;
+            volume.record.stage = VolumeStage::Deleted;
             match root.save(&mut volume).await {
                 // A full metadata disk refuses the record update. Delete directly instead, since deleting is
                 // how space is freed.
@@ -78,9 +78,9 @@ impl Controller {
         request: pb::ControllerExpandVolumeRequest,
     ) -> Result<pb::ControllerExpandVolumeResponse> {
         let id = VolumeId::parse(&request.volume_id)?;
-        let range = Range::parse(request.capacity_range.as_ref())?;
+        let range = SizeRange::parse(request.capacity_range.as_ref())?;
         range.of_expanded(0)?;
-        request.volume_capability.as_ref().map(Usage::of).transpose()?;
+        request.volume_capability.as_ref().map(VolumeAccess::of).transpose()?;
         let name = match id {
             VolumeId::Claimed(name) => name,
             VolumeId::Existing(path) => {
@@ -119,7 +119,7 @@ impl Controller {
         let is_read_only = match id {
             VolumeId::Claimed(name) => root.ready_volume(&name).await?.record.claim.is_read_only,
             VolumeId::Existing(_) | VolumeId::Unknown => {
-                let source = Source::of(&request.volume_id, &request.volume_context);
+                let source = VolumeMountSource::of(&request.volume_id, &request.volume_context);
                 let source = source.map_err(|_| CallError::not_found(&request.volume_id))?;
                 // A directory that is mounted at a past time may no longer exist.
                 if source.at.is_none() {
@@ -149,10 +149,10 @@ impl Controller {
         request: pb::ListVolumesRequest,
     ) -> Result<pb::ListVolumesResponse> {
         let page =
-            Page::parse(&request.starting_token, request.max_entries, |id| Name::of_volume(id).is_some())?;
+            PageRequest::parse(&request.starting_token, request.max_entries, |id| ResourceName::of_volume(id).is_some())?;
         let root = self.root().await?;
         let all = root.volumes().await?;
-        let ready = all.iter().filter(|(_, volume)| volume.record.stage == Stage::Ready);
+        let ready = all.iter().filter(|(_, volume)| volume.record.stage == VolumeStage::Ready);
         let (volumes, next_token) = page.of(ready, |(_, volume)| &volume.id);
         let entries = volumes.into_iter().map(|(name, volume)| pb::list_volumes_response::Entry {
             volume: Some(self.describe(&root, name, &volume.record)),
@@ -163,7 +163,7 @@ impl Controller {
 }
 
 /// Gives a new volume its limits and its policy.
-pub(super) async fn set_limits(root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
+pub(super) async fn set_limits(root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord) -> Result {
     if volume.is_view {
         return Ok(());
     }
@@ -173,8 +173,8 @@ pub(super) async fn set_limits(root: &Root, name: &Name, volume: &VolumeRecord) 
     limits.files = files;
     limits.history_bytes = match history {
         None => limits.bytes,
-        Some(History::Bytes(bytes)) => Some(bytes),
-        Some(History::Unlimited) => None,
+        Some(HistoryLimit::Bytes(bytes)) => Some(bytes),
+        Some(HistoryLimit::Unlimited) => None,
     };
     if limits != Limits::default() {
         root.client.set_limits(claimed_directory(root, name).await?, limits).await?;
@@ -188,7 +188,7 @@ pub(super) async fn set_limits(root: &Root, name: &Name, volume: &VolumeRecord) 
 
 /// Raises the size-dependent limits of the directory that nodes mount. After an `eggsctl publish`, that
 /// directory differs from the one in the record.
-async fn raise_limits(root: &Root, name: &Name, volume: &VolumeRecord, bytes: u64) -> Result {
+async fn raise_limits(root: &VolumesRoot, name: &ResourceName, volume: &VolumeRecord, bytes: u64) -> Result {
     if volume.is_view {
         return Ok(());
     }
@@ -204,8 +204,8 @@ async fn raise_limits(root: &Root, name: &Name, volume: &VolumeRecord, bytes: u6
 
 /// Returns the directory that a snapshot or clone of the volume with this ID would read, and the size of that
 /// volume.
-pub(super) async fn find_source(root: &Root, id: &str) -> Result<(Origin, u64)> {
-    let origin = |path, directory: InodeId| Origin {
+pub(super) async fn find_source(root: &VolumesRoot, id: &str) -> Result<(VolumeOrigin, u64)> {
+    let origin = |path, directory: InodeId| VolumeOrigin {
         path,
         directory: directory.0,
         volume: id.to_owned(),
@@ -236,12 +236,12 @@ pub(super) async fn find_source(root: &Root, id: &str) -> Result<(Origin, u64)> 
     }
 }
 
-async fn claimed_directory(root: &Root, name: &Name) -> Result<InodeId> {
+async fn claimed_directory(root: &VolumesRoot, name: &ResourceName) -> Result<InodeId> {
     let directory = root.inode_of(name).await?.filter(|inode| inode.is_directory());
     directory.ok_or_else(|| CallError::not_found(&root.path_of(name)))
 }
 
-async fn existing_directory(root: &Root, path: &str) -> Result<InodeId> {
+async fn existing_directory(root: &VolumesRoot, path: &str) -> Result<InodeId> {
     let directory = unless_missing(root.client.directory(path).await)?;
     directory.map(|directory| directory.inode()).ok_or_else(|| CallError::not_found(path))
 }

@@ -44,7 +44,7 @@ pub(super) async fn copy(
         let mut payload = vec![0; length];
         from.read_exact(&mut payload).await?;
         if head[3] == HEADERS {
-            mend(&mut payload, head[4]);
+            replace_authority(&mut payload, head[4]);
             head[..3].copy_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
         }
         to.write_all(&head).await?;
@@ -54,24 +54,24 @@ pub(super) async fn copy(
 
 /// Replaces the authority in the payload of a HEADERS frame. A payload that cannot be parsed is left
 /// unchanged for h2 to handle.
-fn mend(payload: &mut Vec<u8>, flags: u8) {
+fn replace_authority(payload: &mut Vec<u8>, flags: u8) {
     let is_padded = flags & PADDED != 0;
     let padding = if is_padded { payload.first().copied().unwrap_or(0) } else { 0 };
     let start = usize::from(is_padded) + if flags & PRIORITY != 0 { PRIORITY_BYTES } else { 0 };
     let end = payload.len().saturating_sub(padding.into());
-    let fields = Fields { bytes: &payload[..end], at: start };
+    let fields = HpackCursor { bytes: &payload[..end], at: start };
     if let Some(value) = fields.authority().filter(|value| value.len() >= REPLACEMENT.len()) {
         payload.splice(value, REPLACEMENT);
     }
 }
 
 /// A cursor in an HPACK header block.
-struct Fields<'a> {
+struct HpackCursor<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl Fields<'_> {
+impl HpackCursor<'_> {
     /// Returns the byte range of the authority's value, including its length prefix.
     fn authority(mut self) -> Option<std::ops::Range<usize>> {
         loop {
@@ -136,9 +136,9 @@ impl Fields<'_> {
 mod tests {
     use super::*;
 
-    fn mended(payload: &[u8], flags: u8) -> Vec<u8> {
+    fn with_replaced_authority(payload: &[u8], flags: u8) -> Vec<u8> {
         let mut payload = payload.to_vec();
-        mend(&mut payload, flags);
+        replace_authority(&mut payload, flags);
         payload
     }
 
@@ -151,7 +151,7 @@ mod tests {
         for first in [0x41, 0x01, 0x11] {
             for value in [&b"\x09/csi.sock"[..], b"\x82\xff\xff", &long] {
                 let block = |value: &[u8]| [&before[..], &[first], value, after].concat();
-                assert_eq!(mended(&block(value), 0), block(&REPLACEMENT));
+                assert_eq!(with_replaced_authority(&block(value), 0), block(&REPLACEMENT));
             }
         }
     }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn padding_and_priority_stay() {
         let frame = |value: &[u8]| [&b"\x02\x41\x01\x41\x01\x41\x41"[..], value, b"\0\0"].concat();
-        assert_eq!(mended(&frame(b"\x02/s"), PADDED | PRIORITY), frame(&REPLACEMENT));
+        assert_eq!(with_replaced_authority(&frame(b"\x02/s"), PADDED | PRIORITY), frame(&REPLACEMENT));
     }
 
     #[test]
@@ -167,11 +167,11 @@ mod tests {
         let block = b"\x83\x44\x02/a\x41\x09/csi.sock";
         for flags in [0, PADDED, PADDED | PRIORITY] {
             for length in 0..block.len() {
-                assert_eq!(mended(&block[..length], flags), &block[..length]);
+                assert_eq!(with_replaced_authority(&block[..length], flags), &block[..length]);
             }
         }
         for block in [&b"\x41\x00"[..], b"\x41\xff\xff\xff\xff\xff\xff"] {
-            assert_eq!(mended(block, 0), block);
+            assert_eq!(with_replaced_authority(block, 0), block);
         }
     }
 }

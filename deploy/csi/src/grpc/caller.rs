@@ -18,13 +18,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Calls the server at a socket. Each call has its own connection, so the server may restart between two.
 #[derive(Debug, Clone)]
-pub struct Caller {
+pub struct UnixGrpcClient {
     socket: PathBuf,
 }
 
-impl Caller {
-    pub fn new(socket: &Path) -> Caller {
-        Caller { socket: socket.to_owned() }
+impl UnixGrpcClient {
+    pub fn new(socket: &Path) -> UnixGrpcClient {
+        UnixGrpcClient { socket: socket.to_owned() }
     }
 
     /// Makes the call with this path. If nothing listens, the code is `Unavailable`.

@@ -8,7 +8,7 @@ mod caller;
 mod codec;
 mod server;
 
-pub use caller::Caller;
+pub use caller::UnixGrpcClient;
 pub use prost::Message;
-pub use server::{Routes, bind, serve};
+pub use server::{GrpcRoutes, bind, serve};
 pub use tonic::{Code, Status};

@@ -41,15 +41,15 @@ type Handler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, Status>> + 
 
 /// The calls that a socket answers. All others get `Unimplemented`.
 #[derive(Clone, Default)]
-pub struct Routes(BTreeMap<&'static str, Handler>);
+pub struct GrpcRoutes(BTreeMap<&'static str, Handler>);
 
-impl fmt::Debug for Routes {
+impl fmt::Debug for GrpcRoutes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.0.keys()).finish()
     }
 }
 
-impl Routes {
+impl GrpcRoutes {
     /// Adds a call handler, such as `async fn stage(self: Arc<Self>, request: Q) -> Result<A, Status>`. The
     /// handler runs to completion even if the caller gives up, so it must bound its own waits.
     pub fn with<S, Q, A, F>(
@@ -57,7 +57,7 @@ impl Routes {
         path: &'static str,
         service: &Arc<S>,
         call: impl Fn(Arc<S>, Q) -> F + Send + Sync + 'static,
-    ) -> Routes
+    ) -> GrpcRoutes
     where
         S: Send + Sync + 'static,
         Q: Message + Default,
@@ -97,14 +97,14 @@ pub fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     Ok(listener)
 }
 
-struct Server {
-    routes: Routes,
+struct UnixGrpcServer {
+    routes: GrpcRoutes,
     calls: Arc<Semaphore>,
 }
 
 /// Serves calls until `stop` is cancelled, then gives running calls a few seconds to finish.
-pub async fn serve(listener: UnixListener, routes: Routes, stop: CancellationToken) {
-    let server = Arc::new(Server { routes, calls: Arc::new(Semaphore::new(CALLS_MAX as usize)) });
+pub async fn serve(listener: UnixListener, routes: GrpcRoutes, stop: CancellationToken) {
+    let server = Arc::new(UnixGrpcServer { routes, calls: Arc::new(Semaphore::new(CALLS_MAX as usize)) });
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -124,7 +124,7 @@ pub async fn serve(listener: UnixListener, routes: Routes, stop: CancellationTok
     connections.shutdown().await;
 }
 
-impl Server {
+impl UnixGrpcServer {
     async fn connection(self: Arc<Self>, socket: UnixStream) {
         let (from_client, to_client) = socket.into_split();
         let (mended, mut to_parser) = tokio::io::duplex(PIPE_BYTES);
@@ -156,20 +156,20 @@ impl Server {
                 let why = format!("this socket has no call {}", request.uri().path());
                 return Ok(Status::unimplemented(why).into_http());
             };
-            let call = Call { path, handler: Arc::clone(handler), calls: Arc::clone(&self.calls) };
+            let call = UnaryCall { path, handler: Arc::clone(handler), calls: Arc::clone(&self.calls) };
             let mut grpc = tonic::server::Grpc::new(BytesCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
             Ok(grpc.unary(call, request).await)
         })
     }
 }
 
-struct Call {
+struct UnaryCall {
     path: &'static str,
     handler: Handler,
     calls: Arc<Semaphore>,
 }
 
-impl tonic::server::UnaryService<Bytes> for Call {
+impl tonic::server::UnaryService<Bytes> for UnaryCall {
     type Response = Bytes;
     type Future = BoxFuture<'static, Result<Response<Bytes>, Status>>;
 
@@ -209,7 +209,7 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
-    use crate::grpc::Caller;
+    use crate::grpc::UnixGrpcClient;
 
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;
@@ -217,7 +217,7 @@ mod tests {
     const SETTINGS: u8 = 4;
 
     fn start(socket: &Path) {
-        let routes = Routes::default().with("/s/Echo", &Arc::new(()), |_, text: String| async { Ok(text) });
+        let routes = GrpcRoutes::default().with("/s/Echo", &Arc::new(()), |_, text: String| async { Ok(text) });
         tokio::spawn(serve(bind(socket).unwrap(), routes, CancellationToken::new()));
     }
 
@@ -230,7 +230,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("csi.sock");
         drop(bind(&socket).unwrap());
-        let caller = Caller::new(&socket);
+        let caller = UnixGrpcClient::new(&socket);
         assert_eq!(caller.call::<()>("/s/Echo", &()).await.unwrap_err().code(), Code::Unavailable);
         start(&socket);
         assert!(bind(&socket).is_err());

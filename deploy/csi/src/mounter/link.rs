@@ -19,7 +19,7 @@ pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The status of a volume's mount, as reported by the mounter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Progress {
+pub(crate) enum VolumeMountStatus {
     /// No process serves the volume yet. The string is the reason why the last process exited, if there was
     /// one.
     Starting(String),
@@ -46,7 +46,7 @@ pub(crate) async fn exchange(
     state: &StateDir,
     folder: &Folder,
     held: &HeldConnection,
-) -> io::Result<Progress> {
+) -> io::Result<VolumeMountStatus> {
     let exchange = async {
         let stream = UnixStream::connect(state.socket()).await?;
         send(&stream, &folder.key, held)?;
@@ -55,10 +55,10 @@ pub(crate) async fn exchange(
     let (answer, descriptors) = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await??;
     let has_none = descriptors.is_empty();
     held.adopt(descriptors, &folder.mountpoint());
-    let progress: Progress = serde_json::from_str(&answer)?;
+    let progress: VolumeMountStatus = serde_json::from_str(&answer)?;
     // The mounter has dropped the connection, for example because the mount's flags changed. Drop our copy
     // too: while any copy is open, programs wait forever and no new mount can replace the old one.
-    if has_none && matches!(progress, Progress::Starting(_) | Progress::Serving) {
+    if has_none && matches!(progress, VolumeMountStatus::Starting(_) | VolumeMountStatus::Serving) {
         held.let_go();
     }
     Ok(progress)

@@ -22,8 +22,8 @@ use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::link::{EXCHANGE_TIMEOUT, Progress};
-use self::volume::Volume;
+use self::link::{EXCHANGE_TIMEOUT, VolumeMountStatus};
+use self::volume::MountedVolume;
 use crate::node::state::{Folder, StateArgs, StateDir};
 
 /// How long a process that is shutting down waits for the other one to take over the connections.
@@ -54,11 +54,11 @@ struct Mounter {
     args: Arc<Args>,
     state: StateDir,
     stop: CancellationToken,
-    running: BTreeMap<String, Running>,
+    running: BTreeMap<String, RunningVolumeMount>,
 }
 
-struct Running {
-    volume: Arc<Volume>,
+struct RunningVolumeMount {
+    volume: Arc<MountedVolume>,
     task: JoinHandle<()>,
     /// Whether a plugin has received the connection and knows that this mounter is exiting.
     is_handed_over: bool,
@@ -84,7 +84,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
             () = tokio::time::sleep(CHECK_INTERVAL), if deadline.is_some() => {}
         }
     }
-    if mounter.running.values().any(Running::is_only_holder) {
+    if mounter.running.values().any(RunningVolumeMount::is_only_holder) {
         tracing::error!("no node plugin has taken the connections, so pods lose their mounts");
     }
     Ok(())
@@ -102,7 +102,7 @@ async fn lock(state: &StateDir) -> io::Result<File> {
     }
 }
 
-impl Running {
+impl RunningVolumeMount {
     fn is_only_holder(&self) -> bool {
         !self.is_handed_over && self.volume.held.is_alive()
     }
@@ -111,46 +111,46 @@ impl Running {
 impl Mounter {
     fn can_exit(&self, deadline: Instant) -> bool {
         let has_stored = self.running.values().all(|running| running.task.is_finished());
-        has_stored && (Instant::now() >= deadline || !self.running.values().any(Running::is_only_holder))
+        has_stored && (Instant::now() >= deadline || !self.running.values().any(RunningVolumeMount::is_only_holder))
     }
 
     async fn answer(&mut self, stream: &UnixStream) -> io::Result<()> {
         let (key, descriptors) = tokio::time::timeout(EXCHANGE_TIMEOUT, link::receive(stream)).await??;
         let folder = self.state.of_key(&key).ok_or_else(|| io::Error::other("it names no volume"))?;
         let progress =
-            if self.stop.is_cancelled() { Progress::Leaving } else { self.follow(folder, descriptors) };
+            if self.stop.is_cancelled() { VolumeMountStatus::Leaving } else { self.follow(folder, descriptors) };
         let answer = serde_json::to_string(&progress)?;
         let Some(running) = self.running.get_mut(&key) else {
             return link::send(stream, &answer, &HeldConnection::default());
         };
         link::send(stream, &answer, &running.volume.held)?;
-        running.is_handed_over = progress == Progress::Leaving;
+        running.is_handed_over = progress == VolumeMountStatus::Leaving;
         Ok(())
     }
 
     /// Starts or stops the mount of a volume, as its record demands.
-    fn follow(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) -> Progress {
+    fn follow(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) -> VolumeMountStatus {
         // Keep tasks that finished because the mounter is stopping, since they still hold a connection.
         self.running.retain(|_, running| !running.task.is_finished() || self.stop.is_cancelled());
         // An unreadable record must not cause the mount to be removed.
         let is_staged = !matches!(folder.read(), Ok(None));
-        let Some(Running { volume, .. }) = self.running.get(&folder.key) else {
+        let Some(RunningVolumeMount { volume, .. }) = self.running.get(&folder.key) else {
             if !is_staged {
-                return Progress::Gone;
+                return VolumeMountStatus::Gone;
             }
             self.start(folder, descriptors);
-            return Progress::Starting(String::new());
+            return VolumeMountStatus::Starting(String::new());
         };
         if !is_staged {
             volume.stop.cancel();
         }
         if volume.stop.is_cancelled() {
-            Progress::Storing
+            VolumeMountStatus::Storing
         } else if volume.held.is_served() {
             volume.reason.lock().clear();
-            Progress::Serving
+            VolumeMountStatus::Serving
         } else {
-            Progress::Starting(volume.reason.lock().clone())
+            VolumeMountStatus::Starting(volume.reason.lock().clone())
         }
     }
 
@@ -158,8 +158,8 @@ impl Mounter {
         let key = folder.key.clone();
         let held = HeldConnection::default();
         held.adopt(descriptors, &folder.mountpoint());
-        let volume = Arc::new(Volume { folder, held, stop: self.stop.child_token(), reason: Arc::default() });
+        let volume = Arc::new(MountedVolume { folder, held, stop: self.stop.child_token(), reason: Arc::default() });
         let task = tokio::spawn(Arc::clone(&volume).run(Arc::clone(&self.args)));
-        self.running.insert(key, Running { volume, task, is_handed_over: false });
+        self.running.insert(key, RunningVolumeMount { volume, task, is_handed_over: false });
     }
 }

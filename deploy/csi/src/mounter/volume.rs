@@ -11,7 +11,7 @@ use eggs_mount::HeldConnection;
 use parking_lot::Mutex;
 
 use super::Args;
-use crate::node::state::{Folder, Record};
+use crate::node::state::{Folder, StagedVolumeRecord};
 
 /// A mount process that does not report for this long is replaced. Filesystem calls wait equally long for a
 /// process that cannot reach the cluster.
@@ -25,7 +25,7 @@ const REASON_CHARS_MAX: usize = 400;
 const FAILURE: &str = "eggsctl: ";
 
 #[derive(Debug)]
-pub(super) struct Volume {
+pub(super) struct MountedVolume {
     pub folder: Folder,
     pub held: HeldConnection,
     pub stop: CancellationToken,
@@ -33,7 +33,7 @@ pub(super) struct Volume {
     pub reason: Arc<Mutex<String>>,
 }
 
-impl Volume {
+impl MountedVolume {
     pub async fn run(self: Arc<Self>, args: Arc<Args>) {
         while !self.stop.is_cancelled() {
             if let Err(error) = self.mount(&args).await {
@@ -61,7 +61,7 @@ impl Volume {
         Ok(())
     }
 
-    fn command(&self, program: &Path, args: &Args, record: &Record, log: &PipeWriter) -> io::Result<Command> {
+    fn command(&self, program: &Path, args: &Args, record: &StagedVolumeRecord, log: &PipeWriter) -> io::Result<Command> {
         let mut command = Command::new(program);
         command.args(["mount", "--process=kept", "--allow-other"]);
         command.arg("--cache-dir").arg(&args.cache_dir);

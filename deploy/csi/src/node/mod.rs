@@ -22,8 +22,8 @@ use eggs_daemon::CancellationToken;
 use parking_lot::Mutex;
 
 use self::state::{Folder, StateArgs, StateDir};
-use self::volume::Volume;
-use crate::grpc::{self, Routes, Status};
+use self::volume::NodeVolume;
+use crate::grpc::{self, GrpcRoutes, Status};
 use crate::identity::{self, DriverArgs};
 use crate::pb;
 use crate::pb::node_service_capability::{self as capability, rpc};
@@ -50,16 +50,16 @@ fn socket(text: &str) -> io::Result<PathBuf> {
 }
 
 #[derive(Debug)]
-struct Node {
+struct NodePlugin {
     id: String,
     state: StateDir,
     /// The volumes that have a folder or a call in progress, by key.
-    volumes: Mutex<BTreeMap<String, Arc<Volume>>>,
+    volumes: Mutex<BTreeMap<String, Arc<NodeVolume>>>,
 }
 
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let state = StateDir::open(&args.state)?;
-    let node = Arc::new(Node { id: args.node_id, state, volumes: Mutex::default() });
+    let node = Arc::new(NodePlugin { id: args.node_id, state, volumes: Mutex::default() });
     let serving = grpc::serve(grpc::bind(&args.endpoint)?, routes(&args.driver, &node), stop.clone());
     let name = &args.driver.driver_name;
     let socket = args.registration_dir.map(|directory| directory.join(format!("{name}-reg.sock")));
@@ -75,7 +75,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn routes(driver: &DriverArgs, node: &Arc<Node>) -> Routes {
+fn routes(driver: &DriverArgs, node: &Arc<NodePlugin>) -> GrpcRoutes {
     identity::routes(driver)
         .with("/csi.v1.Node/NodeGetInfo", node, |node, _: pb::NodeGetInfoRequest| async move {
             Ok(pb::NodeGetInfoResponse { node_id: node.id.clone(), ..Default::default() })
@@ -83,11 +83,11 @@ fn routes(driver: &DriverArgs, node: &Arc<Node>) -> Routes {
         .with("/csi.v1.Node/NodeGetCapabilities", node, |_, _: pb::NodeGetCapabilitiesRequest| async {
             Ok(capabilities())
         })
-        .with("/csi.v1.Node/NodeStageVolume", node, Node::stage)
-        .with("/csi.v1.Node/NodeUnstageVolume", node, Node::unstage)
-        .with("/csi.v1.Node/NodePublishVolume", node, Node::publish)
-        .with("/csi.v1.Node/NodeUnpublishVolume", node, Node::unpublish)
-        .with("/csi.v1.Node/NodeGetVolumeStats", node, Node::stats)
+        .with("/csi.v1.Node/NodeStageVolume", node, NodePlugin::stage)
+        .with("/csi.v1.Node/NodeUnstageVolume", node, NodePlugin::unstage)
+        .with("/csi.v1.Node/NodePublishVolume", node, NodePlugin::publish)
+        .with("/csi.v1.Node/NodeUnpublishVolume", node, NodePlugin::unpublish)
+        .with("/csi.v1.Node/NodeGetVolumeStats", node, NodePlugin::stats)
 }
 
 /// Returns the node capabilities. `VolumeMountGroup` is omitted, so that the kubelet assigns all files to a
@@ -100,19 +100,19 @@ fn capabilities() -> pb::NodeGetCapabilitiesResponse {
     }
 }
 
-impl Node {
-    fn volume(&self, id: &str) -> Result<Arc<Volume>, Status> {
+impl NodePlugin {
+    fn volume(&self, id: &str) -> Result<Arc<NodeVolume>, Status> {
         Ok(self.in_folder(self.state.of_volume(request::id(id)?)))
     }
 
-    fn in_folder(&self, folder: Folder) -> Arc<Volume> {
+    fn in_folder(&self, folder: Folder) -> Arc<NodeVolume> {
         let mut volumes = self.volumes.lock();
         let volume = volumes.entry(folder.key.clone());
-        Arc::clone(volume.or_insert_with(|| Arc::new(Volume::new(self.state.clone(), folder))))
+        Arc::clone(volume.or_insert_with(|| Arc::new(NodeVolume::new(self.state.clone(), folder))))
     }
 
     /// Returns the volumes that have a folder, and drops the other, unused ones from the map.
-    fn volumes(&self) -> io::Result<Vec<Arc<Volume>>> {
+    fn volumes(&self) -> io::Result<Vec<Arc<NodeVolume>>> {
         let found = self.state.folders()?.into_iter().map(|folder| self.in_folder(folder)).collect();
         self.volumes.lock().retain(|_, volume| Arc::strong_count(volume) > 1 || volume.folder.exists());
         Ok(found)

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::grpc::Routes;
+use crate::grpc::GrpcRoutes;
 
 #[derive(Clone, prost::Message)]
 struct PluginInfo {
@@ -19,7 +19,7 @@ struct PluginInfo {
 }
 
 #[derive(Clone, prost::Message)]
-struct Outcome {
+struct KubeletRegistrationStatus {
     #[prost(bool, tag = "1")]
     is_registered: bool,
     #[prost(string, tag = "2")]
@@ -27,21 +27,21 @@ struct Outcome {
 }
 
 /// Returns the registration routes. `endpoint` is the socket of the node service, as the kubelet sees it.
-pub(super) fn routes(driver: &str, endpoint: &Path) -> Routes {
+pub(super) fn routes(driver: &str, endpoint: &Path) -> GrpcRoutes {
     let info = Arc::new(PluginInfo {
         kind: "CSIPlugin".to_owned(),
         name: driver.to_owned(),
         endpoint: endpoint.display().to_string(),
         versions: vec!["1.0.0".to_owned()],
     });
-    Routes::default()
+    GrpcRoutes::default()
         .with("/pluginregistration.Registration/GetInfo", &info, |info, (): ()| async move {
             Ok(PluginInfo::clone(&info))
         })
         .with(
             "/pluginregistration.Registration/NotifyRegistrationStatus",
             &info,
-            |_, outcome: Outcome| async move {
+            |_, outcome: KubeletRegistrationStatus| async move {
                 if outcome.is_registered {
                     tracing::info!("registered with the kubelet");
                 } else {

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use eggs_client::Login;
 use tonic::Status;
 
-use super::state::Record;
+use super::state::StagedVolumeRecord;
 use crate::pb;
-use crate::volume::{LOGIN, Source, Usage, WRITABLE, is_plain_path};
+use crate::volume::{LOGIN, VolumeMountSource, VolumeAccess, WRITABLE, is_plain_path};
 
 /// Mount options that are passed to `eggsctl mount` as flags. Its other flags are excluded because they refer
 /// to the mounter's files or ports.
@@ -33,27 +33,27 @@ pub(super) fn place(path: &str, what: &str) -> Result<PathBuf, Status> {
 pub(super) fn usage<'a>(
     capability: Option<&'a pb::VolumeCapability>,
     context: &HashMap<String, String>,
-) -> Result<Usage<'a>, Status> {
+) -> Result<VolumeAccess<'a>, Status> {
     let usage =
-        Usage::of(capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?)?;
+        VolumeAccess::of(capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?)?;
     let has_option = options(&usage).any(|option| option == "ro");
     let is_writable = context.get(WRITABLE).is_some_and(|value| value == "true");
-    Ok(Usage { is_read_only: (usage.is_read_only && !is_writable) || has_option, ..usage })
+    Ok(VolumeAccess { is_read_only: (usage.is_read_only && !is_writable) || has_option, ..usage })
 }
 
 /// The pod's `fsGroup`.
-pub(super) fn group(usage: &Usage<'_>) -> Result<Option<u32>, Status> {
+pub(super) fn group(usage: &VolumeAccess<'_>) -> Result<Option<u32>, Status> {
     let text = &usage.mount.volume_mount_group;
     let wrong = |_| Status::invalid_argument(format!("the mount group must be a number, not {text:?}"));
     Some(text).filter(|text| !text.is_empty()).map(|text| text.parse().map_err(wrong)).transpose()
 }
 
 /// Builds the record of a newly staged volume, without targets, and returns it with the volume's login.
-pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(Record, Login), Status> {
+pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(StagedVolumeRecord, Login), Status> {
     let id = id(&request.volume_id)?.to_owned();
     let staging = place(&request.staging_target_path, "staging path")?;
     let usage = usage(request.volume_capability.as_ref(), &request.volume_context)?;
-    let Source { path, at } = Source::of(&id, &request.volume_context)?;
+    let VolumeMountSource { path, at } = VolumeMountSource::of(&id, &request.volume_context)?;
     let mut flags = flags(options(&usage))?;
     flags.extend(at.iter().map(|at| format!("--at={at}")));
     let login = request.secrets.get(LOGIN).ok_or_else(|| {
@@ -64,10 +64,10 @@ pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(Record, Lo
     let login = Login::parse(login)
         .map_err(|error| Status::invalid_argument(format!("the stage Secret: {error}")))?;
     let is_read_only = usage.is_read_only || at.is_some();
-    Ok((Record { id, staging, path, flags, is_read_only, targets: BTreeMap::new() }, login))
+    Ok((StagedVolumeRecord { id, staging, path, flags, is_read_only, targets: BTreeMap::new() }, login))
 }
 
-fn options<'a>(usage: &Usage<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+fn options<'a>(usage: &VolumeAccess<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
     usage.mount.mount_flags.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty())
 }
 

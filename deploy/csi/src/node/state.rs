@@ -37,19 +37,19 @@ pub(crate) struct Folder {
 
 /// A staged volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct StagedVolumeRecord {
     pub id: String,
     pub staging: PathBuf,
     pub path: String,
     /// Flags for `eggsctl mount`.
     pub flags: Vec<String>,
     pub is_read_only: bool,
-    pub targets: BTreeMap<PathBuf, Target>,
+    pub targets: BTreeMap<PathBuf, PodPublishTarget>,
 }
 
 /// A bind mount for a pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Target {
+pub(crate) struct PodPublishTarget {
     pub is_read_only: bool,
     /// Whether the target's mount died and was replaced. Containers that were running at that time still have
     /// the dead mount.
@@ -125,7 +125,7 @@ impl Folder {
     }
 
     /// Reads the record, or returns `None` if the volume is not staged.
-    pub fn read(&self) -> io::Result<Option<Record>> {
+    pub fn read(&self) -> io::Result<Option<StagedVolumeRecord>> {
         match fs::read(self.record()) {
             Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -133,7 +133,7 @@ impl Folder {
         }
     }
 
-    pub fn write(&self, record: &Record) -> io::Result<()> {
+    pub fn write(&self, record: &StagedVolumeRecord) -> io::Result<()> {
         let mut file = File::create(self.new_record())?;
         file.write_all(&serde_json::to_vec(record)?)?;
         file.sync_all()?;

@@ -5,13 +5,13 @@ use std::path::Path;
 use rustix::fs::{StatVfs, statvfs};
 use tonic::Status;
 
-use super::volume::{Volume, obstacle};
+use super::volume::{NodeVolume, obstacle};
 use crate::pb;
 use crate::pb::volume_usage::Unit;
 
 const LOST: &str = "the mount was lost, because no mounter could take it over; delete the pod";
 
-pub(super) async fn of(volume: &Volume, place: &Path) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
+pub(super) async fn of(volume: &NodeVolume, place: &Path) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
     let record =
         volume.record()?.filter(|record| record.staging == place || record.targets.contains_key(place));
     let record = record.ok_or_else(|| Status::not_found("the volume is not mounted there"))?;

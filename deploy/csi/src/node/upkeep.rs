@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::volume::{Volume, blocking};
-use super::{Node, binds};
+use super::volume::{NodeVolume, blocking};
+use super::{NodePlugin, binds};
 use crate::mounter::HANDOVER_TIMEOUT;
-use crate::mounter::link::Progress;
+use crate::mounter::link::VolumeMountStatus;
 
 /// Interval between rounds. A new mounter waits at most this long for its connections.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,7 +23,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 /// Runs until `stop` is cancelled and all connections are held by a mounter that is not exiting.
-pub(super) async fn run(node: &Node, stop: &CancellationToken) {
+pub(super) async fn run(node: &NodePlugin, stop: &CancellationToken) {
     let mut repairs = JoinSet::new();
     let mut handed_at = Instant::now();
     let mut deadline = None;
@@ -53,14 +53,14 @@ pub(super) async fn run(node: &Node, stop: &CancellationToken) {
 }
 
 /// Runs one maintenance round. Returns the volumes whose connections would be lost if this process exited.
-async fn round(node: &Node, repairs: &mut JoinSet<()>) -> io::Result<Vec<Arc<Volume>>> {
+async fn round(node: &NodePlugin, repairs: &mut JoinSet<()>) -> io::Result<Vec<Arc<NodeVolume>>> {
     let volumes = node.volumes()?;
     let table = if volumes.is_empty() { Vec::new() } else { Mounted::all()? };
     let mut only_here = Vec::new();
     for volume in volumes {
         let progress = volume.exchange().await;
-        let is_served = matches!(progress, Ok(Progress::Serving));
-        if matches!(progress, Ok(Progress::Leaving) | Err(_)) && volume.held.is_alive() {
+        let is_served = matches!(progress, Ok(VolumeMountStatus::Serving));
+        if matches!(progress, Ok(VolumeMountStatus::Leaving) | Err(_)) && volume.held.is_alive() {
             only_here.push(Arc::clone(&volume));
         }
         if needs_repair(&volume, &table, is_served) {
@@ -88,7 +88,7 @@ fn is_missing(place: &Path) -> bool {
     place.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-fn needs_repair(volume: &Volume, table: &[Mounted], is_served: bool) -> bool {
+fn needs_repair(volume: &NodeVolume, table: &[Mounted], is_served: bool) -> bool {
     let Ok(record) = volume.record() else { return false };
     let device = device_at(table, &volume.folder.mountpoint());
     record.is_none_or(|record| {
@@ -98,10 +98,10 @@ fn needs_repair(volume: &Volume, table: &[Mounted], is_served: bool) -> bool {
 }
 
 /// Repairs a volume's mounts. Does nothing while a call is working on the volume.
-async fn repair(volume: &Volume) -> Result<(), Status> {
+async fn repair(volume: &NodeVolume) -> Result<(), Status> {
     let Ok(_turn) = volume.turn.try_lock() else { return Ok(()) };
     let Some(mut record) = volume.record()? else { return volume.dismantle().await };
-    let is_served = matches!(volume.exchange().await, Ok(Progress::Serving));
+    let is_served = matches!(volume.exchange().await, Ok(VolumeMountStatus::Serving));
     let table = blocking(Mounted::all).await?;
     let before = record.clone();
     record.targets.retain(|target, _| device_at(&table, target).is_some() || !is_missing(target));

@@ -16,12 +16,12 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::binds;
-use super::state::{Folder, Record, StateDir, Target};
-use crate::mounter::link::{self, Progress};
+use super::state::{Folder, StagedVolumeRecord, StateDir, PodPublishTarget};
+use crate::mounter::link::{self, VolumeMountStatus};
 
 /// How long a call waits for the mounter, for the mount, or for another call. The kubelet then retries the
 /// call.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of threads that may block on one mount.
 const VISITS_MAX: usize = 4;
@@ -29,7 +29,7 @@ const VISITS_MAX: usize = 4;
 const FOR_GROUP: u32 = 0o2070;
 
 #[derive(Debug)]
-pub(super) struct Volume {
+pub(super) struct NodeVolume {
     state: StateDir,
     pub folder: Folder,
     pub held: HeldConnection,
@@ -52,44 +52,44 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Returns the reason why programs cannot use a volume, or `None` if they can.
-pub(super) fn obstacle(progress: &io::Result<Progress>) -> Option<String> {
+pub(super) fn obstacle(progress: &io::Result<VolumeMountStatus>) -> Option<String> {
     Some(match progress {
-        Ok(Progress::Serving) => return None,
-        Ok(Progress::Starting(reason)) if reason.is_empty() => {
+        Ok(VolumeMountStatus::Serving) => return None,
+        Ok(VolumeMountStatus::Starting(reason)) if reason.is_empty() => {
             "the mount is starting, or waits for the cluster".to_owned()
         }
-        Ok(Progress::Starting(reason)) => format!("cannot mount: {reason}"),
-        Ok(Progress::Storing | Progress::Gone) => "the former mount of the volume is ending".to_owned(),
-        Ok(Progress::Leaving) => "the mounter of this node is restarting".to_owned(),
+        Ok(VolumeMountStatus::Starting(reason)) => format!("cannot mount: {reason}"),
+        Ok(VolumeMountStatus::Storing | VolumeMountStatus::Gone) => "the former mount of the volume is ending".to_owned(),
+        Ok(VolumeMountStatus::Leaving) => "the mounter of this node is restarting".to_owned(),
         Err(error) => format!("the mounter of this node does not answer: {error}"),
     })
 }
 
-impl Volume {
-    pub fn new(state: StateDir, folder: Folder) -> Volume {
+impl NodeVolume {
+    pub fn new(state: StateDir, folder: Folder) -> NodeVolume {
         let visits = Arc::new(Semaphore::new(VISITS_MAX));
-        Volume { state, folder, held: HeldConnection::default(), turn: Mutex::default(), visits }
+        NodeVolume { state, folder, held: HeldConnection::default(), turn: Mutex::default(), visits }
     }
 
-    pub async fn exchange(&self) -> io::Result<Progress> {
+    pub async fn exchange(&self) -> io::Result<VolumeMountStatus> {
         link::exchange(&self.state, &self.folder, &self.held).await
     }
 
-    pub fn record(&self) -> Result<Option<Record>, Status> {
+    pub fn record(&self) -> Result<Option<StagedVolumeRecord>, Status> {
         self.folder.read().map_err(failed)
     }
 
-    pub async fn write(&self, record: Record) -> Result<(), Status> {
+    pub async fn write(&self, record: StagedVolumeRecord) -> Result<(), Status> {
         let folder = self.folder.clone();
         blocking(move || folder.write(&record)).await
     }
 
     async fn take_turn(&self) -> Result<MutexGuard<'_, ()>, Status> {
-        let turn = tokio::time::timeout(PATIENCE, self.turn.lock()).await;
+        let turn = tokio::time::timeout(CALL_WAIT_MAX, self.turn.lock()).await;
         turn.map_err(|_| Status::aborted("another call for this volume is in progress"))
     }
 
-    /// Runs work that sends requests to the mount, and gives up on it after [`PATIENCE`].
+    /// Runs work that sends requests to the mount, and gives up on it after [`CALL_WAIT_MAX`].
     pub async fn visit<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -104,12 +104,12 @@ impl Volume {
             tokio::task::spawn_blocking(work).await?
         };
         let late = |_| io::Error::new(ErrorKind::TimedOut, "the mount waits for the cluster");
-        tokio::time::timeout(PATIENCE, visiting).await.map_err(late)?
+        tokio::time::timeout(CALL_WAIT_MAX, visiting).await.map_err(late)?
     }
 
     /// Waits until a process serves the mount, and this process sees it.
     async fn live_mount(&self) -> Result<Mounted, Status> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CALL_WAIT_MAX;
         while let Some(obstacle) = obstacle(&self.exchange().await) {
             if Instant::now() >= deadline {
                 return Err(Status::unavailable(obstacle));
@@ -125,11 +125,11 @@ impl Volume {
         })
     }
 
-    pub async fn stage(&self, wanted: Record, login: Login) -> Result<(), Status> {
+    pub async fn stage(&self, wanted: StagedVolumeRecord, login: Login) -> Result<(), Status> {
         let _turn = self.take_turn().await?;
         let former = self.record()?;
         let is_same =
-            former.clone().is_some_and(|former| Record { targets: BTreeMap::new(), ..former } == wanted);
+            former.clone().is_some_and(|former| StagedVolumeRecord { targets: BTreeMap::new(), ..former } == wanted);
         if former.is_some() && !is_same {
             if binds::ours_at(&self.folder.mountpoint()).map_err(failed)?.is_some() {
                 return Err(Status::already_exists(
@@ -177,9 +177,9 @@ impl Volume {
         let mountpoint = self.folder.mountpoint();
         // The last unmount waits until the kernel has written its pages.
         let unmounting = blocking(move || binds::unbind(&mountpoint));
-        tokio::time::timeout(PATIENCE, unmounting).await.unwrap_or(Ok(()))?;
-        let deadline = Instant::now() + PATIENCE;
-        while matches!(self.exchange().await, Ok(Progress::Storing)) && Instant::now() < deadline {
+        tokio::time::timeout(CALL_WAIT_MAX, unmounting).await.unwrap_or(Ok(()))?;
+        let deadline = Instant::now() + CALL_WAIT_MAX;
+        while matches!(self.exchange().await, Ok(VolumeMountStatus::Storing)) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.held.let_go();
@@ -222,7 +222,7 @@ impl Volume {
             let place = target.clone();
             blocking(move || binds::bind(&mount, &place, is_read_only)).await?;
         }
-        record.targets.insert(target, Target { is_read_only, was_lost });
+        record.targets.insert(target, PodPublishTarget { is_read_only, was_lost });
         self.write(record).await
     }
 

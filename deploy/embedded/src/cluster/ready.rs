@@ -8,7 +8,7 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::pb;
 use futures_util::future::join_all;
 
-use super::{Cluster, LOOK_INTERVAL, READY_MAX};
+use super::{Cluster, POLL_INTERVAL_MIN, READY_MAX};
 use crate::error::StartError;
 use crate::grown::is_grown;
 use crate::host::RunningHost;
@@ -16,7 +16,7 @@ use crate::host::RunningHost;
 /// Interval for polling whether the shards have been checked, which may take minutes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest pause between two checks for readiness.
-const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// How long a start waits for hosts in other processes.
 const OTHERS_MAX: Duration = Duration::from_secs(10);
 /// The number of replicated groups: one per shard, plus the coordinator and the registry.
@@ -56,7 +56,7 @@ impl Cluster {
                     Ok(()) => self.raise_levels().await,
                 }
                 self.is_ready = true;
-                self.take_notes().await;
+                self.save_for_next_start().await;
             }
             Ok(())
         })
@@ -76,7 +76,7 @@ impl Cluster {
             if below_everywhere.is_empty() || !self.common.others.is_empty() || began.elapsed() > READY_MAX {
                 return;
             }
-            tokio::time::sleep(look_interval(began.elapsed())).await;
+            tokio::time::sleep(poll_interval(began.elapsed())).await;
         }
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
                 match missing {
                     None => return Ok(()),
                     Some(what) if Instant::now() > deadline => return Err(StartError::NotReady { what }),
-                    Some(_) => tokio::time::sleep(look_interval(began.elapsed())).await,
+                    Some(_) => tokio::time::sleep(poll_interval(began.elapsed())).await,
                 }
             }
         };
@@ -126,8 +126,8 @@ impl Cluster {
 
 /// The pause before the next check, after waiting for `waited`. Each check makes the registry build a map,
 /// and on a host that is short of CPU that would take the time that the start needs.
-fn look_interval(waited: Duration) -> Duration {
-    (waited / 16).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX)
+fn poll_interval(waited: Duration) -> Duration {
+    (waited / 16).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }
 
 /// A number that rises with each step of a start: a store or disk registers, or a group gets a member or a

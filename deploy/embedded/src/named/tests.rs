@@ -8,12 +8,12 @@ use crate::manifest::{Manifest, NamedRow};
 const OURS: ClusterId = ClusterId([1; 16]);
 
 /// Returns a site with a file system mounted at `path`.
-fn site(path: &str, found: Found) -> Site {
+fn site(path: &str, found: SiteContents) -> Site {
     Site { path: path.into(), real: path.into(), mount: path.to_owned(), is_writable: true, found }
 }
 
 fn empty(path: &str) -> Site {
-    site(path, Found::Vacant)
+    site(path, SiteContents::Vacant)
 }
 
 fn unmounted(path: &str) -> Site {
@@ -21,7 +21,7 @@ fn unmounted(path: &str) -> Site {
 }
 
 fn disk_of(cluster: ClusterId, path: &str, id: u64) -> Site {
-    let disk = Disk {
+    let disk = SurveyedDisk {
         id: BlockServiceId(id),
         class: CLASS_FLASH,
         domain: "disk-00".to_owned(),
@@ -30,7 +30,7 @@ fn disk_of(cluster: ClusterId, path: &str, id: u64) -> Site {
         has_backup: false,
         has_segments: false,
     };
-    site(path, Found::Disk(disk))
+    site(path, SiteContents::Disk(disk))
 }
 
 fn disk(path: &str, id: u64) -> Site {
@@ -51,7 +51,7 @@ fn manifest() -> Manifest {
 
 /// Applies the naming rules, and returns the resulting slots as text, or the error message.
 fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockServiceId]) -> String {
-    let mut layout = Layout::remembered(Path::new("/data"), manifest);
+    let mut layout = ClusterLayout::remembered(Path::new("/data"), manifest);
     let given = given.iter().map(|site| Given { site: site.clone(), class: None }).collect::<Vec<_>>();
     let naming = Naming {
         layout: &mut layout,
@@ -63,8 +63,8 @@ fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockS
     if let Err(error) = naming.apply(&given) {
         return error.to_string();
     }
-    let words = |named: &Named| match &named.state {
-        State::Missing(_) => format!("{} Missing", named.path.display()),
+    let words = |named: &NamedDisk| match &named.state {
+        NamedDiskState::Missing(_) => format!("{} Missing", named.path.display()),
         state => format!("{} {state:?}", named.path.display()),
     };
     layout.named.values().map(words).collect::<Vec<_>>().join(", ")

@@ -15,9 +15,9 @@ use eggs_trees::policy::shortages;
 use serde::{Deserialize, Serialize};
 
 use super::answer::unreadable;
-use super::{DONE, Done, Input, Params, Routes};
-use crate::caller::Caller;
-use crate::error::{Code, Result};
+use super::{DONE, DoneResponse, JsonBody, Params, Routes};
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Result};
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/actions", post(act)).route("/actions/effect", get(preview))
@@ -35,22 +35,22 @@ pub(super) enum Verb {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Action {
+pub(super) struct ClusterAction {
     pub action: Verb,
     /// The name of a host, or the id of a disk.
     pub target: String,
 }
 
 #[derive(Deserialize)]
-struct Order {
+struct ActionRequest {
     #[serde(flatten)]
-    action: Action,
+    action: ClusterAction,
     /// The warning that the caller has accepted. A warning that has appeared since is not covered.
     accepted_warning: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Effect {
+struct ActionPreview {
     title: String,
     effects: Vec<String>,
     warning: Option<String>,
@@ -73,19 +73,19 @@ impl Verb {
     }
 }
 
-async fn preview(caller: Caller, Params(action): Params<Action>) -> Result<Json<Effect>> {
+async fn preview(caller: DashboardCaller, Params(action): Params<ClusterAction>) -> Result<Json<ActionPreview>> {
     caller.who.need(Role::Reader, "looking at the cluster")?;
-    Ok(Json(look(&caller, &action).await?.0))
+    Ok(Json(compute_preview(&caller, &action).await?.0))
 }
 
-async fn act(caller: Caller, Input(Order { action, accepted_warning }): Input<Order>) -> Result<Json<Done>> {
+async fn act(caller: DashboardCaller, JsonBody(ActionRequest { action, accepted_warning }): JsonBody<ActionRequest>) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing the cluster")?;
-    let (effect, map) = look(&caller, &action).await?;
+    let (effect, map) = compute_preview(&caller, &action).await?;
     let client = &caller.client;
     if let Some(why) =
         effect.refusal.or(effect.warning.filter(|warning| Some(warning) != accepted_warning.as_ref()))
     {
-        return Err(Code::Refused.with(why));
+        return Err(ApiErrorCode::Refused.with(why));
     }
     let (set, clear) = action.action.flags();
     match action.action {
@@ -96,22 +96,22 @@ async fn act(caller: Caller, Input(Order { action, accepted_warning }): Input<Or
     Ok(DONE)
 }
 
-async fn look(caller: &Caller, action: &Action) -> Result<(Effect, ClusterMapReply)> {
-    let map = eggs_report::heard_map(&caller.client).await.map_err(|error| Code::Unavailable.with(error))?;
+async fn compute_preview(caller: &DashboardCaller, action: &ClusterAction) -> Result<(ActionPreview, ClusterMapReply)> {
+    let map = eggs_report::heard_map(&caller.client).await.map_err(|error| ApiErrorCode::Unavailable.with(error))?;
     let policies = eggs_report::root_policies(&caller.client, &map).await;
     Ok((effect(&map, &policies, action)?, map))
 }
 
 fn disk<'a>(map: &'a ClusterMapReply, typed: &str) -> Result<&'a BlockServiceInfo> {
-    let id = disks::find(map, typed).map_err(|error| Code::NotFound.with(error))?;
-    map.block_services.iter().find(|info| info.id == id).ok_or_else(|| Code::NotFound.with(typed))
+    let id = disks::find(map, typed).map_err(|error| ApiErrorCode::NotFound.with(error))?;
+    map.block_services.iter().find(|info| info.id == id).ok_or_else(|| ApiErrorCode::NotFound.with(typed))
 }
 
 fn effect(
     map: &ClusterMapReply,
     policies: &Policies,
-    Action { action: verb, target }: &Action,
-) -> Result<Effect> {
+    ClusterAction { action: verb, target }: &ClusterAction,
+) -> Result<ActionPreview> {
     let (set, clear) = verb.flags();
     let is_of_host = matches!(verb, Verb::DrainHost | Verb::UndrainHost);
     let ids = if is_of_host {
@@ -173,24 +173,24 @@ fn has_room(after: &ClusterMapReply, policies: &Policies, disk: &BlockServiceInf
     writable(after, pool).map(|info| info.available_bytes).fold(0, u64::saturating_add) >= disk.used_bytes
 }
 
-impl Effect {
+impl ActionPreview {
     fn warn(&mut self, words: &str) {
         self.warning =
             Some(self.warning.take().map_or_else(|| words.to_owned(), |first| format!("{first} {words}")));
     }
 }
 
-fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Effect> {
+fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<ActionPreview> {
     let mut stores = after.stores.iter_mut().filter(|store| store.host == host).peekable();
     if stores.peek().is_none() {
-        return Err(Code::NotFound.with(format_args!("there is no host {host} with metadata")));
+        return Err(ApiErrorCode::NotFound.with(format_args!("there is no host {host} with metadata")));
     }
     stores.for_each(|store| store.draining = drains);
     let command = format!("eggsctl drain {}", eggs_trees::path::quoted(host));
     if !drains {
         let effects = vec![format!("{host} gets replicas of metadata again, and its disks take new blocks.")];
         let title = format!("Put {host} back into use");
-        return Ok(Effect { title, effects, command: command + " --undo", ..Effect::default() });
+        return Ok(ActionPreview { title, effects, command: command + " --undo", ..ActionPreview::default() });
     }
     let left = LeftOnHost::of(after, host);
     let own = after.block_services.iter().filter(|info| disks::is_on(info, host));
@@ -203,7 +203,7 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Effe
         ),
         format!("Its disks take no new blocks. They keep their {} until you drain them, too.", bytes(used)),
     ];
-    let mut effect = Effect { title: format!("Drain {host}"), effects, command, ..Effect::default() };
+    let mut effect = ActionPreview { title: format!("Drain {host}"), effects, command, ..ActionPreview::default() };
     if left.stuck > 0 {
         effect.warn(&format!(
             "No other host can take {}, so the drain waits until you add one.",
@@ -213,11 +213,11 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Effe
     Ok(effect)
 }
 
-fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Effect {
+fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> ActionPreview {
     let id = BlockServiceId(disk.id);
     let name = place(disk);
     let used = bytes(disk.used_bytes);
-    let mut effect = Effect::default();
+    let mut effect = ActionPreview::default();
     (effect.title, effect.command, effect.effects) = match verb {
         Verb::DrainDisk => (
             format!("Drain {name}"),
@@ -297,8 +297,8 @@ mod tests {
 
     use super::*;
 
-    fn of(map: &ClusterMapReply, action: Verb, target: &str) -> Effect {
-        effect(map, &defaults(), &Action { action, target: target.to_owned() }).unwrap()
+    fn of(map: &ClusterMapReply, action: Verb, target: &str) -> ActionPreview {
+        effect(map, &defaults(), &ClusterAction { action, target: target.to_owned() }).unwrap()
     }
 
     #[test]
@@ -313,8 +313,8 @@ mod tests {
             of(&map, Verb::DrainHost, "b").warning.unwrap().contains("No other host can take 258 replicas")
         );
         for action in [Verb::DrainHost, Verb::DrainDisk] {
-            let refused = effect(&map, &defaults(), &Action { action, target: "nowhere".to_owned() });
-            assert_eq!(refused.unwrap_err().code, Code::NotFound);
+            let refused = effect(&map, &defaults(), &ClusterAction { action, target: "nowhere".to_owned() });
+            assert_eq!(refused.unwrap_err().code, ApiErrorCode::NotFound);
         }
     }
 
@@ -338,7 +338,7 @@ mod tests {
             block_services,
             ..map()
         };
-        let action = Action { action: Verb::DrainDisk, target: BlockServiceId(1).to_string() };
+        let action = ClusterAction { action: Verb::DrainDisk, target: BlockServiceId(1).to_string() };
         effect(&map, &policy::of_root(&map), &action).unwrap().warning
     }
 

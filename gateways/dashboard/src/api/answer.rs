@@ -28,9 +28,9 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::Routes;
-use crate::caller::{Caller, Who};
-use crate::error::{Code, Result};
-use crate::{Shared, text};
+use crate::caller::{DashboardCaller, RequestSender};
+use crate::error::{ApiErrorCode, Result};
+use crate::{DashboardState, text};
 
 /// How long the summary is cached for all callers, so that many open pages cost no more than one.
 const FRESH_FOR: Duration = Duration::from_millis(500);
@@ -38,17 +38,17 @@ const FRESH_FOR: Duration = Duration::from_millis(500);
 const ROOT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Recent(Mutex<Last>);
+pub(super) struct Recent(Mutex<SummaryCache>);
 
 #[derive(Debug, Default)]
-struct Last {
+struct SummaryCache {
     answer: Option<(Instant, Value)>,
-    root: Option<Root>,
+    root: Option<RootSummary>,
 }
 
 /// The parts of the summary that have to be fetched through a client.
 #[derive(Debug)]
-struct Root {
+struct RootSummary {
     policies: Policies,
     is_empty: bool,
     /// When the registry first saw each problem. Empty until all hosts are upgraded.
@@ -57,7 +57,7 @@ struct Root {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum SafetyVerdict {
     Safe,
     /// The cluster is healthy, but would not survive the loss of every single host or device.
     #[serde(rename = "safe")]
@@ -73,13 +73,13 @@ pub(super) fn routes() -> Routes {
     Routes::new().route("/answer", get(answer))
 }
 
-async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value>> {
+async fn answer(State(state): State<Arc<DashboardState>>, who: RequestSender) -> Result<Json<Value>> {
     who.need(Role::Reader, "looking at the cluster")?;
     let mut last = state.api.answer.0.lock().await;
     if let Some((_, answer)) = last.answer.as_ref().filter(|(made, _)| made.elapsed() < FRESH_FOR) {
         return Ok(Json(answer.clone()));
     }
-    let (map, trouble) = state.registry.map().await.map_err(|why| Code::Unavailable.with(why))?;
+    let (map, trouble) = state.registry.map().await.map_err(|why| ApiErrorCode::Unavailable.with(why))?;
     if trouble.is_none()
         && is_root_served(&map)
         && let Ok(Ok(root)) = timeout(ROOT_MAX, root(&state, who)).await
@@ -95,7 +95,7 @@ async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value
     let problems = problems::cards(found, &map, last.root.as_ref().map_or(&[], |root| &root.began));
     let answer = json!({
         "state": verdict,
-        "is_redundant": verdict == Verdict::Safe,
+        "is_redundant": verdict == SafetyVerdict::Safe,
         "headline": headline,
         "detail": detail,
         "can_lose": trouble.is_none().then(|| CanLose::from(Safety::of(&map))),
@@ -108,43 +108,43 @@ async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value
     Ok(Json(answer))
 }
 
-async fn root(state: &Shared, who: Who) -> Result<Root> {
-    let caller = Caller::connect(state, who).await?;
+async fn root(state: &DashboardState, who: RequestSender) -> Result<RootSummary> {
+    let caller = DashboardCaller::connect(state, who).await?;
     let first = async |dead| {
         let options = ListOptions { dead, page: 1, ..ListOptions::default() };
         caller.client.list_inode(InodeId::ROOT, options).without_asking_about_moves().next().await
     };
     let is_empty = first(false).await?.is_none() && first(true).await?.is_none();
     let began = caller.client.problems().await.unwrap_or_default();
-    Ok(Root { policies: caller.client.policies("/").await?.effective, is_empty, began })
+    Ok(RootSummary { policies: caller.client.policies("/").await?.effective, is_empty, began })
 }
 
 /// Returns the verdict, with a headline and a detail sentence. Files are called safe only if the safety model
 /// has a host and a device to spare for each of them.
-fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Verdict, String, String) {
+fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (SafetyVerdict, String, String) {
     let safety = Safety::of(map);
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
     let title = |kind| Some(found.iter().find(|finding| finding.kind == kind)?.title.clone());
     let files = |number| count(number, "file", "files");
     let (verdict, headline, detail) = if let Some(why) = trouble {
-        (Verdict::Unavailable, "the cluster does not answer".to_owned(), why.to_owned())
+        (SafetyVerdict::Unavailable, "the cluster does not answer".to_owned(), why.to_owned())
     } else if let Some(lost) = title(Kind::DataLost) {
-        (Verdict::Lost, "some files are damaged".to_owned(), lost)
+        (SafetyVerdict::Lost, "some files are damaged".to_owned(), lost)
     } else if let Some(worst) = found.iter().find(|worst| worst.state == Health::Unavailable) {
-        (Verdict::Unavailable, "some files cannot be reached".to_owned(), worst.text.clone())
+        (SafetyVerdict::Unavailable, "some files cannot be reached".to_owned(), worst.text.clone())
     } else if at_risk.unreadable > 0 {
         let headline = format!("{} cannot be read", files(at_risk.unreadable));
-        (Verdict::Unavailable, headline, "bring back the disks that are down".to_owned())
+        (SafetyVerdict::Unavailable, headline, "bring back the disks that are down".to_owned())
     } else if let Some(bucket) = unreadable(map).find(|info| flags::is_bucket(info.flags) && info.blocks > 0)
     {
         // The safety model counts only disks.
         let headline = format!("files that are only in {} cannot be read", bucket.path);
-        (Verdict::Unavailable, headline, "they can be read again once the bucket is reached".to_owned())
+        (SafetyVerdict::Unavailable, headline, "they can be read again once the bucket is reached".to_owned())
     } else if at_risk.files > 0 {
         let headline = format!("no redundancy is left in {}", files(at_risk.files));
-        (Verdict::AtRisk, headline, "do not take any more disks offline".to_owned())
+        (SafetyVerdict::AtRisk, headline, "do not take any more disks offline".to_owned())
     } else if let Some(exposed) = title(Kind::Exposed) {
-        (Verdict::AtRisk, "some files depend on one host".to_owned(), exposed)
+        (SafetyVerdict::AtRisk, "some files depend on one host".to_owned(), exposed)
     } else {
         let can_lose = format!("you can lose {safety}");
         let has_problems = !found.iter().all(Finding::is_note);
@@ -152,30 +152,30 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
             // This state lasts for a few seconds after each change to the disks.
             Err(Unknown::Shards(shards)) => {
                 let detail = format!("{} still counting", count(shards.into(), "shard is", "shards are"));
-                (Verdict::Unknown, "checking what you can lose".to_owned(), detail)
+                (SafetyVerdict::Unknown, "checking what you can lose".to_owned(), detail)
             }
             Err(Unknown::Upgrade) => {
-                (Verdict::Unknown, "it is not known yet what you can lose".to_owned(), safety.to_string())
+                (SafetyVerdict::Unknown, "it is not known yet what you can lose".to_owned(), safety.to_string())
             }
             Ok(Spare { disks: Some(0), .. }) if lacks_blocks(map) => {
-                (Verdict::AtRisk, "some files may be at risk".to_owned(), can_lose)
+                (SafetyVerdict::AtRisk, "some files may be at risk".to_owned(), can_lose)
             }
             Ok(Spare { disks: Some(0), .. })
                 if safety.spans.is_some_and(|spans| spans.without_parity == 0) && has_closed_disk(map) =>
             {
-                (Verdict::Attention, "new files get no redundancy".to_owned(), can_lose)
+                (SafetyVerdict::Attention, "new files get no redundancy".to_owned(), can_lose)
             }
             Ok(Spare { disks: Some(0), .. }) => {
-                (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose)
+                (SafetyVerdict::Attention, "some files have no redundancy".to_owned(), can_lose)
             }
             Ok(_) if title(Kind::Full).is_some() => (
-                Verdict::Attention,
+                SafetyVerdict::Attention,
                 "large files cannot be stored".to_owned(),
                 format!("all files are readable, and {can_lose}"),
             ),
             Ok(spare) => {
                 let (verdict, headline, detail) = all_readable(map, &safety, spare, can_lose);
-                (if has_problems { Verdict::Attention } else { verdict }, headline.to_owned(), detail)
+                (if has_problems { SafetyVerdict::Attention } else { verdict }, headline.to_owned(), detail)
             }
         }
     };
@@ -188,22 +188,22 @@ fn all_readable(
     safety: &Safety,
     spare: Spare,
     can_lose: String,
-) -> (Verdict, &'static str, String) {
+) -> (SafetyVerdict, &'static str, String) {
     let devices = safety.devices.as_ref();
     let outcome = devices.and_then(Devices::outcome);
     if devices.is_some_and(|devices| devices.has_everything) {
-        return (Verdict::Readable, "all files are readable, on one device", outcome.unwrap_or(can_lose));
+        return (SafetyVerdict::Readable, "all files are readable, on one device", outcome.unwrap_or(can_lose));
     }
     if spare.hosts > 0
         && devices.is_some_and(|devices| devices.spare != Some(0) && devices.metadata_spare > 0)
     {
-        return (Verdict::Safe, "all files are safe", can_lose);
+        return (SafetyVerdict::Safe, "all files are safe", can_lose);
     }
     let with_metadata = map.stores.iter().map(|store| &store.host).collect::<BTreeSet<_>>();
     let with_blocks = map.block_services.iter().map(away::host).collect::<BTreeSet<_>>();
     let is_one_host = map.replicas <= 1 && with_metadata.len() <= 1 && with_blocks.len() <= 1;
     if !is_one_host || safety.shared_devices().is_some() {
-        return (Verdict::Readable, "all files are readable", can_lose);
+        return (SafetyVerdict::Readable, "all files are readable", can_lose);
     }
     let names =
         outcome.unwrap_or_else(|| "names and directories are on one disk only, so keep a backup".to_owned());
@@ -211,7 +211,7 @@ fn all_readable(
         Some(disks) => format!("contents survive the loss of any {disks}; {names}"),
         None => names,
     };
-    (Verdict::Readable, "all files are readable, on one host", detail)
+    (SafetyVerdict::Readable, "all files are readable, on one host", detail)
 }
 
 /// The disks and buckets that were not emptied, so files may need them.
@@ -270,16 +270,16 @@ mod tests {
         let (verdict, headline, detail) = judge(&map, None, &[]);
         assert_eq!(
             (verdict, &*headline, &*detail),
-            (Verdict::Safe, "All files are safe.", "You can lose any 1 host or 2 disks.")
+            (SafetyVerdict::Safe, "All files are safe.", "You can lose any 1 host or 2 disks.")
         );
-        assert_eq!(judge(&map, Some("no quorum"), &[]).0, Verdict::Unavailable);
+        assert_eq!(judge(&map, Some("no quorum"), &[]).0, SafetyVerdict::Unavailable);
         map.block_services[0].flags = flags::LOST;
         let problems = findings::of(&map);
-        assert_eq!(judge(&map, None, &problems).0, Verdict::Attention);
+        assert_eq!(judge(&map, None, &problems).0, SafetyVerdict::Attention);
         map.block_services[1].flags = flags::STALE;
-        assert_eq!(judge(&map, None, &problems).0, Verdict::AtRisk);
+        assert_eq!(judge(&map, None, &problems).0, SafetyVerdict::AtRisk);
         map.spans = None;
-        assert_eq!(judge(&map, None, &problems).0, Verdict::Unknown);
+        assert_eq!(judge(&map, None, &problems).0, SafetyVerdict::Unknown);
     }
 
     #[test]
@@ -293,7 +293,7 @@ mod tests {
         let (verdict, headline, _) = judge(&map, None, &[]);
         assert_eq!(
             (verdict, &*headline),
-            (Verdict::Unavailable, "Files that are only in s3://cold cannot be read.")
+            (SafetyVerdict::Unavailable, "Files that are only in s3://cold cannot be read.")
         );
     }
 
@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(judge(&map, None, &[]).1, "All files are readable.");
         map.block_services.iter_mut().for_each(|disk| disk.device = 1);
         let (verdict, headline, detail) = judge(&map, None, &[]);
-        assert_eq!((verdict, &*headline), (Verdict::Readable, "All files are readable, on one device."));
+        assert_eq!((verdict, &*headline), (SafetyVerdict::Readable, "All files are readable, on one device."));
         assert_eq!(json!(verdict), "safe", "as in 0.4.0");
         assert!(detail.starts_with("All 12 disks and the metadata are on one device"), "{detail}");
     }

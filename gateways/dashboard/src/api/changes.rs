@@ -19,10 +19,10 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use super::content::{new_entry, new_owner};
-use super::{DONE, Done, Input, Params, Routes};
-use crate::Shared;
-use crate::caller::{Caller, Who};
-use crate::error::{Code, Error, Result};
+use super::{DONE, DoneResponse, JsonBody, Params, Routes};
+use crate::DashboardState;
+use crate::caller::{DashboardCaller, RequestSender};
+use crate::error::{ApiErrorCode, Error, Result};
 use crate::text::{Instant, Path};
 
 /// Maximum number of concurrent tree operations. Further ones wait.
@@ -33,20 +33,20 @@ const REFUSALS_MAX: usize = 20;
 const MOVES_MAX: usize = 100;
 
 #[derive(Debug)]
-pub(super) struct Running(Arc<Semaphore>);
+pub(super) struct TreeOperationLimiter(Arc<Semaphore>);
 
-impl Default for Running {
-    fn default() -> Running {
-        Running(Arc::new(Semaphore::new(RUNNING_MAX)))
+impl Default for TreeOperationLimiter {
+    fn default() -> TreeOperationLimiter {
+        TreeOperationLimiter(Arc::new(Semaphore::new(RUNNING_MAX)))
     }
 }
 
-impl Running {
+impl TreeOperationLimiter {
     /// Runs `work` in its own task, so that closing the browser tab does not leave a tree operation half
     /// done.
     async fn finish<T: Send + 'static>(
         &self,
-        (who, secret): (Who, Secret),
+        (who, secret): (RequestSender, Secret),
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let permit = Arc::clone(&self.0).acquire_owned().await;
@@ -54,7 +54,7 @@ impl Running {
             let _permit = permit;
             who.while_let_in(&secret, work).await?
         });
-        task.await.map_err(|error| Code::Unavailable.with(error))?
+        task.await.map_err(|error| ApiErrorCode::Unavailable.with(error))?
     }
 }
 
@@ -74,25 +74,25 @@ struct NewDirectory {
 }
 
 #[derive(Deserialize)]
-struct Moves {
-    moves: Vec<Move>,
+struct MoveRequest {
+    moves: Vec<RequestedMove>,
 }
 
 #[derive(Deserialize)]
-struct Move {
+struct RequestedMove {
     from: Path,
     to: Path,
 }
 
 #[derive(Deserialize)]
-struct Removal {
+struct RemovalQuery {
     path: Path,
     #[serde(default)]
     recursive: bool,
 }
 
 #[derive(Deserialize)]
-struct Restore {
+struct RestoreFilesRequest {
     path: Path,
     at: Option<Instant>,
     to: Option<Path>,
@@ -122,7 +122,7 @@ impl Refusals {
     }
 }
 
-async fn make_directory(caller: Caller, Input(new): Input<NewDirectory>) -> Result<Json<Done>> {
+async fn make_directory(caller: DashboardCaller, JsonBody(new): JsonBody<NewDirectory>) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Writer, "making a directory")?;
     if new.parents {
         let (uid, gid) = new_owner(&caller, &new.path).await?;
@@ -134,27 +134,27 @@ async fn make_directory(caller: Caller, Input(new): Input<NewDirectory>) -> Resu
 }
 
 async fn move_all(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
-    Input(Moves { moves }): Input<Moves>,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
+    JsonBody(MoveRequest { moves }): JsonBody<MoveRequest>,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "moving")?;
     if moves.len() > MOVES_MAX {
-        return Err(Code::Invalid.with(format_args!("a request has at most {MOVES_MAX} moves")));
+        return Err(ApiErrorCode::Invalid.with(format_args!("a request has at most {MOVES_MAX} moves")));
     }
     let sender = (caller.who.clone(), state.secret.clone());
     let work = async move {
         let caller = caller;
         let mut refused = Vec::new();
         let mut notes = BTreeSet::new();
-        for Move { from, to } in &moves {
+        for RequestedMove { from, to } in &moves {
             let before = Internal(&caller.client).exposure(from.0.as_bytes()).await;
             match move_one(&caller.client, &from.0, &to.0).await {
                 Ok(()) => {
                     notes.extend(Internal(&caller.client).exposure_notes(to.0.as_bytes(), &before).await);
                 }
                 // Stop here, because each further move would wait just as long.
-                Err(error) if error.code == Code::Unavailable => return Err(error),
+                Err(error) if error.code == ApiErrorCode::Unavailable => return Err(error),
                 Err(error) => {
                     refused.push(json!({ "path": from, "error": error.message, "code": error.code }));
                 }
@@ -176,9 +176,9 @@ async fn move_one(client: &Client, from: &ClusterPath, to: &ClusterPath) -> Resu
 }
 
 async fn remove(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
-    Params(request): Params<Removal>,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
+    Params(request): Params<RemovalQuery>,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "deleting")?;
     let sender = (caller.who.clone(), state.secret.clone());
@@ -194,9 +194,9 @@ async fn remove(
 }
 
 async fn restore(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
-    Input(request): Input<Restore>,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
+    JsonBody(request): JsonBody<RestoreFilesRequest>,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "restoring")?;
     let sender = (caller.who.clone(), state.secret.clone());

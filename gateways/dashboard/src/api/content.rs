@@ -16,16 +16,16 @@ use axum::routing::get;
 use eggs_client::{FileReader, NewEntry, Replace};
 use eggs_proto::access::Role;
 use eggs_transfer::download::{self, Chunks};
-use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable, attachment_type, media_type};
+use eggs_transfer::{HttpTransferBudget, RequestBody, Selection, Unsatisfiable, attachment_type, media_type};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Params, Routes};
-use crate::Shared;
-use crate::caller::Caller;
-use crate::error::{Code, Error, Result};
+use crate::DashboardState;
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Error, Result};
 use crate::text::{Instant, Path};
 
 /// Total amount of data that all downloads may read from the cluster at a time.
@@ -44,25 +44,25 @@ const IMAGES: [&str; 5] = ["image/png", "image/jpeg", "image/gif", "image/webp",
 /// Memory budgets for transfers. A budget serves its callers in order, so with a single one, a waiting large
 /// upload would block all others.
 #[derive(Debug)]
-pub(super) struct Transfers {
-    pub downloads: Budget,
-    large_uploads: Budget,
-    small_uploads: Budget,
+pub(super) struct TransferBudgets {
+    pub downloads: HttpTransferBudget,
+    large_uploads: HttpTransferBudget,
+    small_uploads: HttpTransferBudget,
 }
 
-impl Default for Transfers {
-    fn default() -> Transfers {
-        Transfers {
+impl Default for TransferBudgets {
+    fn default() -> TransferBudgets {
+        TransferBudgets {
             // A download waits only for other reads from the cluster, and those have deadlines.
-            downloads: Budget::new(DOWNLOADS_MIB, Duration::MAX),
-            large_uploads: Budget::new(eggs_daemon::memory::scaled(LARGE_UPLOADS_MIB) as u32, WAIT_MAX),
-            small_uploads: Budget::new(SMALL_UPLOADS_MIB, WAIT_MAX),
+            downloads: HttpTransferBudget::new(DOWNLOADS_MIB, Duration::MAX),
+            large_uploads: HttpTransferBudget::new(eggs_daemon::memory::scaled(LARGE_UPLOADS_MIB) as u32, WAIT_MAX),
+            small_uploads: HttpTransferBudget::new(SMALL_UPLOADS_MIB, WAIT_MAX),
         }
     }
 }
 
-impl Transfers {
-    fn for_upload(&self, length: Option<u64>) -> &Budget {
+impl TransferBudgets {
+    fn for_upload(&self, length: Option<u64>) -> &HttpTransferBudget {
         match length {
             Some(..=SMALL_UPLOAD_BYTES) => &self.small_uploads,
             _ => &self.large_uploads,
@@ -100,8 +100,8 @@ pub(super) fn preview(name: &[u8]) -> Option<&'static str> {
 }
 
 async fn download(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
     Params(DownloadQuery { path: Path(path), at, inline }): Params<DownloadQuery>,
     request: HeaderMap,
 ) -> Result<Response> {
@@ -113,7 +113,7 @@ async fn download(
 /// Builds the response for a file, or for the range of it that `request` asks for. `check` ends the stream of
 /// chunks when the caller loses access.
 pub(crate) async fn send_file(
-    state: &Shared,
+    state: &DashboardState,
     file: FileReader,
     name: &[u8],
     inline: bool,
@@ -125,7 +125,7 @@ pub(crate) async fn send_file(
         // A preview requests the beginning of a file even if the file is empty.
         Err(_) if file.size() == 0 => Selection::whole(&file),
         Err(Unsatisfiable { headers }) => {
-            let refusal = Code::Invalid.with("the range is beyond the file");
+            let refusal = ApiErrorCode::Invalid.with("the range is beyond the file");
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers, refusal).into_response());
         }
     };
@@ -150,7 +150,7 @@ pub(crate) fn disposition(manner: &str, name: &[u8]) -> String {
 
 /// Aborts an anonymous download when the cluster is closed. This needs its own check, because the body
 /// outlives the request's guard.
-pub(super) fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -> Chunks<Error> {
+pub(super) fn while_let_in(chunks: Chunks, state: Arc<DashboardState>, caller: DashboardCaller) -> Chunks<Error> {
     let checked = stream::try_unfold((chunks, state, caller), |(mut chunks, state, caller)| async move {
         let next = caller.who.while_let_in(&state.secret, chunks.next()).await?;
         let Some(bytes) = next.transpose()? else { return Ok(None) };
@@ -161,7 +161,7 @@ pub(super) fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -
 
 /// Returns the owner for a new entry: the user's own uid and gid, or else the owner of the nearest existing
 /// ancestor. Defaulting to root would leave the entry unchangeable through mounts.
-pub(super) async fn new_owner(caller: &Caller, path: &Path) -> Result<(u32, u32)> {
+pub(super) async fn new_owner(caller: &DashboardCaller, path: &Path) -> Result<(u32, u32)> {
     if let Some(owner) = caller.who.owner() {
         return Ok(owner);
     }
@@ -177,31 +177,31 @@ pub(super) async fn new_owner(caller: &Caller, path: &Path) -> Result<(u32, u32)
 }
 
 /// Prepares a new entry with the right owner. A file that is replaced keeps its owner.
-pub(super) async fn new_entry<'a>(caller: &'a Caller, path: &Path) -> Result<NewEntry<'a>> {
+pub(super) async fn new_entry<'a>(caller: &'a DashboardCaller, path: &Path) -> Result<NewEntry<'a>> {
     let (uid, gid) = new_owner(caller, path).await?;
     Ok(caller.client.make(&path.0).owner(uid, gid).inherit())
 }
 
 /// Stores an uploaded file. It is published only after the whole body has arrived.
 async fn upload(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
     Params(UploadQuery { path, replace }): Params<UploadQuery>,
     request: Request,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "uploading")?;
     if request.headers().contains_key(header::CONTENT_RANGE) || path.0.means_directory() {
-        return Err(Code::Invalid.with("PUT stores one whole file"));
+        return Err(ApiErrorCode::Invalid.with("PUT stores one whole file"));
     }
     // Check early, because otherwise the upload would be refused only after its last byte.
     if !replace && caller.client.resolve(&path.0).await.is_ok() {
-        return Err(Code::Exists.with(format_args!("file exists: {}", path.0)));
+        return Err(ApiErrorCode::Exists.with(format_args!("file exists: {}", path.0)));
     }
     let version = request.version();
     let body = RequestBody::of(request);
     // `openapi.yaml` promises this refusal.
     if body.length().is_none() && version >= Version::HTTP_2 {
-        return Err(Code::LengthRequired.with("over HTTP/2, an upload needs the header Content-Length"));
+        return Err(ApiErrorCode::LengthRequired.with("over HTTP/2, an upload needs the header Content-Length"));
     }
     let budget = state.api.transfers.for_upload(body.length());
     let parent = caller.client.directory(path.0.parent()).await?;
@@ -219,7 +219,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_upload_that_waits_holds_up_no_small_one() {
-        let transfers = Transfers::default();
+        let transfers = TransferBudgets::default();
         let _running = transfers.for_upload(None).reserve(u64::MAX).await.unwrap();
         let mut large = Box::pin(transfers.for_upload(Some(1 << 30)).reserve(1 << 20));
         assert!(poll!(&mut large).is_pending());

@@ -13,17 +13,17 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::surveys::Survey;
+use super::surveys::SurveyPermit;
 use super::{Params, Routes, kind_of};
-use crate::caller::Caller;
-use crate::error::{Code, Result};
-use crate::text::{Instant, Name, Path};
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Result};
+use crate::text::{Instant, EncodedName, Path};
 
 const LIMIT: usize = 500;
 const LIMIT_MAX: usize = 5000;
 /// Number of changes for which the responsible login is looked up. Each lookup costs extra requests.
 const WITH_LOGIN_MAX: usize = 100;
-const LOGINS_AT_ONCE: usize = 8;
+const CONCURRENT_LOGIN_LOOKUPS: usize = 8;
 /// Maximum number of versions of a name that are searched for the responsible login.
 const VERSIONS_MAX: usize = 32;
 
@@ -41,13 +41,13 @@ struct DiffQuery {
 
 /// Gathers differences, and stops the comparison at the first one beyond the limit.
 #[derive(Clone)]
-struct Gathered {
+struct DiffCollector {
     limit: usize,
     found: Arc<Mutex<Vec<Difference>>>,
     refusal: Arc<Mutex<Option<eggs_trees::Error>>>,
 }
 
-impl Observer for Gathered {
+impl Observer for DiffCollector {
     fn event(&self, event: Event<'_>) {
         match event {
             Event::Differs(difference) if !self.has_stopped() => self.found.lock().push(difference.clone()),
@@ -62,16 +62,16 @@ impl Observer for Gathered {
 }
 
 async fn diff(
-    caller: Caller,
-    _survey: Survey,
+    caller: DashboardCaller,
+    _survey: SurveyPermit,
     Params(DiffQuery { path: Path(path), from, to, limit }): Params<DiffQuery>,
 ) -> Result<Json<Value>> {
     let client = &caller.client;
     let limit = limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     if to.is_some_and(|to| to < from) {
-        return Err(Code::Invalid.with("`from` must not be later than `to`"));
+        return Err(ApiErrorCode::Invalid.with("`from` must not be later than `to`"));
     }
-    let gathered = Gathered { limit, found: Arc::default(), refusal: Arc::default() };
+    let gathered = DiffCollector { limit, found: Arc::default(), refusal: Arc::default() };
     let compared =
         Trees::new(client).observer(gathered.clone()).diff(&path, from.0, Instant::or_now(to)).await;
     let more = gathered.has_stopped();
@@ -85,7 +85,7 @@ async fn diff(
         .into_iter()
         .enumerate()
         .map(|(n, difference)| row(client, difference, from.0, n < WITH_LOGIN_MAX));
-    let changes: Vec<Value> = stream::iter(rows.collect::<Vec<_>>()).buffered(LOGINS_AT_ONCE).collect().await;
+    let changes: Vec<Value> = stream::iter(rows.collect::<Vec<_>>()).buffered(CONCURRENT_LOGIN_LOOKUPS).collect().await;
     Ok(Json(
         json!({ "from": from, "to": to.unwrap_or(Instant(client.now())), "changes": changes, "more": more }),
     ))
@@ -108,7 +108,7 @@ async fn row(client: &Client, difference: Difference, from: Time, with_login: bo
     json!({
         "change": change,
         "name": escape(&path),
-        "path": Name(path.into()),
+        "path": EncodedName(path.into()),
         "from": before.as_deref().map(escape),
         "kind": kind_of(difference.inode),
         "size": (!difference.inode.is_directory()).then_some(size),

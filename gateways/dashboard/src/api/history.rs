@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Params, Routes};
-use crate::caller::Caller;
+use crate::caller::DashboardCaller;
 use crate::error::Result;
 use crate::text::Instant;
 
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Routes {
 
 #[derive(Clone, Copy, Default, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Range {
+enum ActivityRange {
     #[default]
     Hour,
     Month,
@@ -43,7 +43,7 @@ enum Range {
 #[derive(Deserialize)]
 struct Ranged {
     #[serde(default)]
-    range: Range,
+    range: ActivityRange,
 }
 
 #[derive(Deserialize)]
@@ -72,10 +72,10 @@ fn operations(sample: &HistorySample) -> u64 {
     sample.metadata_requests.saturating_add(sample.block_requests)
 }
 
-async fn activity(caller: Caller, Params(Ranged { range }): Params<Ranged>) -> Result<Json<Value>> {
+async fn activity(caller: DashboardCaller, Params(Ranged { range }): Params<Ranged>) -> Result<Json<Value>> {
     let asked = match range {
-        Range::Hour => HistoryRange::Hour,
-        Range::Month => HistoryRange::Month,
+        ActivityRange::Hour => HistoryRange::Hour,
+        ActivityRange::Month => HistoryRange::Month,
     };
     let history = caller.client.cluster_history(asked).await?;
     // Three decimals keep the answer short.
@@ -135,7 +135,7 @@ fn with_sums(mut row: Value, clients: &[&BusyClient]) -> Value {
     row
 }
 
-async fn busiest(caller: Caller) -> Result<Json<Value>> {
+async fn busiest(caller: DashboardCaller) -> Result<Json<Value>> {
     let clients = caller.client.busiest_clients().await?;
     let mut users = BTreeMap::<&str, Vec<&BusyClient>>::new();
     for (user, client) in clients.iter().filter_map(|client| Some((client.user.as_deref()?, client))) {
@@ -159,7 +159,7 @@ async fn busiest(caller: Caller) -> Result<Json<Value>> {
     Ok(Json(json!({ "clients": clients.collect::<Value>(), "users": users.collect::<Value>() })))
 }
 
-async fn growth(caller: Caller) -> Result<Json<Value>> {
+async fn growth(caller: DashboardCaller) -> Result<Json<Value>> {
     let history = caller.client.cluster_history(HistoryRange::Month).await?;
     let usage = history.total.usage;
     let days = |time: Duration| time.as_secs_f64() / DAY_SECONDS;
@@ -188,7 +188,7 @@ async fn growth(caller: Caller) -> Result<Json<Value>> {
     })))
 }
 
-async fn events(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
+async fn events(caller: DashboardCaller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
     let page = caller.client.events(paged.before, paged.limit.unwrap_or(PAGE_DEFAULT)).await?;
     let events = page.items.into_iter().map(|event| {
         json!({
@@ -205,7 +205,7 @@ async fn events(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Val
     Ok(Json(json!({ "events": events.collect::<Value>(), "next": page.next.map(|id| id.to_string()) })))
 }
 
-async fn problems(caller: Caller) -> Result<Json<Value>> {
+async fn problems(caller: DashboardCaller) -> Result<Json<Value>> {
     let problems = caller.client.problems().await?.into_iter().map(|problem| {
         let disk = problem.disk.map(|disk| disk.to_string());
         json!({ "kind": problem.kind, "host": problem.host, "disk": disk, "since": Instant(problem.since) })
@@ -213,7 +213,7 @@ async fn problems(caller: Caller) -> Result<Json<Value>> {
     Ok(Json(json!({ "problems": problems.collect::<Value>() })))
 }
 
-async fn audit(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
+async fn audit(caller: DashboardCaller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "reading the audit log")?;
     let page = caller.client.audit_log(paged.before, paged.limit.unwrap_or(PAGE_DEFAULT)).await?;
     let entries = page.items.into_iter().map(|entry| {

@@ -20,12 +20,12 @@ use eggs_trees::path::escape;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
-use self::sorted::{Order, Sort};
+use self::sorted::{ListingOrder, Sort};
 use super::content::preview;
 use super::{Params, Routes, kind_of};
-use crate::caller::Caller;
-use crate::error::{Code, Result};
-use crate::text::{Instant, Name, Path};
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Result};
+use crate::text::{Instant, EncodedName, Path};
 
 const LIMIT: usize = 200;
 const LIMIT_MAX: usize = 1000;
@@ -35,7 +35,7 @@ const DEAD_PAGES_MAX: usize = 8;
 const VERSIONS_MAX: usize = 512;
 /// After this time, a directory that is too large to sort is listed without its total.
 const COUNT_MAX: Duration = Duration::from_secs(2);
-const STATS_AT_ONCE: usize = 16;
+const CONCURRENT_STATS: usize = 16;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/files", get(list))
@@ -48,9 +48,9 @@ struct ListingQuery {
     #[serde(default)]
     deleted: bool,
     #[serde(default)]
-    prefix: Name,
+    prefix: EncodedName,
     #[serde(default)]
-    after: Name,
+    after: EncodedName,
     limit: Option<usize>,
     sort: Option<Sort>,
     #[serde(default)]
@@ -58,19 +58,19 @@ struct ListingQuery {
 }
 
 #[derive(Serialize)]
-struct Listing {
+struct ListingResponse {
     path: Path,
     at: Instant,
     role: &'static str,
-    entries: Vec<Row>,
-    next: Option<Name>,
+    entries: Vec<ListingRow>,
+    next: Option<EncodedName>,
     sorted: bool,
     total: Option<usize>,
     directories: Option<usize>,
 }
 
 /// The entries selected for one response.
-struct Chosen {
+struct SelectedEntries {
     entries: Vec<Found>,
     next: Option<Bytes>,
     /// The instant that was listed.
@@ -81,14 +81,14 @@ struct Chosen {
 }
 
 /// The directory that a request lists.
-struct Source<'a> {
+struct ListedDirectory<'a> {
     view: View,
     directory: InodeId,
     query: &'a ListingQuery,
 }
 
 #[derive(Serialize)]
-struct Row {
+struct ListingRow {
     name: String,
     path: Path,
     kind: &'static str,
@@ -110,35 +110,35 @@ type Found = (Entry, Option<String>);
 
 /// A page of entries, with one entry per name.
 #[derive(Default)]
-struct Page {
+struct EntriesByName {
     entries: BTreeMap<Bytes, Found>,
     /// The last name that the page covers. `None` means that it covers all remaining names.
     end: Option<Bytes>,
 }
 
-async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Json<Listing>> {
+async fn list(caller: DashboardCaller, Params(query): Params<ListingQuery>) -> Result<Json<ListingResponse>> {
     let client = &caller.client;
     let Path(path) = &query.path;
     let view = client.at(Instant::or_now(query.at));
     let limit = query.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     let directory = view.directory(path).await?.inode();
-    let source = Source { view, directory, query: &query };
+    let source = ListedDirectory { view, directory, query: &query };
     let sorted = source.sorted(limit).await?;
     let is_sorted = sorted.is_some();
-    let Chosen { entries, next, at, total, directories } = match sorted {
+    let SelectedEntries { entries, next, at, total, directories } = match sorted {
         Some(sorted) => sorted,
         None => source.by_name(query.after.0.clone(), limit).await?,
     };
     let role = role_name(role_in(&caller, directory).await);
     let directory = client.names_in(directory, path.to_string())?;
     let rows = entries.into_iter().map(|found| row(client, &directory, path, found, at, query.at));
-    let entries = stream::iter(rows.collect::<Vec<_>>()).buffered(STATS_AT_ONCE).collect().await;
-    Ok(Json(Listing {
+    let entries = stream::iter(rows.collect::<Vec<_>>()).buffered(CONCURRENT_STATS).collect().await;
+    Ok(Json(ListingResponse {
         path: query.path.clone(),
         at: Instant(at),
         role,
         entries,
-        next: next.map(Name),
+        next: next.map(EncodedName),
         sorted: is_sorted,
         total,
         directories,
@@ -147,7 +147,7 @@ async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Jso
 
 /// Returns the caller's role in a directory, which determines the buttons that the page offers. Falls back to
 /// the caller's cluster role.
-async fn role_in(caller: &Caller, directory: InodeId) -> Role {
+async fn role_in(caller: &DashboardCaller, directory: InodeId) -> Role {
     let who = &caller.who;
     if who.highest_role() == who.role() {
         return who.role();
@@ -155,8 +155,8 @@ async fn role_in(caller: &Caller, directory: InodeId) -> Role {
     who.caller().role_in(&caller.client.areas_of(directory).await.unwrap_or_default())
 }
 
-impl Source<'_> {
-    async fn by_name(&self, after: Bytes, limit: usize) -> Result<Chosen> {
+impl ListedDirectory<'_> {
+    async fn by_name(&self, after: Bytes, limit: usize) -> Result<SelectedEntries> {
         let mut chosen = self.read(after, limit).await?;
         self.add_attributes(&mut chosen.entries).await?;
         let ListingQuery { sort, at, deleted, prefix, after, .. } = self.query;
@@ -179,16 +179,16 @@ impl Source<'_> {
     }
 
     /// Returns a sorted page, or `None` if no order was requested or the directory has too many names.
-    async fn sorted(&self, limit: usize) -> Result<Option<Chosen>> {
+    async fn sorted(&self, limit: usize) -> Result<Option<SelectedEntries>> {
         let after = &self.query.after.0;
         let is_sortable = after.is_empty() || sorted::is_cursor(after);
         let Some(by) = self.query.sort.filter(|_| is_sortable) else { return Ok(None) };
-        let Chosen { entries: mut all, next, at, .. } = self.read(Bytes::new(), sorted::NAMES_MAX).await?;
+        let SelectedEntries { entries: mut all, next, at, .. } = self.read(Bytes::new(), sorted::NAMES_MAX).await?;
         match next {
             None => {}
             Some(_) if after.is_empty() => return Ok(None),
             Some(_) => {
-                return Err(Code::Refused.with("the directory has grown too large to sort: load it again"));
+                return Err(ApiErrorCode::Refused.with("the directory has grown too large to sort: load it again"));
             }
         }
         let total = Some(all.len());
@@ -196,14 +196,14 @@ impl Source<'_> {
         if by != Sort::Name {
             self.add_attributes(&mut all).await?;
         }
-        let (mut entries, next) = Order { by, descending: self.query.descending }.page(all, after, limit)?;
+        let (mut entries, next) = ListingOrder { by, descending: self.query.descending }.page(all, after, limit)?;
         self.add_attributes(&mut entries).await?;
-        Ok(Some(Chosen { entries, next, at, total, directories }))
+        Ok(Some(SelectedEntries { entries, next, at, total, directories }))
     }
 
     /// Entries by name, with the attributes that the shard of the directory has.
-    async fn read(&self, after: Bytes, limit: usize) -> Result<Chosen> {
-        let Source { view, directory, query } = self;
+    async fn read(&self, after: Bytes, limit: usize) -> Result<SelectedEntries> {
+        let ListedDirectory { view, directory, query } = self;
         let client = view.client();
         let prefix = query.prefix.0.clone();
         let options = ListOptions { prefix, after, attributes: true, ..ListOptions::default() };
@@ -213,13 +213,13 @@ impl Source<'_> {
         if query.deleted || query.at.is_some() {
             match deaths(client, *directory, options, at, page.end.as_ref()).await {
                 // A user sees only living names in the directories above those that are granted.
-                Err(error) if error.code == Code::Forbidden => {}
+                Err(error) if error.code == ApiErrorCode::Forbidden => {}
                 deaths => page.merge(deaths?, at, query.deleted),
             }
         }
         page.truncate(limit);
         let entries = page.entries.into_values().collect();
-        Ok(Chosen { entries, next: page.end, at, total: None, directories: None })
+        Ok(SelectedEntries { entries, next: page.end, at, total: None, directories: None })
     }
 
     /// Fetches missing attributes from other shards. Entries whose stat is refused are left without
@@ -227,7 +227,7 @@ impl Source<'_> {
     async fn add_attributes(&self, entries: &mut [Found]) -> Result<()> {
         let lacking = entries.iter_mut().map(|(entry, _)| entry).filter(|entry| entry.metadata.is_none());
         let stats = lacking.map(|entry| self.stat(entry)).collect::<Vec<_>>();
-        stream::iter(stats).buffer_unordered(STATS_AT_ONCE).try_collect().await
+        stream::iter(stats).buffer_unordered(CONCURRENT_STATS).try_collect().await
     }
 
     async fn stat(&self, entry: &mut Entry) -> Result<()> {
@@ -250,9 +250,9 @@ fn slim(entry: Entry) -> Entry {
     Entry { name: Bytes::copy_from_slice(&entry.name), metadata, ..entry }
 }
 
-async fn living(view: &View, directory: InodeId, options: ListOptions, limit: usize) -> Result<Page> {
+async fn living(view: &View, directory: InodeId, options: ListOptions, limit: usize) -> Result<EntriesByName> {
     let mut listing = view.list_inode(directory, options).without_asking_others();
-    let mut page = Page::default();
+    let mut page = EntriesByName::default();
     while page.entries.len() < limit
         && let Some(entries) = listing.next_page().await?
     {
@@ -275,13 +275,13 @@ async fn deaths(
     options: ListOptions,
     at: Time,
     until: Option<&Bytes>,
-) -> Result<Page> {
+) -> Result<EntriesByName> {
     let options = ListOptions { dead: true, ..options };
     let list = |after| {
         client.list_inode(directory, ListOptions { after, ..options.clone() }).without_asking_others()
     };
     let mut after = options.after.clone();
-    let mut page = Page::default();
+    let mut page = EntriesByName::default();
     for _ in 0..DEAD_PAGES_MAX {
         let mut listing = list(after.clone());
         let mut entries = listing.next_page_with_logins().await?.unwrap_or_default();
@@ -301,7 +301,7 @@ async fn deaths(
             return Ok(page);
         }
     }
-    Ok(Page { end: Some(after), ..page })
+    Ok(EntriesByName { end: Some(after), ..page })
 }
 
 /// Does the same lookup as [`deaths`] for a single name, which may have been deleted millions of times.
@@ -319,9 +319,9 @@ async fn recent_death(client: &Client, directory: InodeId, name: Bytes, at: Time
     Ok(None)
 }
 
-impl Page {
+impl EntriesByName {
     /// Notes which living entries have died after `at`, and adds the names that were gone by then.
-    fn merge(&mut self, deaths: Page, at: Time, with_deleted: bool) {
+    fn merge(&mut self, deaths: EntriesByName, at: Time, with_deleted: bool) {
         self.end = [self.end.take(), deaths.end].into_iter().flatten().min();
         for (name, (death, by)) in deaths.entries {
             let was_gone = death.died_at.is_some_and(|died_at| died_at <= at);
@@ -366,7 +366,7 @@ async fn row(
     (entry, by): Found,
     at: Time,
     asked: Option<Instant>,
-) -> Row {
+) -> ListingRow {
     let kind = kind_of(entry.target);
     let gone_at = entry.died_at.filter(|died_at| *died_at <= at);
     let is_replaced =
@@ -378,7 +378,7 @@ async fn row(
         None if kind != "directory" => client.stat_inode(entry.target).await.ok(),
         metadata => metadata,
     };
-    Row {
+    ListingRow {
         name: escape(&entry.name),
         path: Path(path.join(&entry.name)),
         kind,

@@ -14,9 +14,9 @@ use eggs_trees::{ClusterPath, SnapshotOf, SnapshotOptions, Trees};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::surveys::Survey;
-use super::{DONE, Done, Input, Params, Routes, kind_of};
-use crate::caller::Caller;
+use super::surveys::SurveyPermit;
+use super::{DONE, DoneResponse, JsonBody, Params, Routes, kind_of};
+use crate::caller::DashboardCaller;
 use crate::error::Result;
 use crate::text::{Inode, Instant, Path};
 
@@ -61,14 +61,14 @@ struct OldSnapshot {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Change {
+enum TimelineChange {
     Added,
     Removed,
 }
 
 /// Changes that are close in time.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Moment {
+struct TimelineMark {
     at: Instant,
     before: Instant,
     added: usize,
@@ -76,8 +76,8 @@ struct Moment {
 }
 
 async fn timeline(
-    caller: Caller,
-    _survey: Survey,
+    caller: DashboardCaller,
+    _survey: SurveyPermit,
     Params(PastQuery { path: Path(path), at, .. }): Params<PastQuery>,
 ) -> Result<Json<Value>> {
     let client = &caller.client;
@@ -108,7 +108,7 @@ async fn timeline(
 }
 
 /// Returns when the entries of one map were added and removed, and whether the list is complete.
-async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec<(Time, Change)>, bool)> {
+async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec<(Time, TimelineChange)>, bool)> {
     let listing = client.list_inode(directory, ListOptions { dead, ..ListOptions::default() });
     let mut listing = listing.without_asking_about_moves();
     let mut changes = Vec::new();
@@ -121,24 +121,24 @@ async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec
         };
         let Some(page) = page else { return Ok((changes, true)) };
         count += page.len();
-        changes.extend(page.iter().map(|entry| (entry.created_at, Change::Added)));
-        changes.extend(page.iter().filter_map(|entry| Some((entry.died_at?, Change::Removed))));
+        changes.extend(page.iter().map(|entry| (entry.created_at, TimelineChange::Added)));
+        changes.extend(page.iter().filter_map(|entry| Some((entry.died_at?, TimelineChange::Removed))));
     }
     Ok((changes, listing.has_ended()))
 }
 
 /// Cuts sorted changes at their longest pauses, so that a burst becomes one mark.
-fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
+fn moments(changes: &[(Time, TimelineChange)]) -> Vec<TimelineMark> {
     let pause = |next: usize| changes[next].0.since(changes[next - 1].0);
     let mut cuts = (1..changes.len()).filter(|&next| !pause(next).is_zero()).collect::<Vec<_>>();
     cuts.sort_by_key(|&next| Reverse(pause(next)));
     let cuts = cuts.into_iter().take(MOMENTS_MAX - 1).chain([0, changes.len()]);
     let cuts = Vec::from_iter(cuts.collect::<BTreeSet<_>>());
-    let moment = |part: &[(Time, Change)]| {
-        let added = part.iter().filter(|(_, change)| *change == Change::Added).count();
+    let moment = |part: &[(Time, TimelineChange)]| {
+        let added = part.iter().filter(|(_, change)| *change == TimelineChange::Added).count();
         let at = Instant(part.last()?.0);
         let before = Instant::before(part.first()?.0);
-        Some(Moment { at, before, added, removed: part.len() - added })
+        Some(TimelineMark { at, before, added, removed: part.len() - added })
     };
     cuts.windows(2).filter_map(|cut| moment(&changes[cut[0]..cut[1]])).collect()
 }
@@ -181,7 +181,7 @@ fn json_snapshot(snapshot: &Snapshot, locked_until: Option<Time>) -> Value {
     })
 }
 
-async fn snapshot(caller: Caller, Input(new): Input<NewSnapshot>) -> Result<Json<Value>> {
+async fn snapshot(caller: DashboardCaller, JsonBody(new): JsonBody<NewSnapshot>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "making a snapshot")?;
     let made_by = caller.who.name().unwrap_or("dashboard").to_owned();
     let lifetime = new.seconds.map(|seconds| Duration::from_secs(seconds.into()));
@@ -191,7 +191,7 @@ async fn snapshot(caller: Caller, Input(new): Input<NewSnapshot>) -> Result<Json
     Ok(Json(json_snapshot(&trees.create_snapshot(&new.name, &new.path.0, &options).await?, None)))
 }
 
-async fn snapshots(caller: Caller, Params(query): Params<SnapshotsQuery>) -> Result<Json<Value>> {
+async fn snapshots(caller: DashboardCaller, Params(query): Params<SnapshotsQuery>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, "seeing snapshots")?;
     let client = &caller.client;
     let mut all = match &query.path {
@@ -202,13 +202,13 @@ async fn snapshots(caller: Caller, Params(query): Params<SnapshotsQuery>) -> Res
     Ok(Json(json!({ "snapshots": json_snapshots(&all), "now": Instant(client.now()) })))
 }
 
-async fn remove_snapshot(caller: Caller, Params(old): Params<OldSnapshot>) -> Result<Json<Done>> {
+async fn remove_snapshot(caller: DashboardCaller, Params(old): Params<OldSnapshot>) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Writer, "removing a snapshot")?;
     Trees::new(&caller.client).remove_snapshot(&old.name, &SnapshotOf::Inode(old.inode.0)).await?;
     Ok(DONE)
 }
 
-async fn versions(caller: Caller, Params(query): Params<PastQuery>) -> Result<Json<Value>> {
+async fn versions(caller: DashboardCaller, Params(query): Params<PastQuery>) -> Result<Json<Value>> {
     let client = &caller.client;
     let at = Instant::or_now(query.at);
     let above = query.path.0.parent();
@@ -257,11 +257,11 @@ mod tests {
     #[test]
     fn bursts_become_one_moment_and_lone_changes_stay_apart() {
         assert_eq!(moments(&[]), []);
-        let replaced = [(Time(5), Change::Added), (Time(5), Change::Removed)];
-        let moment = Moment { at: Instant(Time(5)), before: Instant(Time(4)), added: 1, removed: 1 };
+        let replaced = [(Time(5), TimelineChange::Added), (Time(5), TimelineChange::Removed)];
+        let moment = TimelineMark { at: Instant(Time(5)), before: Instant(Time(4)), added: 1, removed: 1 };
         assert_eq!(moments(&replaced), [moment]);
-        let burst = (1..=5000).map(|n| (Time(n), Change::Added));
-        let found = moments(&burst.chain([(Time(9000), Change::Removed)]).collect::<Vec<_>>());
+        let burst = (1..=5000).map(|n| (Time(n), TimelineChange::Added));
+        let found = moments(&burst.chain([(Time(9000), TimelineChange::Removed)]).collect::<Vec<_>>());
         assert_eq!(found.len(), MOMENTS_MAX);
         assert_eq!(found.iter().map(|moment| moment.added).sum::<usize>(), 5000);
         assert_eq!(found.last().map(|last| (last.added, last.removed)), Some((0, 1)));

@@ -10,9 +10,9 @@ use eggs_trees::{Collectable, FormerPolicy, Trees};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::surveys::Survey;
-use super::{Input, Params, Routes};
-use crate::caller::Caller;
+use super::surveys::SurveyPermit;
+use super::{JsonBody, Params, Routes};
+use crate::caller::DashboardCaller;
 use crate::error::Result;
 use crate::text::Path;
 
@@ -26,7 +26,7 @@ struct PoliciesQuery {
 }
 
 #[derive(Deserialize)]
-struct Change {
+struct PolicyChangeRequest {
     path: Path,
     #[serde(default)]
     set: Vec<String>,
@@ -36,13 +36,13 @@ struct Change {
     at_once: bool,
 }
 
-async fn show(caller: Caller, Params(query): Params<PoliciesQuery>) -> Result<Json<Value>> {
+async fn show(caller: DashboardCaller, Params(query): Params<PoliciesQuery>) -> Result<Json<Value>> {
     Ok(answer(&caller.client.policies(&query.path.0).await?, &[]))
 }
 
-/// Changes policies. This takes a [`Survey`], because changing the history retention estimates how much will
+/// Changes policies. This takes a [`SurveyPermit`], because changing the history retention estimates how much will
 /// be deleted.
-async fn change(caller: Caller, _survey: Survey, Input(typed): Input<Change>) -> Result<Json<Value>> {
+async fn change(caller: DashboardCaller, _survey: SurveyPermit, JsonBody(typed): JsonBody<PolicyChangeRequest>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "changing a policy")?;
     let mut change = PolicyChange::new().at_once(typed.at_once);
     for setting in &typed.set {

@@ -13,11 +13,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::users::TypedRole;
-use super::{DONE, Done, Input, Params, Routes};
-use crate::Shared;
-use crate::caller::Caller;
-use crate::error::{Code, Result};
-use crate::text::{Inode, Instant, Name, Path};
+use super::{DONE, DoneResponse, JsonBody, Params, Routes};
+use crate::DashboardState;
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Result};
+use crate::text::{Inode, Instant, EncodedName, Path};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -69,11 +69,11 @@ fn grantee(user: Option<String>, group: Option<String>) -> Result<String> {
     match (user, group) {
         (Some(user), None) => Ok(user),
         (None, Some(group)) => Ok(format!("{GROUP_PREFIX}{group}")),
-        _ => Err(Code::Invalid.with("either `user` or `group` is needed")),
+        _ => Err(ApiErrorCode::Invalid.with("either `user` or `group` is needed")),
     }
 }
 
-async fn grants(caller: Caller, Params(query): Params<GrantsQuery>) -> Result<Json<Value>> {
+async fn grants(caller: DashboardCaller, Params(query): Params<GrantsQuery>) -> Result<Json<Value>> {
     let client = &caller.client;
     let grants = if query.managed && caller.who.highest_role() < Role::Admin {
         Vec::new()
@@ -88,7 +88,7 @@ async fn grants(caller: Caller, Params(query): Params<GrantsQuery>) -> Result<Js
             "user": if group.is_some() { "" } else { grant.user.as_str() },
             "group": group,
             "inode": grant.directory.to_string(),
-            "path": Name(grant.path.into()),
+            "path": EncodedName(grant.path.into()),
             "role": grant.role.name(),
             "ready": grant.is_ready,
             "found": is_found,
@@ -97,26 +97,26 @@ async fn grants(caller: Caller, Params(query): Params<GrantsQuery>) -> Result<Js
     Ok(Json(json!({ "grants": grants.collect::<Value>(), "now": Instant(client.now()) })))
 }
 
-async fn grant(caller: Caller, Input(new): Input<NewGrant>) -> Result<Json<Done>> {
+async fn grant(caller: DashboardCaller, JsonBody(new): JsonBody<NewGrant>) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Admin, "granting")?;
     caller.client.grant(&grantee(new.user, new.group)?, &new.path.0, new.role.of_user()).await?;
     Ok(DONE)
 }
 
-async fn revoke(caller: Caller, Params(old): Params<OldGrant>) -> Result<Json<Done>> {
+async fn revoke(caller: DashboardCaller, Params(old): Params<OldGrant>) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Admin, "revoking")?;
     caller.client.revoke_inode(&grantee(old.user, old.group)?, old.inode.0).await?;
     Ok(DONE)
 }
 
-async fn keys(caller: Caller) -> Result<Json<Value>> {
+async fn keys(caller: DashboardCaller) -> Result<Json<Value>> {
     let keys = caller.client.access_keys(None).await?;
     let keys = DirectoryPaths::new(&caller.client).of_keys(keys).await?;
     let json = |(key, is_found): (AccessKey, Option<bool>)| {
         json!({
             "id": key.id,
             "user": key.user,
-            "root": Name(key.root_path.into()),
+            "root": EncodedName(key.root_path.into()),
             "found": is_found,
             "uid": key.uid,
             "gid": key.gid,
@@ -129,20 +129,20 @@ async fn keys(caller: Caller) -> Result<Json<Value>> {
 }
 
 async fn add_key(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
-    Input(new): Input<NewKey>,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
+    JsonBody(new): JsonBody<NewKey>,
 ) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, "making an access key")?;
     let user =
-        new.user.as_deref().or(caller.who.name()).ok_or_else(|| Code::Invalid.with("`user` is needed"))?;
+        new.user.as_deref().or(caller.who.name()).ok_or_else(|| ApiErrorCode::Invalid.with("`user` is needed"))?;
     let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
     let settings = settings.umask(new.umask.unwrap_or(eggs_proto::properties::USUAL_UMASK));
     let (key, secret) = caller.client.add_access_key(user, &settings).await?;
     Ok(Json(json!({ "id": key.id, "secret": secret, "endpoint": state.s3_endpoint.get() })))
 }
 
-async fn remove_key(caller: Caller, Params(old): Params<OldKey>) -> Result<Json<Done>> {
+async fn remove_key(caller: DashboardCaller, Params(old): Params<OldKey>) -> Result<Json<DoneResponse>> {
     caller.client.remove_access_key(&old.id).await?;
     Ok(DONE)
 }

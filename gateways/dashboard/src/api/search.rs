@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::content::preview;
-use super::surveys::Survey;
+use super::surveys::SurveyPermit;
 use super::{Params, Routes, kind_of};
-use crate::caller::Caller;
-use crate::error::{Code, Result};
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Result};
 use crate::text::{Instant, Path};
 
 const LIMIT: usize = 200;
@@ -52,14 +52,14 @@ struct Match {
 
 /// Gathers one match more than the limit.
 #[derive(Clone)]
-struct Gathered {
+struct MatchCollector {
     top: ClusterPath,
     at: Option<Instant>,
     limit: usize,
     found: Arc<Mutex<Vec<Match>>>,
 }
 
-impl Observer for Gathered {
+impl Observer for MatchCollector {
     fn event(&self, event: Event<'_>) {
         let Event::Matched { path, metadata } = event else { return };
         let Ok(path) = ClusterPath::parse(&path.to_bytes()) else { return };
@@ -88,7 +88,7 @@ impl Observer for Gathered {
 /// Builds the search pattern. Only `*` and `?` are wildcards, so that users can find names with brackets.
 fn pattern(text: &str) -> Result<Pattern> {
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
-        return Err(Code::Invalid.with(format_args!("a search needs a text of 1 to {TEXT_BYTES_MAX} bytes")));
+        return Err(ApiErrorCode::Invalid.with(format_args!("a search needs a text of 1 to {TEXT_BYTES_MAX} bytes")));
     }
     let mut glob = String::new();
     for letter in text.chars() {
@@ -96,12 +96,12 @@ fn pattern(text: &str) -> Result<Pattern> {
         glob.push(letter);
     }
     let glob = if text.contains(['*', '?']) { glob } else { format!("*{glob}*") };
-    Pattern::in_any_case(&glob).map_err(|why| Code::Invalid.with(why))
+    Pattern::in_any_case(&glob).map_err(|why| ApiErrorCode::Invalid.with(why))
 }
 
 async fn search(
-    caller: Caller,
-    _survey: Survey,
+    caller: DashboardCaller,
+    _survey: SurveyPermit,
     Params(SearchQuery { path: Path(path), text, at, limit }): Params<SearchQuery>,
 ) -> Result<Json<Value>> {
     let options = FindOptions::new().name(pattern(&text)?);
@@ -110,7 +110,7 @@ async fn search(
     let directory = view.directory(&path).await?;
     directory.list(eggs_client::ListOptions { page: 1, ..Default::default() }).next_page().await?;
     let limit = limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
-    let gathered = Gathered { top: path.clone(), at, limit, found: Arc::default() };
+    let gathered = MatchCollector { top: path.clone(), at, limit, found: Arc::default() };
     let trees = Trees::new(&caller.client).observer(gathered.clone());
     let searched = timeout(SEARCH_MAX, trees.find(&view, &path, &options)).await;
     let mut found = std::mem::take(&mut *gathered.found.lock());

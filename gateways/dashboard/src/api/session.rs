@@ -16,10 +16,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::users::TypedRole;
-use super::{DONE, Input, Routes};
-use crate::Shared;
-use crate::caller::{Login, Who};
-use crate::error::{Code, Result};
+use super::{DONE, JsonBody, Routes};
+use crate::DashboardState;
+use crate::caller::{AuthMethod, RequestSender};
+use crate::error::{ApiErrorCode, Result};
 use crate::link::Link;
 use crate::sessions::LINK_LIFETIME;
 
@@ -28,7 +28,7 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-struct NewLink {
+struct LoginLinkRequest {
     role: Option<TypedRole>,
 }
 
@@ -38,7 +38,7 @@ struct Proof {
     login: Option<String>,
 }
 
-async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
+async fn show(State(state): State<Arc<DashboardState>>, who: RequestSender) -> Json<Value> {
     let role = who.role();
     let closed = state.secret.gate().is_closed();
     let whole = who.pass.as_ref().filter(|pass| !pass.is_lowered && pass.highest_role() >= Role::Reader);
@@ -49,7 +49,7 @@ async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
         "login": who.login,
         "can": {
             "write": who.highest_role() >= Role::Writer && who.misnamed.is_none(),
-            "set_quota": role >= Role::Admin || who.login == Login::None && who.misnamed.is_none(),
+            "set_quota": role >= Role::Admin || who.login == AuthMethod::None && who.misnamed.is_none(),
             "administer": role >= Role::Admin,
             "grant": who.highest_role() >= Role::Admin,
             "keys": role >= Role::Admin || whole.is_some_and(|pass| pass.id != 0),
@@ -61,16 +61,16 @@ async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
     }))
 }
 
-async fn link(State(state): State<Arc<Shared>>, who: Who, Input(new): Input<NewLink>) -> Result<Json<Link>> {
+async fn link(State(state): State<Arc<DashboardState>>, who: RequestSender, JsonBody(new): JsonBody<LoginLinkRequest>) -> Result<Json<Link>> {
     who.check_name()?;
     // A session may not create links, because it could then outlive its expiry and its logout.
-    if who.login == Login::Link {
-        return Err(Code::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
+    if who.login == AuthMethod::Link {
+        return Err(ApiErrorCode::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
     }
     let role = new.role.map_or(who.highest_role(), TypedRole::role);
     who.need_anywhere(role, "such a link")?;
     if role < who.role() && !state.secret.gate().is_closed() {
-        return Err(Code::Refused.with("this cluster is open, so no link can limit what a browser may do"));
+        return Err(ApiErrorCode::Refused.with("this cluster is open, so no link can limit what a browser may do"));
     }
     // The requested role also limits any grants that the user receives later.
     let is_limited = new.role.is_some() && role < Role::Admin;
@@ -82,45 +82,45 @@ async fn link(State(state): State<Arc<Shared>>, who: Who, Input(new): Input<NewL
         user: who.name().map(str::to_owned),
         role: role_name(role.min(who.role())).to_owned(),
         seconds: LINK_LIFETIME.as_secs(),
-        fingerprint: state.certificate.fingerprint().map_err(|why| Code::Unavailable.with(why))?,
+        fingerprint: state.certificate.fingerprint().map_err(|why| ApiErrorCode::Unavailable.with(why))?,
         self_signed: state.certificate.is_own(),
     }))
 }
 
 async fn log_in(
-    State(state): State<Arc<Shared>>,
+    State(state): State<Arc<DashboardState>>,
     extensions: Extensions,
     headers: HeaderMap,
-    Input(proof): Input<Proof>,
+    JsonBody(proof): JsonBody<Proof>,
 ) -> Result<impl IntoResponse> {
     if !is_private(&extensions) {
-        return Err(Code::Forbidden.with("a browser can log in only over https"));
+        return Err(ApiErrorCode::Forbidden.with("a browser can log in only over https"));
     }
     let pass = match (proof.token, proof.login) {
         (Some(token), None) => state.sessions.take_link(&token, state.secret.gate(), Instant::now())?,
         (None, Some(login)) => pass_of_login(&state, &login).await?,
-        _ => return Err(Code::Invalid.with("either `token` or `login` is needed")),
+        _ => return Err(ApiErrorCode::Invalid.with("either `token` or `login` is needed")),
     };
     let cookie = state.sessions.log_in(pass.clone(), Instant::now())?;
     // End any earlier session now. The new cookie replaces its cookie, so it could not be ended later.
     state.sessions.log_out(&headers);
-    let who = Who { login: Login::Link, pass: Some(pass), misnamed: None };
+    let who = RequestSender { login: AuthMethod::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");
     Ok(([(header::SET_COOKIE, cookie)], show(State(state), who).await))
 }
 
-async fn pass_of_login(state: &Shared, pasted: &str) -> Result<Pass> {
-    let login = eggs_client::Login::parse(pasted).map_err(|why| Code::Invalid.with(why))?;
+async fn pass_of_login(state: &DashboardState, pasted: &str) -> Result<Pass> {
+    let login = eggs_client::Login::parse(pasted).map_err(|why| ApiErrorCode::Invalid.with(why))?;
     if !state.secret.gate().is_closed() {
-        return Err(Code::Refused.with("this cluster is open: logins count once it is closed"));
+        return Err(ApiErrorCode::Refused.with("this cluster is open: logins count once it is closed"));
     }
     state.passes.of_login(&login).await?.ok_or_else(|| {
         audit::refused(&access::Caller::known("browser", Role::Stranger), "dashboard", "logging in");
-        Code::Login
+        ApiErrorCode::Login
             .with("this login is not valid here, or has expired: ask whoever runs the cluster for a new one")
     })
 }
 
-async fn log_out(State(state): State<Arc<Shared>>, headers: HeaderMap) -> impl IntoResponse {
+async fn log_out(State(state): State<Arc<DashboardState>>, headers: HeaderMap) -> impl IntoResponse {
     ([(header::SET_COOKIE, state.sessions.log_out(&headers))], DONE)
 }

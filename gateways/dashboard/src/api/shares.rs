@@ -10,10 +10,10 @@ use eggs_trees::DirectoryPaths;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{DONE, Done, Input, Params, Routes};
-use crate::caller::Caller;
+use super::{DONE, DoneResponse, JsonBody, Params, Routes};
+use crate::caller::DashboardCaller;
 use crate::error::Result;
-use crate::text::{Instant, Name, Path};
+use crate::text::{Instant, EncodedName, Path};
 
 const PURPOSE: &str = "sharing by links";
 
@@ -22,7 +22,7 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-struct NewLink {
+struct ShareLinkRequest {
     path: Path,
     seconds: u64,
     at: Option<Instant>,
@@ -31,11 +31,11 @@ struct NewLink {
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct ShareLinkQuery {
     id: String,
 }
 
-async fn list(caller: Caller) -> Result<Json<Value>> {
+async fn list(caller: DashboardCaller) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, PURPOSE)?;
     let links = caller.client.share_links().await?;
     let links = DirectoryPaths::new(&caller.client).of_share_links(links).await?;
@@ -46,7 +46,7 @@ async fn list(caller: Caller) -> Result<Json<Value>> {
 fn document(link: ShareLink) -> Value {
     json!({
         "id": link.id,
-        "path": Name(link.path.into()),
+        "path": EncodedName(link.path.into()),
         "user": link.user,
         "at": link.at.map(Instant),
         "made_at": Instant(link.made_at),
@@ -54,7 +54,7 @@ fn document(link: ShareLink) -> Value {
     })
 }
 
-async fn make(caller: Caller, Input(new): Input<NewLink>) -> Result<Json<Value>> {
+async fn make(caller: DashboardCaller, JsonBody(new): JsonBody<ShareLinkRequest>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, PURPOSE)?;
     let options = ShareOptions::default()
         .lifetime(Duration::from_secs(new.seconds))
@@ -70,7 +70,7 @@ async fn make(caller: Caller, Input(new): Input<NewLink>) -> Result<Json<Value>>
     })))
 }
 
-async fn revoke(caller: Caller, Params(link): Params<Named>) -> Result<Json<Done>> {
+async fn revoke(caller: DashboardCaller, Params(link): Params<ShareLinkQuery>) -> Result<Json<DoneResponse>> {
     caller.who.need_anywhere(Role::Reader, PURPOSE)?;
     caller.client.revoke_share_link(&link.id).await?;
     Ok(DONE)

@@ -14,11 +14,11 @@ use eggs_trees::{ClusterPath, Trees};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use super::surveys::Survey;
-use super::{DONE, Done, Input, Params, Routes};
-use crate::caller::{Caller, Login};
-use crate::error::{Code, Result};
-use crate::text::{Instant, Name, Path};
+use super::surveys::SurveyPermit;
+use super::{DONE, DoneResponse, JsonBody, Params, Routes};
+use crate::caller::{DashboardCaller, AuthMethod};
+use crate::error::{ApiErrorCode, Result};
+use crate::text::{Instant, EncodedName, Path};
 
 const CHILDREN: usize = 100;
 const CHILDREN_MAX: usize = 1000;
@@ -44,9 +44,9 @@ struct NewQuota {
     bytes: Option<u64>,
     files: Option<u64>,
     #[serde(default)]
-    limit_history_bytes: Change<u64>,
+    limit_history_bytes: LimitChange<u64>,
     #[serde(default)]
-    min_parity: Change<u32>,
+    min_parity: LimitChange<u32>,
     #[serde(default)]
     removes_history: bool,
 }
@@ -54,30 +54,30 @@ struct NewQuota {
 /// A change to a limit. The limit is unchanged if the request omits it, as 0.4.0 requests do. `null` removes
 /// the limit.
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Change<T> {
+enum LimitChange<T> {
     #[default]
     Stays,
     To(Option<T>),
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Change<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Change<T>, D::Error> {
-        Option::deserialize(from).map(Change::To)
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for LimitChange<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<LimitChange<T>, D::Error> {
+        Option::deserialize(from).map(LimitChange::To)
     }
 }
 
-impl<T> Change<T> {
+impl<T> LimitChange<T> {
     fn applied_to(self, limit: Option<T>) -> Option<T> {
         match self {
-            Change::Stays => limit,
-            Change::To(new) => new,
+            LimitChange::Stays => limit,
+            LimitChange::To(new) => new,
         }
     }
 }
 
 async fn space(
-    caller: Caller,
-    _survey: Survey,
+    caller: DashboardCaller,
+    _survey: SurveyPermit,
     Params(SpaceQuery { path: Path(path), limit }): Params<SpaceQuery>,
 ) -> Result<Json<Value>> {
     let client = &caller.client;
@@ -131,11 +131,11 @@ fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Optio
     })
 }
 
-async fn quotas(caller: Caller, _survey: Survey, Params(query): Params<QuotasQuery>) -> Result<Json<Value>> {
+async fn quotas(caller: DashboardCaller, _survey: SurveyPermit, Params(query): Params<QuotasQuery>) -> Result<Json<Value>> {
     let quotas = Trees::new(&caller.client).quotas_over(&query.path.0).await?;
     let quotas = quotas.into_iter().map(|(path, usage)| {
         json!({
-            "path": Name(path.into()),
+            "path": EncodedName(path.into()),
             "quota": { "bytes": usage.quota.bytes, "files": usage.quota.files },
             "bytes": usage.bytes,
             "entries": usage.entries(),
@@ -144,9 +144,9 @@ async fn quotas(caller: Caller, _survey: Survey, Params(query): Params<QuotasQue
     Ok(Json(json!({ "quotas": quotas.collect::<Value>() })))
 }
 
-async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<Done>> {
+async fn set_quota(caller: DashboardCaller, JsonBody(new): JsonBody<NewQuota>) -> Result<Json<DoneResponse>> {
     // Anyone may set quotas in an open cluster.
-    if caller.who.login != Login::None {
+    if caller.who.login != AuthMethod::None {
         caller.who.need(Role::Admin, "setting a quota")?;
     }
     let client = &caller.client;
@@ -161,7 +161,7 @@ async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<D
     set.history_bytes = new.limit_history_bytes.applied_to(own.history_bytes);
     set.parity_min = new.min_parity.applied_to(own.parity_min);
     if set.parity_min > Some(PARITY_BLOCKS_MAX) {
-        return Err(Code::Invalid.with(format!("the parity is at most {PARITY_BLOCKS_MAX}")));
+        return Err(ApiErrorCode::Invalid.with(format!("the parity is at most {PARITY_BLOCKS_MAX}")));
     }
     if let Some(limit) =
         set.history_bytes.filter(|_| set.history_bytes != own.history_bytes && !new.removes_history)
@@ -188,12 +188,12 @@ async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<D
 }
 
 /// Refuses a history limit below the current usage, so that a typo cannot destroy history.
-async fn check_history_fits(caller: &Caller, path: &ClusterPath, limit: u64) -> Result<()> {
+async fn check_history_fits(caller: &DashboardCaller, path: &ClusterPath, limit: u64) -> Result<()> {
     let past_bytes = Trees::new(&caller.client).usage(path).await?.usage.past_bytes;
     if past_bytes <= limit {
         return Ok(());
     }
     let removed = repairs::bytes(past_bytes - limit);
-    Err(Code::Refused
+    Err(ApiErrorCode::Refused
         .with(format!("this limit permanently removes up to {removed} of history, so it must be confirmed")))
 }

@@ -9,8 +9,8 @@ use axum::http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::Shared;
-use crate::error::{Code, Error, Result};
+use crate::DashboardState;
+use crate::error::{ApiErrorCode, Error, Result};
 
 /// Maximum number of concurrent requests. Each may hold tens of thousands of entries.
 const RUNNING_MAX: usize = 4;
@@ -23,7 +23,7 @@ pub(super) struct Surveys(Arc<Semaphore>);
 /// A permit that a route holds while it reads. It comes after the `Caller` in the handler's arguments, so
 /// that a refused sender does not take a permit.
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct SurveyPermit {
     _permit: OwnedSemaphorePermit,
 }
 
@@ -34,18 +34,18 @@ impl Default for Surveys {
 }
 
 impl Surveys {
-    async fn begin(&self, wait_max: Duration) -> Result<Survey> {
+    async fn begin(&self, wait_max: Duration) -> Result<SurveyPermit> {
         match timeout(wait_max, Arc::clone(&self.0).acquire_owned()).await {
-            Ok(Ok(permit)) => Ok(Survey { _permit: permit }),
-            _ => Err(Code::Busy.with("too many totals, timelines and comparisons at a time")),
+            Ok(Ok(permit)) => Ok(SurveyPermit { _permit: permit }),
+            _ => Err(ApiErrorCode::Busy.with("too many totals, timelines and comparisons at a time")),
         }
     }
 }
 
-impl FromRequestParts<Arc<Shared>> for Survey {
+impl FromRequestParts<Arc<DashboardState>> for SurveyPermit {
     type Rejection = Error;
 
-    async fn from_request_parts(_: &mut Parts, state: &Arc<Shared>) -> Result<Survey> {
+    async fn from_request_parts(_: &mut Parts, state: &Arc<DashboardState>) -> Result<SurveyPermit> {
         state.api.surveys.begin(WAIT_MAX).await
     }
 }
@@ -61,7 +61,7 @@ mod tests {
         for _ in 0..RUNNING_MAX {
             running.push(surveys.begin(WAIT_MAX).await.unwrap());
         }
-        assert_eq!(surveys.begin(Duration::ZERO).await.unwrap_err().code, Code::Busy);
+        assert_eq!(surveys.begin(Duration::ZERO).await.unwrap_err().code, ApiErrorCode::Busy);
         running.pop();
         surveys.begin(WAIT_MAX).await.unwrap();
     }

@@ -9,9 +9,9 @@ use eggs_proto::access::Role;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{DONE, Done, Input, Params, Routes};
-use crate::caller::Caller;
-use crate::error::{Code, Result};
+use super::{DONE, DoneResponse, JsonBody, Params, Routes};
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Result};
 use crate::text::Instant;
 
 pub(super) fn routes() -> Routes {
@@ -32,7 +32,7 @@ pub(super) enum TypedRole {
 }
 
 #[derive(Deserialize)]
-struct User {
+struct UserRoleChange {
     name: String,
     role: RoleInCluster,
 }
@@ -80,7 +80,7 @@ impl From<RoleInCluster> for ClusterRole {
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct NameParam {
     name: String,
 }
 
@@ -102,7 +102,7 @@ impl TypedRole {
     }
 }
 
-async fn list(caller: Caller) -> Result<Json<Value>> {
+async fn list(caller: DashboardCaller) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "seeing who has a login")?;
     let users = caller.client.accounts().await?.into_iter();
     let users = users.map(|user| {
@@ -124,13 +124,13 @@ fn expiry(client: &Client, seconds: Option<u32>) -> Expiry {
     lifetime.map_or(Expiry::Never, |lifetime| Expiry::At(client.date().saturating_add(lifetime)))
 }
 
-async fn add(caller: Caller, Input(user): Input<NewUser>) -> Result<Json<Value>> {
+async fn add(caller: DashboardCaller, JsonBody(user): JsonBody<NewUser>) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "adding a user")?;
     // Use the default settings where possible, because 0.3.0 hosts accept no others.
     let mut settings = match (user.uid, user.gid) {
         (None, None) => UserSettings::default(),
         (Some(uid), Some(gid)) => UserSettings::default().owner(Some((uid, gid))),
-        _ => return Err(Code::Invalid.with("a user has both a uid and a gid, or neither")),
+        _ => return Err(ApiErrorCode::Invalid.with("a user has both a uid and a gid, or neither")),
     };
     if user.seconds.is_some() {
         settings = settings.expiry(expiry(&caller.client, user.seconds));
@@ -139,39 +139,39 @@ async fn add(caller: Caller, Input(user): Input<NewUser>) -> Result<Json<Value>>
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
-async fn set_expiry(caller: Caller, Input(new): Input<NewExpiry>) -> Result<Json<Done>> {
+async fn set_expiry(caller: DashboardCaller, JsonBody(new): JsonBody<NewExpiry>) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing when a user expires")?;
     let settings = UserSettings::default().expiry(expiry(&caller.client, new.seconds));
     caller.client.change_user(&new.name, &settings).await?;
     Ok(DONE)
 }
 
-async fn renew(caller: Caller, Input(user): Input<Named>) -> Result<Json<Value>> {
+async fn renew(caller: DashboardCaller, JsonBody(user): JsonBody<NameParam>) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "renewing a login")?;
     let login = caller.client.renew_user(&user.name).await?;
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
-async fn set_role(caller: Caller, Input(user): Input<User>) -> Result<Json<Done>> {
+async fn set_role(caller: DashboardCaller, JsonBody(user): JsonBody<UserRoleChange>) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing a role")?;
     caller.client.set_cluster_role(&user.name, user.role.into()).await?;
     Ok(DONE)
 }
 
-async fn remove(caller: Caller, Params(user): Params<Named>) -> Result<Json<Done>> {
+async fn remove(caller: DashboardCaller, Params(user): Params<NameParam>) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "removing a user")?;
     caller.client.remove_user(&user.name).await?;
     Ok(DONE)
 }
 
-async fn groups(caller: Caller) -> Result<Json<Value>> {
+async fn groups(caller: DashboardCaller) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "seeing groups")?;
     let groups = caller.client.user_groups().await?.into_iter();
     let groups = groups.map(|group| json!({ "name": group.name, "members": group.members }));
     Ok(Json(json!({ "groups": groups.collect::<Value>() })))
 }
 
-async fn change_group(caller: Caller, Input(change): Input<GroupChange>) -> Result<Json<Done>> {
+async fn change_group(caller: DashboardCaller, JsonBody(change): JsonBody<GroupChange>) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "changing a group")?;
     // Remove members first, so that a failure never leaves a user with more rights than intended.
     let leaving = change.remove.iter().map(String::as_str).collect::<Vec<_>>();
@@ -183,7 +183,7 @@ async fn change_group(caller: Caller, Input(change): Input<GroupChange>) -> Resu
     Ok(DONE)
 }
 
-async fn remove_group(caller: Caller, Params(group): Params<Named>) -> Result<Json<Done>> {
+async fn remove_group(caller: DashboardCaller, Params(group): Params<NameParam>) -> Result<Json<DoneResponse>> {
     caller.who.need(Role::Admin, "removing a group")?;
     caller.client.remove_group(&group.name).await?;
     Ok(DONE)

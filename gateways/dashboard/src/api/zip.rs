@@ -17,7 +17,7 @@ use axum::routing::get;
 use bytes::Bytes;
 use eggs_client::{Client, Metadata, View};
 use eggs_proto::{InodeId, Time};
-use eggs_transfer::Budget;
+use eggs_transfer::HttpTransferBudget;
 use eggs_transfer::download::Chunks;
 use eggs_trees::path::escape;
 use eggs_trees::{Event, Observer, TreePath, Trees};
@@ -29,10 +29,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::content::{disposition, while_let_in};
 use super::{Params, Routes};
-use crate::Shared;
-use crate::caller::Caller;
-use crate::error::{Code, Error, Result};
-use crate::text::{Instant, Name, Path};
+use crate::DashboardState;
+use crate::caller::DashboardCaller;
+use crate::error::{ApiErrorCode, Error, Result};
+use crate::text::{Instant, EncodedName, Path};
 
 const ENTRIES_MAX: usize = 100_000;
 /// The longest path that the format allows, minus the trailing slash of a directory.
@@ -65,13 +65,13 @@ impl Default for Archives {
 /// A zip whose entries are known.
 pub(crate) struct Zip {
     view: View,
-    downloads: Budget,
+    downloads: HttpTransferBudget,
     /// The entries, sorted by path.
-    members: Vec<Member>,
+    members: Vec<ZipMember>,
     memory: OwnedSemaphorePermit,
 }
 
-struct Member {
+struct ZipMember {
     /// The entry's path in the zip.
     path: Vec<u8>,
     inode: InodeId,
@@ -82,14 +82,14 @@ struct Member {
 
 /// Gathers the members, up to the first refusal.
 #[derive(Clone)]
-struct Gathered(Arc<Mutex<Result<Zip>>>);
+struct ZipCollector(Arc<Mutex<Result<Zip>>>);
 
 #[derive(Deserialize)]
 struct ZipQuery {
     path: Path,
     at: Option<Instant>,
     #[serde(default)]
-    names: Name,
+    names: EncodedName,
     #[serde(default)]
     check: bool,
 }
@@ -99,8 +99,8 @@ pub(super) fn routes() -> Routes {
 }
 
 async fn download(
-    State(state): State<Arc<Shared>>,
-    caller: Caller,
+    State(state): State<Arc<DashboardState>>,
+    caller: DashboardCaller,
     Params(ZipQuery { path: Path(path), at, names, check }): Params<ZipQuery>,
 ) -> Result<Response> {
     let view = caller.client.at(Instant::or_now(at));
@@ -126,7 +126,7 @@ async fn download(
 
 /// Lists a zip for the holder of a share link. An unset `at` means now, and empty `names` means all entries.
 pub(crate) async fn plan(
-    state: &Shared,
+    state: &DashboardState,
     client: &Client,
     directory: InodeId,
     at: Time,
@@ -136,12 +136,12 @@ pub(crate) async fn plan(
 }
 
 fn busy() -> Error {
-    Code::Busy.with("too many zips at a time")
+    ApiErrorCode::Busy.with("too many zips at a time")
 }
 
 impl Zip {
     async fn list(
-        state: &Shared,
+        state: &DashboardState,
         memory: &Arc<Semaphore>,
         view: View,
         directory: InodeId,
@@ -159,7 +159,7 @@ impl Zip {
     }
 
     async fn list_in(
-        state: &Shared,
+        state: &DashboardState,
         memory: &Arc<Semaphore>,
         view: View,
         directory: InodeId,
@@ -168,7 +168,7 @@ impl Zip {
         let view = view.with_whole_trees();
         let memory = Arc::clone(memory).try_acquire_many_owned(BUFFER_BYTES).map_err(|_| busy())?;
         let empty = Zip { view: view.clone(), downloads: state.api.downloads(), members: Vec::new(), memory };
-        let gathered = Gathered(Arc::new(Mutex::new(Ok(empty))));
+        let gathered = ZipCollector(Arc::new(Mutex::new(Ok(empty))));
         let trees = Trees::new(view.client()).observer(gathered.clone());
         let listed = trees.contents(&view, directory, names.iter().cloned().collect::<BTreeSet<_>>()).await;
         let mut zip = std::mem::replace(&mut *gathered.0.lock(), Err(busy()))?;
@@ -177,7 +177,7 @@ impl Zip {
         // Refuse duplicate paths, because a file could otherwise be unpacked through a symbolic link.
         if let Some(twins) = zip.members.windows(2).find(|pair| pair[0].path == pair[1].path) {
             let path = escape(&twins[0].path);
-            return Err(Code::Refused.with(format_args!("two names would both be {path} in a zip")));
+            return Err(ApiErrorCode::Refused.with(format_args!("two names would both be {path} in a zip")));
         }
         let is_missing = |name: &&Bytes| {
             let path = write::safe_path(name);
@@ -185,7 +185,7 @@ impl Zip {
         };
         match names.iter().find(is_missing) {
             Some(name) => {
-                Err(Code::NotFound.with(format_args!("no such file or directory: {}", escape(name))))
+                Err(ApiErrorCode::NotFound.with(format_args!("no such file or directory: {}", escape(name))))
             }
             None => Ok(zip),
         }
@@ -199,12 +199,12 @@ impl Zip {
         let path = path.to_bytes();
         let path = write::safe_path(path.strip_prefix(b"/").unwrap_or(&path));
         if path.len() > PATH_BYTES_MAX {
-            return Err(Code::Refused.with("a path is too long for a zip"));
+            return Err(ApiErrorCode::Refused.with("a path is too long for a zip"));
         }
         let bytes = ENTRY_BYTES + 3 * path.len();
         let listing_bytes = self.memory.num_permits() - BUFFER_BYTES as usize + bytes;
         if self.members.len() == ENTRIES_MAX || listing_bytes > LISTING_BYTES_MAX {
-            return Err(Code::Refused.with(format_args!(
+            return Err(ApiErrorCode::Refused.with(format_args!(
                 "a zip has at most {ENTRIES_MAX} files and directories, or fewer with long paths: download this in parts"
             )));
         }
@@ -213,7 +213,7 @@ impl Zip {
         let Metadata { inode, size, mode, mtime, .. } = *metadata;
         // A view at an instant has no mtime for directories that have changed since.
         let mtime = if mtime.is_unset() && inode.is_directory() { self.view.time() } else { mtime };
-        self.members.push(Member { path, inode, size, mode, mtime });
+        self.members.push(ZipMember { path, inode, size, mode, mtime });
         Ok(())
     }
 
@@ -229,7 +229,7 @@ impl Zip {
     }
 }
 
-impl Observer for Gathered {
+impl Observer for ZipCollector {
     fn event(&self, event: Event<'_>) {
         let mut gathered = self.0.lock();
         let Ok(zip) = &mut *gathered else { return };

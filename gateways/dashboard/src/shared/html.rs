@@ -13,18 +13,18 @@ use eggs_proto::{Time, text};
 use eggs_trees::path::escape;
 use eggs_trees::times;
 
-use super::visit::{Page, Total, Visit, as_file};
-use crate::error::Code;
+use super::visit::{SharedDirPage, SubtreeTotals, ShareLinkVisit, as_file};
+use crate::error::ApiErrorCode;
 
 /// Renders an error page from the code alone. Error messages may contain paths, so visitors never see them.
-pub(super) fn refusal(code: Code) -> Response {
+pub(super) fn refusal(code: ApiErrorCode) -> Response {
     let (status, words) = match code {
-        Code::NotKept => (StatusCode::GONE, "The files of that time are no longer kept."),
-        Code::Busy => (StatusCode::TOO_MANY_REQUESTS, "There are too many requests. Try again in a moment."),
-        Code::Unavailable => {
+        ApiErrorCode::NotKept => (StatusCode::GONE, "The files of that time are no longer kept."),
+        ApiErrorCode::Busy => (StatusCode::TOO_MANY_REQUESTS, "There are too many requests. Try again in a moment."),
+        ApiErrorCode::Unavailable => {
             (StatusCode::SERVICE_UNAVAILABLE, "The files cannot be read now. Try again later.")
         }
-        Code::Refused => {
+        ApiErrorCode::Refused => {
             (StatusCode::CONFLICT, "This cannot be downloaded as a whole. Download it in parts.")
         }
         _ => (
@@ -46,7 +46,7 @@ pub(super) fn password_wanted(token: &str) -> Response {
 }
 
 /// Renders one page of the directory at `names`, relative to the link.
-pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page, total: Option<Total>) -> Response {
+pub(super) fn listing(visit: &ShareLinkVisit, names: &[Bytes], page: &SharedDirPage, total: Option<SubtreeTotals>) -> Response {
     let top = shown(visit.name());
     let mut here = format!("{SHARE_LINKS}{}/", in_url(visit.token.as_bytes()));
     let mut body = format!("<h1><a href=\"{here}\">{top}</a>");
@@ -59,7 +59,7 @@ pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page, total: Option
     let maker = &visit.link.user;
     let sender =
         if maker.is_empty() { String::new() } else { format!("Shared by {}. ", shown(maker.as_bytes())) };
-    let total = total.map_or_else(String::new, |Total { files, bytes }| {
+    let total = total.map_or_else(String::new, |SubtreeTotals { files, bytes }| {
         format!("{}, {} in all. ", text::count(files, "file", "files"), text::size(bytes))
     });
     let _ = write!(

@@ -13,28 +13,28 @@ use eggs_client::{Entry, ListOptions, Metadata, Resolved, View};
 use eggs_proto::names::UPLOADS;
 use eggs_proto::{InodeId, Time, pb};
 
-use crate::Shared;
-use crate::clients::Connection;
-use crate::error::{Code, Error, Result};
+use crate::DashboardState;
+use crate::clients::UserConnection;
+use crate::error::{ApiErrorCode, Error, Result};
 
 /// Number of names per page of a directory listing.
 const PAGE_NAMES: usize = 1000;
 /// How long to wait for fresh totals before using the stored ones, which may be seconds old. After twice this
 /// time, the page is shown without totals.
-const TOTAL_PATIENCE: Duration = Duration::from_secs(1);
+const TOTALS_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) struct Visit {
+pub(super) struct ShareLinkVisit {
     pub token: String,
     password: String,
     pub link: pb::ShareLink,
     /// View that reads with the rights of the link's creator, at the link's instant.
     pub view: View,
-    state: Arc<Shared>,
-    _connection: Arc<Connection>,
+    state: Arc<DashboardState>,
+    _connection: Arc<UserConnection>,
 }
 
 /// One page of a directory listing.
-pub(super) struct Page {
+pub(super) struct SharedDirPage {
     /// Directories come first.
     pub entries: Vec<Entry>,
     /// The next page begins after this name.
@@ -44,7 +44,7 @@ pub(super) struct Page {
 
 /// Count and total size of the files in a directory tree.
 #[derive(Clone, Copy)]
-pub(super) struct Total {
+pub(super) struct SubtreeTotals {
     pub files: u64,
     pub bytes: u64,
 }
@@ -56,18 +56,18 @@ pub(super) fn as_file(entry: &Entry) -> Option<&Metadata> {
 }
 
 fn missing() -> Error {
-    Code::NotFound.with("the link has ended, or does not show this")
+    ApiErrorCode::NotFound.with("the link has ended, or does not show this")
 }
 
-impl Visit {
-    pub async fn begin(state: &Arc<Shared>, token: &str, password: &str) -> Result<Visit> {
+impl ShareLinkVisit {
+    pub async fn begin(state: &Arc<DashboardState>, token: &str, password: &str) -> Result<ShareLinkVisit> {
         let registry = state.passes.client().await?;
         let opened = Internal(registry).open_share_link(token, password).await?;
         let (link, pass) = opened.ok_or_else(missing)?;
         let pass = state.secret.gate().open(&pass.text).ok_or_else(missing)?;
         let (client, connection) = state.holders.clients.of(Some(&pass)).await?;
         let view = client.at(Time(link.at));
-        Ok(Visit {
+        Ok(ShareLinkVisit {
             token: token.to_owned(),
             password: password.to_owned(),
             link,
@@ -79,10 +79,10 @@ impl Visit {
 
     /// Fails if the link has ended in the meantime, or if its creator may no longer read the shared content.
     pub async fn check_again(&self) -> Result<()> {
-        let again = Visit::begin(&self.state, &self.token, &self.password).await?;
+        let again = ShareLinkVisit::begin(&self.state, &self.token, &self.password).await?;
         match again.find(&[]).await {
             // A download may finish after its file was deleted.
-            Err(error) if error.code != Code::NotFound => Err(error),
+            Err(error) if error.code != ApiErrorCode::NotFound => Err(error),
             _ => Ok(()),
         }
     }
@@ -104,7 +104,7 @@ impl Visit {
         // After a grant is revoked, the directory may still be visible because it leads to another of the
         // creator's grants.
         if !self.view.client().reads_all_of(found).await? {
-            return Err(Code::Forbidden.with("the maker of the link may no longer read this"));
+            return Err(ApiErrorCode::Forbidden.with("the maker of the link may no longer read this"));
         }
         for name in names {
             found = self.child(found, name).await?;
@@ -133,7 +133,7 @@ impl Visit {
         Ok(inode)
     }
 
-    pub async fn list(&self, directory: InodeId, after: Bytes) -> Result<Page> {
+    pub async fn list(&self, directory: InodeId, after: Bytes) -> Result<SharedDirPage> {
         let is_first = after.is_empty();
         let options =
             ListOptions { after, attributes: true, page: PAGE_NAMES as u32, ..ListOptions::default() };
@@ -150,18 +150,18 @@ impl Visit {
         listing.check_whole()?;
         let next = entries.last().filter(|_| !listing.has_ended()).map(|last| last.name.clone());
         entries.sort_by_key(|entry| !entry.target.is_directory());
-        Ok(Page { entries, next, is_first })
+        Ok(SharedDirPage { entries, next, is_first })
     }
 
     /// Returns the directory's totals, or `None` if that would require walking the tree. The cluster keeps
     /// totals only for the current state.
-    pub async fn total(&self, directory: InodeId, page: &Page) -> Option<Total> {
+    pub async fn total(&self, directory: InodeId, page: &SharedDirPage) -> Option<SubtreeTotals> {
         if !page.is_first {
             return None;
         }
         if page.next.is_none() && !page.entries.iter().any(|entry| entry.target.is_directory()) {
             let sizes = || page.entries.iter().filter_map(as_file).map(|file| file.size);
-            return Some(Total {
+            return Some(SubtreeTotals {
                 files: sizes().count() as u64,
                 bytes: sizes().fold(0, u64::saturating_add),
             });
@@ -170,8 +170,8 @@ impl Visit {
             return None;
         }
         let counting =
-            async { self.view.client().census_within(TOTAL_PATIENCE).await?.usage(directory).await };
-        let usage = tokio::time::timeout(2 * TOTAL_PATIENCE, counting).await.ok()?.ok()?;
-        Some(Total { files: usage.files, bytes: usage.bytes })
+            async { self.view.client().census_within(TOTALS_TIMEOUT).await?.usage(directory).await };
+        let usage = tokio::time::timeout(2 * TOTALS_TIMEOUT, counting).await.ok()?.ok()?;
+        Some(SubtreeTotals { files: usage.files, bytes: usage.bytes })
     }
 }

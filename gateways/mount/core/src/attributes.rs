@@ -100,8 +100,8 @@ pub struct Changes {
 pub fn without_setid(mode: u32) -> u32 {
     const SETUID: u32 = 0o4000;
     const SETGID: u32 = 0o2000;
-    const GROUP_RUNS_IT: u32 = 0o010;
-    match mode & GROUP_RUNS_IT {
+    const GROUP_EXECUTE: u32 = 0o010;
+    match mode & GROUP_EXECUTE {
         0 => mode & !SETUID,
         _ => mode & !(SETUID | SETGID),
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 /// A map that evicts the least recently used values to stay within its budget.
 #[derive(Debug)]
-pub struct Kept<K, V> {
-    values: BTreeMap<K, Slot<V>>,
+pub struct BudgetedLruCache<K, V> {
+    values: BTreeMap<K, LruSlot<V>>,
     /// Keys, ordered by last use.
     by_use: BTreeMap<u64, K>,
     uses: u64,
@@ -14,18 +14,18 @@ pub struct Kept<K, V> {
 }
 
 #[derive(Debug)]
-struct Slot<V> {
+struct LruSlot<V> {
     value: V,
     bytes: usize,
     last_use: u64,
 }
 
-impl<K: Ord + Clone, V> Kept<K, V> {
-    pub fn new(bytes_max: usize) -> Kept<K, V> {
-        Kept { values: BTreeMap::new(), by_use: BTreeMap::new(), uses: 0, bytes: 0, bytes_max }
+impl<K: Ord + Clone, V> BudgetedLruCache<K, V> {
+    pub fn new(bytes_max: usize) -> BudgetedLruCache<K, V> {
+        BudgetedLruCache { values: BTreeMap::new(), by_use: BTreeMap::new(), uses: 0, bytes: 0, bytes_max }
     }
 
-    /// Unlike [`Kept::get`], this does not count as a use.
+    /// Unlike [`BudgetedLruCache::get`], this does not count as a use.
     pub fn contains(&self, key: &K) -> bool {
         self.values.contains_key(key)
     }
@@ -53,7 +53,7 @@ impl<K: Ord + Clone, V> Kept<K, V> {
         self.uses += 1;
         self.bytes += bytes;
         self.by_use.insert(self.uses, key.clone());
-        self.values.insert(key, Slot { value, bytes, last_use: self.uses });
+        self.values.insert(key, LruSlot { value, bytes, last_use: self.uses });
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn what_was_used_longest_ago_makes_room() {
-        let mut kept = Kept::new(30);
+        let mut kept = BudgetedLruCache::new(30);
         (1..=3).for_each(|key| kept.insert(key, key * 100, 10));
         assert_eq!(kept.get(&1), Some(&mut 100));
         kept.insert(4, 400, 15);

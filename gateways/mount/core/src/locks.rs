@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use eggs_proto::pb::{self, LockAction, LockKind};
 
-use self::file::File;
+use self::file::FileLockState;
 pub use self::ranges::{Mode, Range};
 use crate::{Errno, HandleId, NodeId, RequestId};
 
@@ -159,7 +159,7 @@ pub enum Output {
 /// All locks of a mount.
 #[derive(Debug, Default)]
 pub struct Locks {
-    files: BTreeMap<Key, File>,
+    files: BTreeMap<Key, FileLockState>,
 }
 
 impl Locks {
@@ -170,7 +170,7 @@ impl Locks {
             if self.would_deadlock(key, call) {
                 return vec![Output::Reply(*id, Err(Errno::DEADLK))];
             }
-            self.files.entry(key).or_insert_with(|| File::new(key.kind));
+            self.files.entry(key).or_insert_with(|| FileLockState::new(key.kind));
         }
         let Some(file) = self.files.get_mut(&key) else { return Vec::new() };
         let mut outputs = file.step(event, now, is_trusted);
@@ -184,12 +184,12 @@ impl Locks {
     /// Records that the file may have changed in a way that its nodes do not show, so the next holder waits
     /// for a [`Job::Refresh`].
     pub fn doubt(&mut self, key: Key) {
-        self.files.entry(key).and_modify(File::doubt);
+        self.files.entry(key).and_modify(FileLockState::doubt);
     }
 
     /// Whether publications of the file must be fenced by the key's lease.
     pub fn is_claimed(&self, key: Key) -> bool {
-        self.files.get(&key).is_some_and(File::is_claimed)
+        self.files.get(&key).is_some_and(FileLockState::is_claimed)
     }
 
     /// Returns the nodes through which programs hold locks.

@@ -53,31 +53,31 @@ use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::{Incarnation, NodeId};
 use crate::request::{
-    Answer, Call, Event, HandleId, Held, NameInDir, New, Output, Owner, Question, Reply, Request, RequestId,
+    Answer, Call, Event, HandleId, DeferredAnswer, NameInDir, New, Output, Owner, Question, Reply, Request, RequestId,
     Shown,
 };
 
 pub use dot_eggs::EGGS_NAME;
-pub use exported::{HandleCheck, Sighting};
+pub use exported::{HandleCheck, FileObservation};
 pub use following::OpenVersion;
-use listing::Listing;
-use listing_cache::Kept;
+use listing::DirHandleListing;
+use listing_cache::LargeListingCache;
 use locked::Locked;
 pub use locked::{BelievedDirectory, Doubted, Lockable};
-use lookup_open::LookUp;
-use lookup_prefetch::Nearby;
-use moved::Moved;
+use lookup_open::ThreadLookup;
+use lookup_prefetch::LookupPrefetcher;
+use moved::RemoteRenameTracker;
 use nodes::Nodes;
-use open::Refused;
+use open::RefusedOpen;
 use past::Instants;
 use reachable::Reachable;
 pub use reachable::TRUSTED_FOR;
 use recent::RecentNames;
 use small_files::SmallFiles;
-use walk::Walk;
+use walk::TreeWalkPrefetcher;
 
 /// How long the kernel may cache historical views, which never change.
-const PAST_BELIEVED: Duration = Duration::from_secs(24 * 3600);
+const HISTORY_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Mount options.
 #[derive(Debug, Clone, Copy)]
@@ -101,8 +101,8 @@ pub struct Names {
     settings: Settings,
     nodes: Nodes,
     /// Open files.
-    opened: BTreeMap<HandleId, OpenFile>,
-    listings: BTreeMap<HandleId, Listing>,
+    opened: BTreeMap<HandleId, OpenFileEntry>,
+    listings: BTreeMap<HandleId, DirHandleListing>,
     last_handle: u64,
     incarnation: Incarnation,
     /// The generation of all nodes, if the mount is [`exported`].
@@ -115,20 +115,20 @@ pub struct Names {
     changed_names: RecentNames,
     /// The node that was at each name whose removal is in progress.
     removing: BTreeMap<NameInDir, NodeId>,
-    nearby: Nearby,
-    kept: Kept,
-    walk: Walk,
+    nearby: LookupPrefetcher,
+    kept: LargeListingCache,
+    walk: TreeWalkPrefetcher,
     small_files: SmallFiles,
-    moved: Moved,
+    moved: RemoteRenameTracker,
     /// The name for which the kernel is retrying an attribute change ([`newest`]).
     refused_change: Option<NameInDir>,
     reachable: Reachable,
     instants: Instants,
     locked: Locked,
     /// Opens that the kernel is retrying, by thread ([`open`]).
-    refused: BTreeMap<u32, Refused>,
+    refused: BTreeMap<u32, RefusedOpen>,
     /// Lookups that may be followed by an open, by thread ([`lookup_open`]).
-    look_ups: BTreeMap<u32, LookUp>,
+    look_ups: BTreeMap<u32, ThreadLookup>,
     /// The time of this step.
     now: Duration,
     /// The outputs of this step so far.
@@ -136,7 +136,7 @@ pub struct Names {
 }
 
 #[derive(Debug)]
-struct OpenFile {
+struct OpenFileEntry {
     /// For a file with hard links, the name by which it was opened.
     link: Option<NameInDir>,
     node: NodeId,
@@ -144,14 +144,14 @@ struct OpenFile {
 }
 
 /// The next step in handling a request.
-enum Next {
+enum RequestStep {
     Reply(Reply),
     Ask(Call),
     /// Calls the cluster, and holds back an earlier answer until that call returns.
-    Hold(Call, Box<Held>),
+    Hold(Call, Box<DeferredAnswer>),
 }
 
-type Decision = Result<Next, Errno>;
+type Decision = Result<RequestStep, Errno>;
 
 /// The result of a call to the cluster.
 type Outcome = Result<Answer, Errno>;
@@ -177,11 +177,11 @@ impl Names {
             changes: 0,
             changed_names: RecentNames::default(),
             removing: BTreeMap::new(),
-            nearby: Nearby::default(),
-            kept: Kept::default(),
-            walk: Walk::default(),
+            nearby: LookupPrefetcher::default(),
+            kept: LargeListingCache::default(),
+            walk: TreeWalkPrefetcher::default(),
             small_files: SmallFiles::default(),
-            moved: Moved::default(),
+            moved: RemoteRenameTracker::default(),
             refused_change: None,
             reachable: Reachable::default(),
             instants: Instants::default(),
@@ -200,7 +200,7 @@ impl Names {
             Event::Asked { id, request } => {
                 self.note_former_file(&request);
                 let next = match self.check_before(&request) {
-                    Some(call) => Ok(Next::Ask(call)),
+                    Some(call) => Ok(RequestStep::Ask(call)),
                     None => self.begin(&request),
                 };
                 self.go_on(id, request, next);
@@ -239,9 +239,9 @@ impl Names {
             Output::Ask { id, question: Box::new(question) }
         };
         self.outputs.push(match next {
-            Ok(Next::Reply(reply)) => Output::Reply { id, reply: Ok(reply) },
-            Ok(Next::Ask(call)) => ask(call, None),
-            Ok(Next::Hold(call, held)) => ask(call, Some(held)),
+            Ok(RequestStep::Reply(reply)) => Output::Reply { id, reply: Ok(reply) },
+            Ok(RequestStep::Ask(call)) => ask(call, None),
+            Ok(RequestStep::Hold(call, held)) => ask(call, Some(held)),
             Err(errno) => Output::Reply { id, reply: Err(errno) },
         });
     }
@@ -269,9 +269,9 @@ impl Names {
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request),
             Request::Open { node, how } => self.open(*node, *how),
             Request::Create { parent, name, by, .. } => self.make(*parent, name, New::File, *by),
-            Request::CreateUnnamed { parent, .. } => self.to_change(*parent).map(|_| Next::Ask(Call::Number)),
+            Request::CreateUnnamed { parent, .. } => self.to_change(*parent).map(|_| RequestStep::Ask(Call::Number)),
             Request::Link { node, parent, name } if self.is_unnamed(*node) => {
-                Ok(Next::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
+                Ok(RequestStep::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
             }
             Request::Link { node, parent, name } => self.link(*node, *parent, name),
             Request::Truncate { node, thread, .. } => self.truncate(*node, *thread),
@@ -280,7 +280,7 @@ impl Names {
             Request::Close { handle } => {
                 self.have_read_past(*handle);
                 self.let_go(*handle);
-                Ok(Next::Reply(Reply::Done))
+                Ok(RequestStep::Reply(Reply::Done))
             }
         }
     }
@@ -291,11 +291,11 @@ impl Names {
             Request::Attributes { node } => self.have_attributes(*node, question, answer),
             Request::SetAttributes { node, .. } => self.have_set_attributes(*node, question, answer),
             Request::ReadLink { .. } => match answer? {
-                Answer::Target(target) => Ok(Next::Reply(Reply::Data(target))),
+                Answer::Target(target) => Ok(RequestStep::Reply(Reply::Data(target))),
                 _ => Err(Errno::IO),
             },
             Request::Make { parent, .. } => {
-                Ok(Next::Reply(Reply::Entry(self.made(*parent, question, answer)?)))
+                Ok(RequestStep::Reply(Reply::Entry(self.made(*parent, question, answer)?)))
             }
             Request::Link { parent, .. } => self.have_linked(*parent, question, answer),
             Request::Remove { parent, .. } => self.have_removed(*parent, question, answer),
@@ -348,9 +348,9 @@ impl Names {
         HandleId(self.last_handle)
     }
 
-    fn believed_in(&self, view: View) -> Duration {
+    fn ttl_for(&self, view: View) -> Duration {
         match view {
-            View::At(_) => PAST_BELIEVED,
+            View::At(_) => HISTORY_TTL,
             View::Now | View::Dead => self.settings.believed,
         }
     }

@@ -12,12 +12,12 @@ use eggs_proto::lineage::Lineage;
 use eggs_proto::pb::Policies;
 
 /// New files follow a changed policy after this time at the latest.
-const KNOWN_FOR: Duration = Duration::from_secs(10);
+const POLICY_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of cached directories. Each takes about 200 bytes.
 const DIRECTORIES_MAX: usize = 4096;
 
 #[derive(Debug)]
-struct Known {
+struct CachedDirPolicies {
     own: Policies,
     parent: InodeId,
     until: Duration,
@@ -26,7 +26,7 @@ struct Known {
 /// A cache of recently fetched directory policies.
 #[derive(Debug, Default)]
 pub struct KnownPolicies {
-    directories: BTreeMap<InodeId, Known>,
+    directories: BTreeMap<InodeId, CachedDirPolicies>,
 }
 
 impl KnownPolicies {
@@ -37,7 +37,7 @@ impl KnownPolicies {
         if self.directories.len() >= DIRECTORIES_MAX && !self.directories.contains_key(&directory) {
             self.directories.clear();
         }
-        self.directories.insert(directory, Known { own, parent, until: now + KNOWN_FOR });
+        self.directories.insert(directory, CachedDirPolicies { own, parent, until: now + POLICY_TTL });
     }
 
     /// Adds all cached directories to `lineage`. Returns the first directory that must be fetched from the
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(gather(&mut known, &tree, directory(4), now), (cells(8192), 0));
 
         tree.insert(directory(1), (cells(16384), InodeId::ROOT));
-        now += KNOWN_FOR;
+        now += POLICY_TTL;
         assert_eq!(gather(&mut known, &tree, directory(2), now), (cells(16384), 3));
     }
 

@@ -409,12 +409,12 @@ pub struct Question {
     pub(crate) asked: u64,
     pub(crate) asked_at: Duration,
     /// An earlier answer that waits for the result of [`Call::Mounted`] or [`Call::CheckPath`].
-    pub(crate) held: Option<Box<Held>>,
+    pub(crate) held: Option<Box<DeferredAnswer>>,
 }
 
 /// An answer that is held back until it is known whether its directory is being removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct DeferredAnswer {
     pub question: Question,
     pub answer: Result<Answer, Errno>,
 }

@@ -10,11 +10,11 @@ use eggs_mount_core::request::{Listed, NameInDir, Page};
 use eggs_mount_core::{Errno, InodeInfo};
 use eggs_proto::InodeId;
 
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 use crate::backend::{found, listed};
 
 /// Looks up a name in the view of deleted entries.
-pub(crate) async fn lookup(client: &Client, place: &NameInDir) -> Result<InodeInfo, Failure> {
+pub(crate) async fn lookup(client: &Client, place: &NameInDir) -> Result<InodeInfo, MountCallError> {
     match client.names_in(place.directory, "")?.lookup(&place.name).await {
         Ok(living) if living.metadata.is_directory() => return Ok(found(living.metadata)),
         Err(error) if !error.is_not_found() => return Err(error.into()),
@@ -36,12 +36,12 @@ pub(crate) async fn list(
     directory: InodeId,
     after: &Bytes,
     length: usize,
-) -> Result<Page, Failure> {
+) -> Result<Page, MountCallError> {
     let page = u32::try_from(length).unwrap_or(0);
     let options =
         |dead| ListOptions { dead, after: after.clone(), attributes: true, page, ..ListOptions::default() };
     let mut living = client.list_inode(directory, options(false));
-    let mut dead = Deaths { listing: client.list_inode(directory, options(true)), next: None };
+    let mut dead = LatestDeletions { listing: client.list_inode(directory, options(true)), next: None };
     let mut next_living = next_directory(&mut living).await?;
     let mut next_dead = dead.next().await?;
     let mut entries: Vec<Listed> = Vec::new();
@@ -67,7 +67,7 @@ pub(crate) async fn list(
     Ok(Page { entries, ended: false })
 }
 
-async fn next_directory(living: &mut Listing) -> Result<Option<Entry>, Failure> {
+async fn next_directory(living: &mut Listing) -> Result<Option<Entry>, MountCallError> {
     loop {
         match living.next().await {
             Ok(Some(entry)) if !entry.target.is_directory() => {}
@@ -80,14 +80,14 @@ async fn next_directory(living: &mut Listing) -> Result<Option<Entry>, Failure> 
 }
 
 /// Yields the latest deletion of each name that has not been restored.
-struct Deaths {
+struct LatestDeletions {
     listing: Listing,
     /// The first entry of the next name.
     next: Option<Entry>,
 }
 
-impl Deaths {
-    async fn next(&mut self) -> Result<Option<Entry>, Failure> {
+impl LatestDeletions {
+    async fn next(&mut self) -> Result<Option<Entry>, MountCallError> {
         loop {
             let first = match self.next.take() {
                 Some(entry) => Some(entry),

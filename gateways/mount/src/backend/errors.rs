@@ -5,7 +5,7 @@ use eggs_mount_core::Errno;
 
 /// The error of a failed call to the cluster.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum MountCallError {
     #[error("{0}")]
     Cluster(#[from] ClientError),
     /// The mount itself refused the call.
@@ -13,17 +13,17 @@ pub(crate) enum Failure {
     Refused(Errno),
 }
 
-impl From<Errno> for Failure {
-    fn from(errno: Errno) -> Failure {
-        Failure::Refused(errno)
+impl From<Errno> for MountCallError {
+    fn from(errno: Errno) -> MountCallError {
+        MountCallError::Refused(errno)
     }
 }
 
-impl Failure {
+impl MountCallError {
     pub fn errno(&self) -> Errno {
         match self {
-            Failure::Cluster(error) => errno(error),
-            Failure::Refused(errno) => *errno,
+            MountCallError::Cluster(error) => errno(error),
+            MountCallError::Refused(errno) => *errno,
         }
     }
 }
@@ -34,7 +34,7 @@ pub(crate) fn needs_logging(errno: Errno) -> bool {
 }
 
 /// Whether the same call may work later.
-pub(crate) fn is_passing(error: &ClientError) -> bool {
+pub(crate) fn is_transient(error: &ClientError) -> bool {
     error.is_unreachable() || error.refusal() == Some(Refusal::Busy)
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use eggs_client::{Client, ClosedFile, FileReader};
-use eggs_mount_core::kept::Kept;
+use eggs_mount_core::kept::BudgetedLruCache;
 use eggs_mount_core::request::{Listed, Page, Past};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
@@ -45,11 +45,11 @@ pub(super) struct PageKey {
 }
 
 #[derive(Debug)]
-struct Answers<K, V>(Mutex<Kept<K, (Instant, V)>>);
+struct HistoryAnswerCache<K, V>(Mutex<BudgetedLruCache<K, (Instant, V)>>);
 
-impl<K: Ord + Clone, V> Answers<K, V> {
-    fn new(bytes_max: usize) -> Answers<K, V> {
-        Answers(Mutex::new(Kept::new(bytes_max)))
+impl<K: Ord + Clone, V> HistoryAnswerCache<K, V> {
+    fn new(bytes_max: usize) -> HistoryAnswerCache<K, V> {
+        HistoryAnswerCache(Mutex::new(BudgetedLruCache::new(bytes_max)))
     }
 
     /// Returns a cached answer and the time at which it was cached.
@@ -110,23 +110,23 @@ async fn list_snapshots(client: Client, snapshots: Arc<Mutex<Snapshots>>, asked_
 }
 
 #[derive(Debug)]
-pub(crate) struct KeptPast {
+pub(crate) struct MountHistoryCache {
     snapshots: Arc<Mutex<Snapshots>>,
-    pages: Answers<PageKey, Page>,
-    files: Answers<(Time, InodeId), ClosedFile>,
-    roots: Answers<Time, Past>,
+    pages: HistoryAnswerCache<PageKey, Page>,
+    files: HistoryAnswerCache<(Time, InodeId), ClosedFile>,
+    roots: HistoryAnswerCache<Time, Past>,
     /// The ancestors of a root directory at an instant.
-    above: Answers<(Time, InodeId), Vec<InodeId>>,
+    above: HistoryAnswerCache<(Time, InodeId), Vec<InodeId>>,
 }
 
-impl Default for KeptPast {
-    fn default() -> KeptPast {
-        KeptPast {
+impl Default for MountHistoryCache {
+    fn default() -> MountHistoryCache {
+        MountHistoryCache {
             snapshots: Arc::default(),
-            pages: Answers::new(eggs_daemon::memory::scaled(PAGES_BYTES_MAX)),
-            files: Answers::new(eggs_daemon::memory::scaled(FILES_BYTES_MAX)),
-            roots: Answers::new(ROOTS_BYTES_MAX),
-            above: Answers::new(ROOTS_BYTES_MAX),
+            pages: HistoryAnswerCache::new(eggs_daemon::memory::scaled(PAGES_BYTES_MAX)),
+            files: HistoryAnswerCache::new(eggs_daemon::memory::scaled(FILES_BYTES_MAX)),
+            roots: HistoryAnswerCache::new(ROOTS_BYTES_MAX),
+            above: HistoryAnswerCache::new(ROOTS_BYTES_MAX),
         }
     }
 }
@@ -135,7 +135,7 @@ fn bytes_of(xattrs: &[(Bytes, Bytes)]) -> usize {
     size_of_val(xattrs) + xattrs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
 }
 
-impl KeptPast {
+impl MountHistoryCache {
     /// Lists the snapshots in the background, if that is due. Call this before each request about history.
     pub(super) fn watch_snapshots(&self, client: &Client) {
         let mut snapshots = self.snapshots.lock();

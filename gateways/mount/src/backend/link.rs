@@ -5,11 +5,11 @@ use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Answer, Errno, NodeId};
 use eggs_proto::InodeId;
 
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 use crate::backend::found;
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 
-impl Mount {
+impl RunningMount {
     /// Returns whether a file may have hard links. This asks the cluster, since another host may have linked
     /// the file after it was opened here.
     pub async fn may_have_links(&self, node: NodeId) -> bool {
@@ -42,7 +42,7 @@ impl Mount {
         from: &NameInDir,
         known: (InodeId, u64),
         to: &NameInDir,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, MountCallError> {
         let new = self.writable.shared.directory(to.directory).await?;
         let old = if from.directory.is_anchor() {
             self.cluster.directory(from.directory)?

@@ -10,8 +10,8 @@ use eggs_mount_core::request::{NameInDir, Renaming};
 use eggs_mount_core::{Errno, NodeId, Notice, RequestId};
 use eggs_trees::{ClusterPath, Trees};
 
-use super::errors::{Failure, errno};
-use crate::dispatch::Mount;
+use super::errors::{MountCallError, errno};
+use crate::dispatch::RunningMount;
 
 /// The kernel rounds the lifetime of an entry up to its timer ticks.
 const KERNEL_TICKS: Duration = Duration::from_millis(50);
@@ -22,14 +22,14 @@ const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(5);
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 
-impl Mount {
+impl RunningMount {
     pub(super) async fn move_to_other_area(
         &self,
         id: RequestId,
         from: &NameInDir,
         to: &NameInDir,
         how: Renaming,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MountCallError> {
         let client = &self.cluster.client;
         let top = self.cluster.directory(from.directory)?.lookup(&from.name).await?.inode;
         if !top.is_directory() || client.settings_in_tree(top).await?.is_empty() {
@@ -51,7 +51,7 @@ impl Mount {
 
     /// Returns whether an empty directory has the name, or false if the name is free. Fails if a directory
     /// cannot replace the existing entry.
-    async fn has_empty_directory(&self, place: &NameInDir) -> Result<bool, Failure> {
+    async fn has_empty_directory(&self, place: &NameInDir) -> Result<bool, MountCallError> {
         let inode = match self.cluster.directory(place.directory)?.lookup(&place.name).await {
             Err(error) if error.is_not_found() => return Ok(false),
             found => found?.inode,
@@ -88,7 +88,7 @@ impl Mount {
 
     /// Publishes what programs have written in a tree, so that the copy includes it. Fails if a file is still
     /// open for writing.
-    async fn publish_below(&self, top: &NameInDir) -> Result<(), Failure> {
+    async fn publish_below(&self, top: &NameInDir) -> Result<(), MountCallError> {
         let prefix = format!("{}/", self.names().path_at(top));
         for node in self.writable.nodes() {
             if self.path(node).starts_with(&prefix) {

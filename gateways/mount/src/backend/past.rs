@@ -15,14 +15,14 @@ use eggs_mount_core::{Errno, View};
 use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, Time, names, pb};
 
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 use crate::backend::kept_past::PageKey;
-use crate::backend::{Cluster, found, is_out_of_reach};
-use crate::dispatch::Mount;
+use crate::backend::{MountedCluster, found, is_out_of_reach};
+use crate::dispatch::RunningMount;
 
 /// Resolves a name in `.eggs/at`. The name is treated as a time if it parses as one, and otherwise as a
 /// snapshot name.
-pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
+pub(crate) async fn at(cluster: &MountedCluster, name: &[u8]) -> Result<Past, MountCallError> {
     let client = &cluster.client;
     let as_date = |time| (cluster.read_time)(time, client.date()).map(|date| client.instant_at(date));
     let read = |time| as_date(time).or_else(|| (cluster.read_time)(time, client.now()));
@@ -42,11 +42,11 @@ pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> 
 }
 
 /// Opens a file that had a name at an instant.
-pub(super) async fn open(mount: &Mount, at: Time, file: InodeId) -> Result<FileReader, Failure> {
+pub(super) async fn open(mount: &RunningMount, at: Time, file: InodeId) -> Result<FileReader, MountCallError> {
     let cluster = &mount.cluster;
     cluster.past.watch_snapshots(&cluster.client);
     if let Some((kept_at, reader)) = cluster.past.file(at, file)
-        && is_pinned(mount, at, file, kept_at).await
+        && is_in_snapshot(mount, at, file, kept_at).await
     {
         return Ok(reader);
     }
@@ -56,11 +56,11 @@ pub(super) async fn open(mount: &Mount, at: Time, file: InodeId) -> Result<FileR
 }
 
 /// Returns a page of a directory as it was at an instant.
-pub(super) async fn page(mount: &Mount, key: PageKey) -> Result<Page, Failure> {
+pub(super) async fn page(mount: &RunningMount, key: PageKey) -> Result<Page, MountCallError> {
     let cluster = &mount.cluster;
     cluster.past.watch_snapshots(&cluster.client);
     if let Some((kept_at, page)) = cluster.past.page(&key)
-        && is_pinned(mount, key.at, key.directory, kept_at).await
+        && is_in_snapshot(mount, key.at, key.directory, kept_at).await
     {
         return Ok(page);
     }
@@ -71,7 +71,7 @@ pub(super) async fn page(mount: &Mount, key: PageKey) -> Result<Page, Failure> {
 
 /// Returns whether an inode has been in a snapshot that the user can see ever since an answer about it was
 /// cached.
-async fn is_pinned(mount: &Mount, at: Time, inode: InodeId, kept_at: Instant) -> bool {
+async fn is_in_snapshot(mount: &RunningMount, at: Time, inode: InodeId, kept_at: Instant) -> bool {
     let pinned = mount.cluster.past.pinned(at, kept_at);
     if pinned.is_empty() {
         return false;
@@ -86,7 +86,7 @@ async fn is_pinned(mount: &Mount, at: Time, inode: InodeId, kept_at: Instant) ->
 }
 
 /// Returns the ancestors of `root` at an instant, as far as the user is allowed to find them.
-async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<InodeId> {
+async fn directories_above(cluster: &MountedCluster, root: InodeId, at: Time) -> Vec<InodeId> {
     if let Some(above) = cluster.past.above(at, root) {
         return above;
     }
@@ -99,18 +99,18 @@ async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<In
 }
 
 /// Resolves a name in `.eggs/snapshots`.
-pub(crate) async fn snapshot(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
+pub(crate) async fn snapshot(cluster: &MountedCluster, name: &[u8]) -> Result<Past, MountCallError> {
     let mut named = list(cluster, |snapshot| name.starts_with(&plain_name(snapshot))).await?;
-    named.remove(name).ok_or(Failure::Refused(Errno::NOENT))
+    named.remove(name).ok_or(MountCallError::Refused(Errno::NOENT))
 }
 
 /// Lists the `wanted` snapshots that belong to the mount, by name. If snapshots of different instants have
 /// the same name, each is called `NAME@INSTANT`, and the plain name refers to the mounted directory's own
 /// snapshot.
 pub(crate) async fn list(
-    cluster: &Cluster,
+    cluster: &MountedCluster,
     wanted: impl Fn(&Snapshot) -> bool,
-) -> Result<BTreeMap<Bytes, Past>, Failure> {
+) -> Result<BTreeMap<Bytes, Past>, MountCallError> {
     let mut finder = SnapshotFinder { cluster, roots: BTreeMap::new(), places: BTreeMap::new() };
     let mut by_name: BTreeMap<Bytes, BTreeMap<Time, Past>> = BTreeMap::new();
     let mut named = BTreeMap::new();
@@ -150,7 +150,7 @@ fn plain_name(snapshot: &Snapshot) -> Bytes {
 /// Determines which snapshots belong to the mount. Results are cached, because many snapshots share instants
 /// and directories.
 struct SnapshotFinder<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a MountedCluster,
     roots: BTreeMap<Time, Option<InodeId>>,
     places: BTreeMap<InodeId, pb::DirectoryPlaces>,
 }

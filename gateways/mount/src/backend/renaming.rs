@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 
 /// Maximum time that a lookup waits for `/proc`. Reading it takes microseconds unless the host is busy.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const RENAMES: &[libc::c_long] = &[38, libc::SYS_renameat2];
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 const RENAMES: &[libc::c_long] = &[libc::SYS_renameat2];
 
-impl Mount {
+impl RunningMount {
     /// Returns whether a thread is waiting in a rename. Also returns false if this process may not trace the
     /// thread.
     pub(super) async fn is_renaming(&self, thread: u32) -> bool {

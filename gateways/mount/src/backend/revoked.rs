@@ -16,7 +16,7 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use super::errors::is_out_of_reach;
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 
 const READ: u32 = 0o4;
 const SEARCH: u32 = 0o1;
@@ -26,13 +26,13 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(1);
 const REMEMBERED_MAX: usize = 4096;
 
 /// The user and groups of a program that reads history.
-pub(crate) struct Reader {
+pub(crate) struct HistoryReader {
     pub uid: u32,
     pub groups: Vec<u32>,
 }
 
 #[derive(Debug, Clone)]
-struct Seen {
+struct InodeAccessInfo {
     inode: InodeId,
     /// Null for a file, and for a removed directory.
     parent: InodeId,
@@ -41,13 +41,13 @@ struct Seen {
 
 /// Cache of current directory permissions, keyed by parent and name, or by inode and an empty name.
 #[derive(Debug, Default)]
-pub(crate) struct Protections(Mutex<HashMap<(InodeId, Bytes), (Instant, Seen)>>);
+pub(crate) struct Protections(Mutex<HashMap<(InodeId, Bytes), (Instant, InodeAccessInfo)>>);
 
-impl Mount {
+impl RunningMount {
     /// Returns whether a reader has lost access to the last inode of the path `way` since an instant.
     pub async fn is_revoked(
         &self,
-        reader: &Reader,
+        reader: &HistoryReader,
         at: Time,
         way: &[(Bytes, InodeId)],
     ) -> Result<bool, ClientError> {
@@ -57,7 +57,7 @@ impl Mount {
         let mut parent = InodeId::NULL;
         for (depth, (name, inode)) in way.iter().enumerate() {
             let right = if depth + 1 == way.len() { READ } else { SEARCH };
-            let denies = |seen: &Seen| !seen.protection.allows(reader.uid, &reader.groups, right);
+            let denies = |seen: &InodeAccessInfo| !seen.protection.allows(reader.uid, &reader.groups, right);
             let by_path = self.today(at_path.unwrap_or_default(), name).await?;
             let mut found = Vec::from_iter(by_path.clone());
             if by_path.as_ref().is_none_or(|there| there.inode != *inode) {
@@ -66,7 +66,7 @@ impl Mount {
                 let last =
                     self.last_saved(parent, name, at).await?.filter(|_| inode.is_file()).unwrap_or(*inode);
                 found.extend(self.today(last, &Bytes::new()).await?);
-                if depth > 0 && self.is_shut_away(reader, last, (parent, top)).await? {
+                if depth > 0 && self.was_moved_out_of_reach(reader, last, (parent, top)).await? {
                     return Ok(true);
                 }
             }
@@ -108,9 +108,9 @@ impl Mount {
     }
 
     /// Whether an inode was moved from `parent` to a directory that the reader cannot reach from the `top`.
-    async fn is_shut_away(
+    async fn was_moved_out_of_reach(
         &self,
-        reader: &Reader,
+        reader: &HistoryReader,
         inode: InodeId,
         (parent, top): (InodeId, InodeId),
     ) -> Result<bool, ClientError> {
@@ -135,7 +135,7 @@ impl Mount {
 
     /// Returns the current permissions of the entry `name` in the directory `inode`, or of `inode` itself if
     /// the name is empty.
-    async fn today(&self, inode: InodeId, name: &Bytes) -> Result<Option<Seen>, ClientError> {
+    async fn today(&self, inode: InodeId, name: &Bytes) -> Result<Option<InodeAccessInfo>, ClientError> {
         let client = &self.cluster.client;
         let key = (inode, name.clone());
         if let Some((_, seen)) =
@@ -165,7 +165,7 @@ impl Mount {
         Ok(Some(seen))
     }
 
-    fn protected(&self, found: Metadata) -> Seen {
+    fn protected(&self, found: Metadata) -> InodeAccessInfo {
         let (uid, gid) = self.names().shown_owner();
         let acl = found
             .xattrs
@@ -178,6 +178,6 @@ impl Mount {
             gid: gid.unwrap_or(found.gid),
             acl,
         };
-        Seen { inode: found.inode, parent: found.parent.unwrap_or_default(), protection }
+        InodeAccessInfo { inode: found.inode, parent: found.parent.unwrap_or_default(), protection }
     }
 }

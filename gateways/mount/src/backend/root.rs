@@ -8,10 +8,10 @@ use eggs_client::internal::Internal;
 use eggs_client::{ClientError, Metadata, MountRoot};
 use eggs_proto::{InodeId, Time};
 
-use super::{Cluster, is_out_of_reach};
+use super::{MountedCluster, is_out_of_reach};
 
-impl Cluster {
-    /// Returns the directory that the mount shows now, and records the result in [`Cluster::shown`].
+impl MountedCluster {
+    /// Returns the directory that the mount shows now, and records the result in [`MountedCluster::shown`].
     pub async fn mounted(&self) -> Result<Metadata, ClientError> {
         let nowhere = match self.at_path().await {
             Err(error) if is_out_of_reach(&error) => error,

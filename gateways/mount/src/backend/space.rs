@@ -6,16 +6,16 @@ use eggs_client::{Client, InodeId, Policies, Result, Room, Space};
 use tokio::sync::Mutex;
 
 /// How long free space is cached. Disks report theirs about this often.
-const KNOWN_FOR: Duration = Duration::from_secs(2);
+const SPACE_TTL: Duration = Duration::from_secs(2);
 
 /// Timeout for fetching a user's own usage. After it, the previous figure is kept.
-const OWN_PART_MAX: Duration = Duration::from_secs(1);
+const OWN_USAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct SpaceCache(Mutex<Known>);
+pub(crate) struct SpaceCache(Mutex<CachedSpace>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct CachedSpace {
     asked_at: Option<Instant>,
     room: Room,
     own_bytes: u64,
@@ -23,17 +23,17 @@ struct Known {
 
 impl SpaceCache {
     /// The space for files with these policies. However many programs ask, the registry is asked once in
-    /// [`KNOWN_FOR`]. For a user without a role, only what the user may read below `root` counts as used.
+    /// [`SPACE_TTL`]. For a user without a role, only what the user may read below `root` counts as used.
     pub async fn get(&self, client: &Client, root: InodeId, policies: &Policies) -> Result<Space> {
         let mut known = self.0.lock().await;
-        if known.asked_at.is_none_or(|asked_at| asked_at.elapsed() >= KNOWN_FOR) {
+        if known.asked_at.is_none_or(|asked_at| asked_at.elapsed() >= SPACE_TTL) {
             let asked_at = Instant::now();
             // A registry that has just become leader does not have reports from all disks yet.
             if let Some(room) = client.room().await? {
                 known.room = room;
             }
             if client.is_limited()
-                && let Ok(Ok(bytes)) = tokio::time::timeout(OWN_PART_MAX, own_bytes(client, root)).await
+                && let Ok(Ok(bytes)) = tokio::time::timeout(OWN_USAGE_TIMEOUT, own_bytes(client, root)).await
             {
                 known.own_bytes = bytes;
             }

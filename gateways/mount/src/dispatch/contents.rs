@@ -14,11 +14,11 @@ use eggs_client::{ClientError, Headroom};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
 use crate::backend::errors::needs_logging;
-use crate::dispatch::{Mount, WRITE_TIMEOUT};
+use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 use crate::write::file::WritableFile;
 
-impl Mount {
+impl RunningMount {
     /// Handles a request about the contents of a file that is open under a handle.
     pub fn ask_file(self: &Arc<Self>, open: (NodeId, HandleId), request: FileRequest, responder: Responder) {
         if self.locks().is_lost(open.1) {

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use eggs_mount_core::{Errno, HandleId, RequestId};
 
-use crate::dispatch::Mount;
-use crate::kernel::Connection;
+use crate::dispatch::RunningMount;
+use crate::kernel::FuseConnection;
 use crate::process::manager::{ALIVE, REPORTS, ServiceManager};
 
 /// How often waiting requests are checked, and how old they must be to be checked.
@@ -26,7 +26,7 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(600);
 const KILLED: u64 = 1 << 8;
 
 /// Runs until the mount is gone.
-pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
+pub(crate) async fn enforce_deadlines(mount: Weak<RunningMount>) {
     let killed = look_for_killed(mount.clone());
     let mut held_at = Instant::now();
     loop {
@@ -65,8 +65,8 @@ pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
 /// a disk do not count, because they have deadlines, and another process would wait as well. The process must
 /// not probe its own mount (MT-11).
 pub(crate) async fn report_alive(
-    mount: Arc<Mount>,
-    connection: Arc<Connection>,
+    mount: Arc<RunningMount>,
+    connection: Arc<FuseConnection>,
     manager: Arc<ServiceManager>,
 ) {
     let Some(hung_after) = manager.hung_after else { return };
@@ -82,7 +82,7 @@ pub(crate) async fn report_alive(
 }
 
 /// Takes and releases the locks that all requests need.
-pub(crate) fn wait_for_locks(mount: &Mount) {
+pub(crate) fn wait_for_locks(mount: &RunningMount) {
     drop(mount.names());
     let _ = (mount.waiting.len(), mount.writable.nodes(), mount.files.get(HandleId(0)));
 }
@@ -94,7 +94,7 @@ struct Suspects {
 }
 
 /// Starts a thread that answers the requests of killed programs. It ends when the returned sender is dropped.
-fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
+fn look_for_killed(mount: Weak<RunningMount>) -> Option<SyncSender<Suspects>> {
     let (sender, suspects): (_, Receiver<Suspects>) = sync_channel(1);
     let look = move || {
         while let Ok(Suspects { mut requests, mut lock_calls }) = suspects.recv() {

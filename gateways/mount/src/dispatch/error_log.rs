@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// Minimum time between two logged errors.
-const LOGGED_EACH: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records a mount's errors, other than ordinary refusals.
 #[derive(Debug, Default)]
-pub(crate) struct ErrorLog(Mutex<State>);
+pub(crate) struct ErrorLog(Mutex<ErrorLogState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ErrorLogState {
     errors: u64,
     last: Option<String>,
     logged_at: Option<Instant>,
@@ -26,7 +26,7 @@ impl ErrorLog {
         let mut state = self.0.lock();
         state.errors += 1;
         state.last = Some(format!("{what} of {path}: {error}"));
-        if state.logged_at.is_some_and(|logged| logged.elapsed() < LOGGED_EACH) {
+        if state.logged_at.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
             state.not_logged += 1;
             return;
         }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use eggs_client::ClientError;
 use eggs_client::internal::Internal;
-use eggs_mount_core::names::{HandleCheck, Sighting};
+use eggs_mount_core::names::{HandleCheck, FileObservation};
 use eggs_mount_core::numbers::number;
 use eggs_mount_core::{Errno, Event, NodeId, Request};
 use eggs_proto::InodeId;
@@ -14,28 +14,28 @@ use parking_lot::Mutex;
 
 use crate::backend::errors::errno;
 use crate::backend::{found, is_out_of_reach};
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::kernel::Responder;
-use crate::sightings::Sightings;
+use crate::sightings::HandleLocationStore;
 
 /// Maximum number of cached directories. At the limit, all are dropped.
 const DIRECTORIES_MAX: usize = 16_384;
 
 #[derive(Debug)]
-pub(crate) struct Export {
-    pub sightings: Sightings,
+pub(crate) struct NfsExport {
+    pub observations: HandleLocationStore,
     /// When directories were last seen below the root.
     inside: Mutex<BTreeMap<InodeId, Instant>>,
 }
 
-impl Export {
-    pub fn new(sightings: Sightings) -> Export {
-        Export { sightings, inside: Mutex::default() }
+impl NfsExport {
+    pub fn new(observations: HandleLocationStore) -> NfsExport {
+        NfsExport { observations, inside: Mutex::default() }
     }
 
     /// Returns whether a directory is below the root. An anchor does not count, because it does not say where
     /// the names of its hard-linked file are.
-    pub async fn has(&self, mount: &Mount, directory: InodeId) -> Result<bool, ClientError> {
+    pub async fn has(&self, mount: &RunningMount, directory: InodeId) -> Result<bool, ClientError> {
         let root = mount.names().directory_for_space(NodeId::ROOT);
         let believed = mount.names().believed();
         if root == InodeId::ROOT
@@ -63,9 +63,9 @@ fn stale_if_gone(error: &ClientError) -> Errno {
 }
 
 /// Finds the nodes of one request.
-struct Search<'a> {
-    mount: &'a Mount,
-    export: &'a Export,
+struct HandleResolver<'a> {
+    mount: &'a RunningMount,
+    export: &'a NfsExport,
     /// Whether the kernel has asked for a node that it does not have, so that it counts only the lookup in
     /// the reply.
     is_new_to_kernel: bool,
@@ -75,15 +75,15 @@ struct Search<'a> {
     borrowed: Vec<NodeId>,
 }
 
-impl Mount {
-    /// Like [`Mount::ask`], but first finds the request's nodes again.
-    pub fn ask_exported(self: &Arc<Self>, export: Arc<Export>, request: Request, responder: Responder) {
+impl RunningMount {
+    /// Like [`RunningMount::ask`], but first finds the request's nodes again.
+    pub fn ask_exported(self: &Arc<Self>, export: Arc<NfsExport>, request: Request, responder: Responder) {
         let (what, Some((node, name))) = request.about() else { return self.ask(request, responder) };
         let is_new_to_kernel = name.is_some_and(|name| name == "." || name == "..");
         let id = self.wait(responder, (what, node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
-            let mut search = Search {
+            let mut search = HandleResolver {
                 mount: &mount,
                 export: &export,
                 is_new_to_kernel,
@@ -101,7 +101,7 @@ impl Mount {
     }
 }
 
-impl Search<'_> {
+impl HandleResolver<'_> {
     /// Finds a request's nodes. A lookup of `..` becomes a lookup of `.` in the parent.
     async fn prepare(&mut self, node: NodeId, request: Request) -> Result<Request, Errno> {
         match request {
@@ -134,7 +134,7 @@ impl Search<'_> {
             HandleCheck::Directory(inode) => self.find_directory(node, inode).await,
             HandleCheck::File(Some(seen)) => self.find_file(seen).await,
             HandleCheck::File(None) => {
-                let seen = self.export.sightings.find(node).await.map_err(|_| Errno::IO)?;
+                let seen = self.export.observations.find(node).await.map_err(|_| Errno::IO)?;
                 self.find_file(seen.ok_or(Errno::STALE)?).await
             }
         }
@@ -156,7 +156,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    async fn find_file(&mut self, Sighting { node, identity, name }: Sighting) -> Result<(), Errno> {
+    async fn find_file(&mut self, FileObservation { node, identity, name }: FileObservation) -> Result<(), Errno> {
         let mount = self.mount;
         let asked = mount.names().changes();
         let newest = mount.cluster.locate(name, identity).await.map_err(|error| stale_if_gone(&error))?;

@@ -16,15 +16,15 @@ use eggs_proto::lineage::Lineage;
 
 use crate::backend::errors::errno;
 use crate::backend::{found, instant};
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::kernel::Responder;
 
 /// How long a program waits while the names of its directory's ancestors are searched for. Parents may have
 /// millions of entries, and the request works without the names.
-const SEARCHED_FOR: Duration = Duration::from_secs(3);
+const PATH_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Mount {
-    /// Like [`Mount::ask`], for a process that has taken over a connection.
+impl RunningMount {
+    /// Like [`RunningMount::ask`], for a process that has taken over a connection.
     pub fn ask_after_others(self: &Arc<Self>, request: Request, responder: Responder) {
         let unknown = self.names().unknown_directories(&request);
         let Some(&(node, ..)) = unknown.first() else { return self.ask(request, responder) };
@@ -47,7 +47,7 @@ impl Mount {
             })?;
             if view == View::Now {
                 let searched =
-                    tokio::time::timeout(SEARCHED_FOR, self.adopt_in_place(described.clone())).await;
+                    tokio::time::timeout(PATH_SEARCH_TIMEOUT, self.adopt_in_place(described.clone())).await;
                 if !matches!(searched, Ok(Ok(()))) {
                     tracing::warn!(%inode, ?searched, "cannot find the path of a directory that is in use");
                 }

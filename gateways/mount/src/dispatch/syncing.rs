@@ -9,7 +9,7 @@ use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, NodeId, Reply};
 
 use crate::backend::errors::errno;
-use crate::dispatch::{Mount, WRITE_TIMEOUT};
+use crate::dispatch::{RunningMount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 
 /// Maximum number of lost names kept for `umount`. The log has all of them.
@@ -26,7 +26,7 @@ pub(crate) struct LateErrors {
     lost: Vec<String>,
 }
 
-impl Mount {
+impl RunningMount {
     /// Completes the fsync of a file, whose publication may only have been queued.
     pub async fn sync_file(&self) -> Result<(), Errno> {
         if self.writable.shared.durable == Durable::AtOnce { Ok(()) } else { self.sync_queues().await }

@@ -12,7 +12,7 @@ use crate::kernel::Responder;
 
 /// A request that was not answered yet.
 #[derive(Debug)]
-pub(crate) struct Waiter {
+pub(crate) struct PendingKernelRequest {
     pub responder: Responder,
     /// Human-readable name of the operation.
     pub what: &'static str,
@@ -22,13 +22,13 @@ pub(crate) struct Waiter {
 
 /// All waiting requests, in arrival order.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
-    waiters: Mutex<BTreeMap<RequestId, Waiter>>,
+pub(crate) struct PendingKernelRequests {
+    waiters: Mutex<BTreeMap<RequestId, PendingKernelRequest>>,
     /// Wakes the deadline task when requests start waiting again.
     pub some: Notify,
 }
 
-impl Waiting {
+impl PendingKernelRequests {
     pub fn add(
         &self,
         id: RequestId,
@@ -36,7 +36,7 @@ impl Waiting {
         (what, node): (&'static str, Option<NodeId>),
         patience: Duration,
     ) {
-        let waiter = Waiter { responder, what, node, until: Instant::now() + patience };
+        let waiter = PendingKernelRequest { responder, what, node, until: Instant::now() + patience };
         let mut waiters = self.waiters.lock();
         let was_empty = waiters.is_empty();
         waiters.insert(id, waiter);
@@ -54,7 +54,7 @@ impl Waiting {
     }
 
     /// Removes a request in order to answer it. Returns `None` if it has already been answered.
-    pub fn take(&self, id: RequestId) -> Option<Waiter> {
+    pub fn take(&self, id: RequestId) -> Option<PendingKernelRequest> {
         self.waiters.lock().remove(&id)
     }
 
@@ -67,7 +67,7 @@ impl Waiting {
     }
 
     /// Takes the requests whose deadline has passed.
-    pub fn overdue(&self, now: Instant) -> Vec<Waiter> {
+    pub fn overdue(&self, now: Instant) -> Vec<PendingKernelRequest> {
         let mut waiters = self.waiters.lock();
         waiters.extract_if(.., |_, waiter| waiter.until <= now).map(|(_, waiter)| waiter).collect()
     }

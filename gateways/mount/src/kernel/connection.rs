@@ -30,7 +30,7 @@ const REFUSED_MAX: usize = 1 << 16;
 
 /// A FUSE connection, with the state that the next process needs to take it over.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct FuseConnection {
     device: File,
     /// An in-memory file with `INCARNATION MINOR FLAGS NUMBER TERMS`, as described by the other fields. Only
     /// the first word ever changes.
@@ -45,18 +45,18 @@ pub(crate) struct Connection {
     pub terms: String,
 }
 
-impl Connection {
-    pub(super) fn new(device: OwnedFd, offer: Offer, number: &str, terms: &str) -> io::Result<Connection> {
+impl FuseConnection {
+    pub(super) fn new(device: OwnedFd, offer: Offer, number: &str, terms: &str) -> io::Result<FuseConnection> {
         let notes = File::from(rustix::fs::memfd_create("eggsfs", MemfdFlags::CLOEXEC)?);
         let (incarnation, Offer { minor, flags }) = (Incarnation::default(), offer);
         notes.write_all_at(format!("{:05} {minor} {flags} {number} {terms}", incarnation.0).as_bytes(), 0)?;
         let number = number.to_owned();
         let terms = terms.to_owned();
-        Ok(Connection { device: device.into(), notes, incarnation, offer, number, terms })
+        Ok(FuseConnection { device: device.into(), notes, incarnation, offer, number, terms })
     }
 
     /// Reconstructs a connection from the descriptors that a service manager has kept.
-    pub fn of(kept: Vec<OwnedFd>) -> Option<Connection> {
+    pub fn of(kept: Vec<OwnedFd>) -> Option<FuseConnection> {
         let is_device = |file: &File| file.metadata().is_ok_and(|found| found.file_type().is_char_device());
         let (mut devices, mut others): (Vec<_>, Vec<_>) =
             kept.into_iter().map(File::from).partition(is_device);
@@ -69,7 +69,7 @@ impl Connection {
         let offer = Offer { minor: words.next()?.parse().ok()?, flags: words.next()?.parse().ok()? };
         let number = words.next()?.to_owned();
         let terms = words.next()?.to_owned();
-        Some(Connection { device, notes, incarnation, offer, number, terms })
+        Some(FuseConnection { device, notes, incarnation, offer, number, terms })
     }
 
     /// Returns the descriptors that a service manager must keep. The device comes first.

@@ -16,13 +16,13 @@ use super::session::threads;
 pub(super) const WAKE: &str = "system.eggs.wake";
 
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct RequestReaderGate {
     is_closing: AtomicBool,
     is_closed: AtomicBool,
     stopped: AtomicUsize,
 }
 
-impl Gate {
+impl RequestReaderGate {
     /// Makes the gate close after the next request that leaves the mount unused.
     pub fn close_when_unused(&self) {
         self.is_closing.store(true, Ordering::SeqCst);

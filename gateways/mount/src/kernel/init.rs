@@ -45,7 +45,7 @@ fn wanted(locks: bool, more: MoreOptions) -> impl Iterator<Item = InitFlags> {
 /// default.
 pub(super) const WRITE_BYTES: u32 = 1 << 20;
 /// Maximum number of concurrent background requests, such as read-ahead.
-const IN_BACKGROUND: u16 = 64;
+const BACKGROUND_REQUESTS_MAX: u16 = 64;
 
 /// The protocol version and capabilities that the kernel offered when the connection started.
 #[derive(Debug, Clone, Copy, Default)]
@@ -103,6 +103,6 @@ pub(super) fn negotiate(config: &mut KernelConfig, locks: bool, more: MoreOption
     }
     // Both are within the limits that fuser checks.
     let _ = config.set_max_write(WRITE_BYTES);
-    let _ = config.set_max_background(IN_BACKGROUND);
+    let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
     Offer { minor: config.kernel_abi().1, flags: config.capabilities().bits() }
 }

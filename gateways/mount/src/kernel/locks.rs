@@ -8,7 +8,7 @@ use fuser::{FileHandle, INodeNo};
 use super::{Kernel, Responder, handle, node};
 
 /// A lock as the kernel describes it.
-pub(super) struct Described {
+pub(super) struct KernelLockRequest {
     pub open: (INodeNo, FileHandle),
     pub owner: fuser::LockOwner,
     /// The first and last byte of the range, or `None` for flock(2).
@@ -26,11 +26,11 @@ impl Kernel {
     pub(super) fn lock(
         &self,
         header: &fuser::Request,
-        lock: Described,
+        lock: KernelLockRequest,
         action: Action,
         responder: Responder,
     ) {
-        let Described { open: (ino, fh), owner, bytes, how, pid } = lock;
+        let KernelLockRequest { open: (ino, fh), owner, bytes, how, pid } = lock;
         if self.incarnation.is_after(handle(fh)) {
             return responder.send(Err(Errno::IO));
         }

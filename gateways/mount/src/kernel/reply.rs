@@ -34,7 +34,7 @@ const FILE_BLOCK: u32 = 128 << 10;
 /// A handle for answering one kernel request.
 #[derive(Debug)]
 pub(crate) struct Responder {
-    slot: Slot,
+    slot: FuseReplySlot,
     /// The kind of request, as libfuse calls it.
     op: &'static str,
     /// The id of the waiting thread, as in `/proc`. It is 0 if no thread waits, or if the thread is not
@@ -51,7 +51,7 @@ impl Responder {
     pub fn send(self, mut reply: Result<Reply, Errno>) {
         // The kubelet calls `stat` before it unmounts a `subPath`. It goes on after EIO, but after ETIMEDOUT
         // the pod cannot be deleted.
-        let is_stat = matches!(self.slot, Slot::Attributes(_) | Slot::Statx(_));
+        let is_stat = matches!(self.slot, FuseReplySlot::Attributes(_) | FuseReplySlot::Statx(_));
         if is_stat && reply.as_ref().err() == Some(&Errno::TIMEDOUT) {
             reply = Err(Errno::IO);
         }
@@ -66,7 +66,7 @@ impl Responder {
     /// Answers a read with consecutive chunks, without concatenating them.
     pub fn send_chunks(self, chunks: &[Bytes]) {
         match self.end(None) {
-            Slot::Data(to) => {
+            FuseReplySlot::Data(to) => {
                 let bytes: usize = chunks.iter().map(Bytes::len).sum();
                 counter!("eggs_mount_read_bytes_total").increment(bytes as u64);
                 to.data_vectored(&chunks.iter().map(|chunk| IoSlice::new(chunk)).collect::<Vec<_>>());
@@ -76,7 +76,7 @@ impl Responder {
     }
 
     /// Counts the request before it is answered, so a program that has its answer finds it in the metrics.
-    fn end(self, errno: Option<Errno>) -> Slot {
+    fn end(self, errno: Option<Errno>) -> FuseReplySlot {
         let op = self.op;
         let took = self.received_at.elapsed();
         count(op, errno);
@@ -97,7 +97,7 @@ pub(super) fn count(op: &'static str, errno: Option<Errno>) {
 
 /// The `fuser` reply object of a request.
 #[derive(Debug)]
-pub(super) enum Slot {
+pub(super) enum FuseReplySlot {
     Entry(ReplyEntry),
     Attributes(ReplyAttr),
     Statx(ReplyStatx),
@@ -115,7 +115,7 @@ pub(super) enum Slot {
     Xattr(ReplyXattr),
 }
 
-impl Slot {
+impl FuseReplySlot {
     /// Creates the responder for a request that has just been read.
     pub fn of(self, op: &'static str, header: &fuser::Request) -> Responder {
         let span = tracing::debug_span!("fuse", op, id = header.request_id().0, pid = header.pid());
@@ -125,32 +125,32 @@ impl Slot {
     fn send(self, reply: Result<Reply, Errno>) {
         match (self, reply) {
             (slot, Err(errno)) => slot.refuse(errno),
-            (Slot::Entry(to), Ok(Reply::Entry(entry))) => {
+            (FuseReplySlot::Entry(to), Ok(Reply::Entry(entry))) => {
                 let Entry { shown, believed } = entry;
                 to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), generation(&shown));
             }
-            (Slot::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
+            (FuseReplySlot::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
                 // Node 0 makes the kernel cache that the name does not exist.
                 let nothing = nothing(NodeId(0), InodeType::File);
                 to.entry_with_ttls(&Duration::ZERO, &believed, &nothing, Generation(0));
             }
-            (Slot::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
-            (Slot::Attributes(to), Ok(Reply::Attributes(shown))) => {
+            (FuseReplySlot::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
+            (FuseReplySlot::Attributes(to), Ok(Reply::Attributes(shown))) => {
                 to.attr(&shown.believed, &attributes(&shown));
             }
-            (Slot::Statx(to), Ok(Reply::Attributes(shown))) => {
+            (FuseReplySlot::Statx(to), Ok(Reply::Attributes(shown))) => {
                 let btime = Some(time(shown.attributes.born_at));
                 to.statx(&shown.believed, &StatxAttr { btime, ..StatxAttr::from(attributes(&shown)) });
             }
-            (Slot::Data(to), Ok(Reply::Data(data))) => {
+            (FuseReplySlot::Data(to), Ok(Reply::Data(data))) => {
                 counter!("eggs_mount_read_bytes_total").increment(data.len() as u64);
                 to.data(&data);
             }
-            (Slot::Link(to), Ok(Reply::Data(target))) => to.data(&target),
-            (Slot::Open(to), Ok(Reply::Opened(opened))) => {
+            (FuseReplySlot::Link(to), Ok(Reply::Data(target))) => to.data(&target),
+            (FuseReplySlot::Open(to), Ok(Reply::Opened(opened))) => {
                 to.opened(FileHandle(opened.handle.0), flags(opened));
             }
-            (Slot::Create(to), Ok(Reply::Created(Entry { shown, believed }, opened))) => {
+            (FuseReplySlot::Create(to), Ok(Reply::Created(Entry { shown, believed }, opened))) => {
                 let handle = FileHandle(opened.handle.0);
                 let attributes = attributes(&shown);
                 to.created_with_ttls(
@@ -162,20 +162,20 @@ impl Slot {
                     flags(opened),
                 );
             }
-            (Slot::Written(to), Ok(Reply::Written(bytes))) => {
+            (FuseReplySlot::Written(to), Ok(Reply::Written(bytes))) => {
                 counter!("eggs_mount_written_bytes_total").increment(bytes.into());
                 to.written(bytes);
             }
-            (Slot::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
-            (Slot::Done(to), Ok(Reply::Done)) => to.ok(),
-            (Slot::Lock(to), Ok(Reply::Done)) => to.locked(0, 0, libc::F_UNLCK, 0),
-            (Slot::Lock(to), Ok(Reply::Blocked(Blocker { range, pid }))) => {
+            (FuseReplySlot::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
+            (FuseReplySlot::Done(to), Ok(Reply::Done)) => to.ok(),
+            (FuseReplySlot::Lock(to), Ok(Reply::Done)) => to.locked(0, 0, libc::F_UNLCK, 0),
+            (FuseReplySlot::Lock(to), Ok(Reply::Blocked(Blocker { range, pid }))) => {
                 let how = if range.mode == Mode::Exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
                 to.locked(range.first, range.last.min(i64::MAX as u64), how, pid);
             }
-            (Slot::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
-            (Slot::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
-            (Slot::Space(to), Ok(Reply::Space { capacity, free, available, entries })) => {
+            (FuseReplySlot::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
+            (FuseReplySlot::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
+            (FuseReplySlot::Space(to), Ok(Reply::Space { capacity, free, available, entries })) => {
                 let blocks = |bytes: u64| bytes / u64::from(BLOCK);
                 // There is no fixed inode table, so only a quota limits the number of files.
                 let ((files, files_free), names) = (entries.unwrap_or_default(), NAME_BYTES_MAX as u32);
@@ -190,8 +190,8 @@ impl Slot {
                     BLOCK,
                 );
             }
-            (Slot::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
-            (Slot::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
+            (FuseReplySlot::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
+            (FuseReplySlot::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
             (slot, Ok(reply)) => {
                 tracing::error!(?reply, ?slot, "the reply does not match the request");
                 slot.refuse(Errno::IO);
@@ -202,20 +202,20 @@ impl Slot {
     fn refuse(self, errno: Errno) {
         let errno = fuser::Errno::from_i32(errno.0);
         match self {
-            Slot::Entry(to) => to.error(errno),
-            Slot::Attributes(to) => to.error(errno),
-            Slot::Statx(to) => to.error(errno),
-            Slot::Data(to) | Slot::Link(to) => to.error(errno),
-            Slot::Open(to) => to.error(errno),
-            Slot::Create(to) => to.error(errno),
-            Slot::Written(to) => to.error(errno),
-            Slot::Offset(to) => to.error(errno),
-            Slot::Lock(to) => to.error(errno),
-            Slot::Done(to) => to.error(errno),
-            Slot::Names(to) => to.error(errno),
-            Slot::NamesPlus(to) => to.error(errno),
-            Slot::Space(to) => to.error(errno),
-            Slot::Xattr(to) => to.error(errno),
+            FuseReplySlot::Entry(to) => to.error(errno),
+            FuseReplySlot::Attributes(to) => to.error(errno),
+            FuseReplySlot::Statx(to) => to.error(errno),
+            FuseReplySlot::Data(to) | FuseReplySlot::Link(to) => to.error(errno),
+            FuseReplySlot::Open(to) => to.error(errno),
+            FuseReplySlot::Create(to) => to.error(errno),
+            FuseReplySlot::Written(to) => to.error(errno),
+            FuseReplySlot::Offset(to) => to.error(errno),
+            FuseReplySlot::Lock(to) => to.error(errno),
+            FuseReplySlot::Done(to) => to.error(errno),
+            FuseReplySlot::Names(to) => to.error(errno),
+            FuseReplySlot::NamesPlus(to) => to.error(errno),
+            FuseReplySlot::Space(to) => to.error(errno),
+            FuseReplySlot::Xattr(to) => to.error(errno),
         }
     }
 }

@@ -19,9 +19,9 @@ use rustix::mount::MountFlags;
 use rustix::process::{getegid, geteuid};
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, Kernel};
+use super::{FuseConnection, Kernel};
 use crate::MoreOptions;
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::options::Options;
 use crate::process::guard::is_guarded;
 
@@ -37,7 +37,7 @@ pub(crate) struct Session {
     session: ManuallyDrop<BackgroundSession>,
     /// Cancelled when the kernel has released the mount: it was unmounted, and no program uses it any more.
     pub ended: CancellationToken,
-    pub connection: Arc<Connection>,
+    pub connection: Arc<FuseConnection>,
     /// The descriptor that `fuser` uses.
     channel: RawFd,
 }
@@ -49,7 +49,7 @@ impl Session {
     /// # Errors
     /// Returns the error from mount(2) or `fusermount3`.
     pub fn begin(
-        mount: Arc<Mount>,
+        mount: Arc<RunningMount>,
         mountpoint: &Path,
         terms: &str,
         options: &Options,
@@ -74,7 +74,7 @@ impl Session {
             Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted immediately"))?;
         let device = session.as_fd().try_clone_to_owned()?;
         let offer = offer.get().copied().unwrap_or_default();
-        let connection = Connection::new(device, offer, mounted.device(), terms)?;
+        let connection = FuseConnection::new(device, offer, mounted.device(), terms)?;
         let can_be_kept = offer.has_generations() && read_from_clone(&session, &connection).is_ok();
         if !can_be_kept {
             tracing::info!("with this kernel, bind mounts will not outlive this process");
@@ -86,7 +86,7 @@ impl Session {
     ///
     /// # Errors
     /// The device cannot be cloned.
-    pub fn resume(mount: Arc<Mount>, connection: Connection, options: &Options) -> io::Result<Session> {
+    pub fn resume(mount: Arc<RunningMount>, connection: FuseConnection, options: &Options) -> io::Result<Session> {
         let kernel = Kernel::new(mount, connection.incarnation);
         let ended = kernel.ended.clone();
         let config = config(options, kernel.mount.more);
@@ -101,7 +101,7 @@ impl Session {
 
     fn run(
         session: fuser::Session<Kernel>,
-        connection: Connection,
+        connection: FuseConnection,
         ended: CancellationToken,
     ) -> io::Result<Session> {
         let channel = session.as_fd().as_raw_fd();
@@ -151,7 +151,7 @@ pub(super) fn threads() -> usize {
 }
 
 /// Replaces the session's descriptor with a clone of the device (MT-18).
-fn read_from_clone(session: &fuser::Session<Kernel>, connection: &Connection) -> io::Result<()> {
+fn read_from_clone(session: &fuser::Session<Kernel>, connection: &FuseConnection) -> io::Result<()> {
     replace(session.as_fd().as_raw_fd(), connection.clone_device(0)?.as_fd())
 }
 
@@ -203,7 +203,7 @@ struct StoreNotice {
 #[derive(Debug)]
 pub(crate) struct Notifier {
     notifier: fuser::Notifier,
-    connection: Arc<Connection>,
+    connection: Arc<FuseConnection>,
     channel: RawFd,
 }
 

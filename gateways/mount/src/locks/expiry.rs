@@ -11,17 +11,17 @@ use eggs_mount_core::names::{BelievedDirectory, Doubted};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
-use crate::backend::errors::{Failure, is_passing};
-use crate::dispatch::Mount;
+use crate::backend::errors::{MountCallError, is_transient};
+use crate::dispatch::RunningMount;
 use crate::kernel::notices::Invalidation;
 
 /// The number of directories that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
 
-impl Mount {
+impl RunningMount {
     /// Makes the kernel look names up again. A busy directory delays that, but for no longer than the kernel
     /// caches names anyway (MT-8).
-    pub(super) async fn expire_names(&self) -> Result<(), Failure> {
+    pub(super) async fn expire_names(&self) -> Result<(), MountCallError> {
         let _turn = self.locks().expiring.lock().await;
         let (invalidations, directories, believed) = self.doubt_names();
         let deadline = Instant::now() + believed.min(self.locks().grace);
@@ -55,10 +55,10 @@ impl Mount {
         (invalidations, directories, believed)
     }
 
-    async fn check_directory(&self, directory: BelievedDirectory) -> Result<Invalidation, Failure> {
+    async fn check_directory(&self, directory: BelievedDirectory) -> Result<Invalidation, MountCallError> {
         let place = &directory.place;
         let has_name = match self.cluster.directory(place.directory)?.lookup(&place.name).await {
-            Err(error) if is_passing(&error) => return Err(error.into()),
+            Err(error) if is_transient(&error) => return Err(error.into()),
             found => found.is_ok_and(|found| found.inode == directory.inode),
         };
         // If this mount has learned of the change meanwhile, the kernel may have a valid directory under that

@@ -12,11 +12,11 @@ use eggs_proto::lease::shard_of;
 use eggs_proto::{Time, pb};
 use futures_util::future::{BoxFuture, join_all};
 
-use super::LockedFile;
-use crate::backend::errors::Failure;
-use crate::dispatch::Mount;
+use super::LockKeyContext;
+use crate::backend::errors::MountCallError;
+use crate::dispatch::RunningMount;
 
-impl Mount {
+impl RunningMount {
     pub(super) fn run_job(self: Arc<Self>, key: Key, job: Job) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let result = self.job(key, job).await.map_err(|failure| {
@@ -28,7 +28,7 @@ impl Mount {
         })
     }
 
-    fn locked_file(&self, key: Key) -> LockedFile {
+    fn locked_file(&self, key: Key) -> LockKeyContext {
         self.locks().state.lock().files.get(&key).cloned().unwrap_or_default()
     }
 
@@ -39,7 +39,7 @@ impl Mount {
 
     /// Fetches lock tickets. A user with grants needs a ticket to lock a file, which comes with the
     /// attributes of a version. Returns whether one was found.
-    async fn fetch_tickets(&self, key: Key) -> Result<bool, Failure> {
+    async fn fetch_tickets(&self, key: Key) -> Result<bool, MountCallError> {
         let mut is_found = false;
         for node in self.covered(key) {
             let file = self.names().lockable(node).filter(|file| file.identity == key.identity);
@@ -50,7 +50,7 @@ impl Mount {
         Ok(is_found)
     }
 
-    async fn lock_area(&self, key: Key) -> Result<u64, Failure> {
+    async fn lock_area(&self, key: Key) -> Result<u64, MountCallError> {
         let client = &self.cluster.client;
         if client.lock_area(key.identity).is_none() && self.writable.shared.wait_for_cluster().await.is_ok() {
             self.fetch_tickets(key).await?;
@@ -58,8 +58,8 @@ impl Mount {
         Ok(client.lock_area(key.identity).unwrap_or(0))
     }
 
-    async fn job(self: &Arc<Self>, key: Key, job: Job) -> Result<pb::LockReply, Failure> {
-        let LockedFile { family, mut lease, is_local, is_exclusive, .. } = self.locked_file(key);
+    async fn job(self: &Arc<Self>, key: Key, job: Job) -> Result<pb::LockReply, MountCallError> {
+        let LockKeyContext { family, mut lease, is_local, is_exclusive, .. } = self.locked_file(key);
         if lease.is_none() && !is_local && matches!(job, Job::Take(..)) {
             let area = self.lock_area(key).await?;
             lease = self.lease_for(key, area).await?;
@@ -189,7 +189,7 @@ impl Mount {
 
     /// Removes a file that a lock covers. A database commits by removing its journal, so a late request must
     /// not remove the journal of the next holder, and must not be acknowledged.
-    pub async fn remove_covered(&self, place: &NameInDir) -> Result<Option<Time>, Failure> {
+    pub async fn remove_covered(&self, place: &NameInDir) -> Result<Option<Time>, MountCallError> {
         let directory = self.cluster.directory(place.directory)?;
         let known = self.names().version_at(place);
         let removed = match known {

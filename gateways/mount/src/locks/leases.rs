@@ -15,7 +15,7 @@ use eggs_proto::lease::{LEASE, shard_of};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 
 /// Delay before retrying when the shard has not answered.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -23,17 +23,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct Leases {
+pub(super) struct MountLockLeases {
     holder: String,
     lifetime: Duration,
     /// The leases on each shard, keyed by area.
     by_shard: Vec<Mutex<BTreeMap<u64, Arc<Lease>>>>,
 }
 
-impl Leases {
-    pub fn new(host: &str, lifetime: Option<Duration>) -> Leases {
+impl MountLockLeases {
+    pub fn new(host: &str, lifetime: Option<Duration>) -> MountLockLeases {
         let by_shard = ShardId::all().map(|_| Mutex::default()).collect();
-        Leases { holder: format!("a mount on {host}"), lifetime: lifetime.unwrap_or(LEASE), by_shard }
+        MountLockLeases { holder: format!("a mount on {host}"), lifetime: lifetime.unwrap_or(LEASE), by_shard }
     }
 
     pub async fn end(&self) {
@@ -45,7 +45,7 @@ impl Leases {
     }
 }
 
-impl Mount {
+impl RunningMount {
     /// Returns the lease for a file's locks, or `None` if the cluster does not support leases yet or the
     /// mount's user may only read.
     pub(super) async fn lease_for(

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::dispatch::deadlines::wait_for_locks;
-use crate::kernel::Connection;
+use crate::kernel::FuseConnection;
 
 /// How long the kernel's requests may stay unread. A busy host may keep threads from running for some
 /// seconds.
@@ -20,12 +20,12 @@ const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// The health of one mount, from [`PendingMount::health`](crate::PendingMount::health).
 #[derive(Debug, Default)]
 pub struct Health {
-    served: OnceLock<(Weak<Mount>, Weak<Connection>)>,
-    backlog: Mutex<Backlog>,
+    served: OnceLock<(Weak<RunningMount>, Weak<FuseConnection>)>,
+    backlog: Mutex<UnreadRequestBacklog>,
 }
 
 impl Health {
-    pub(crate) fn begin(&self, mount: &Arc<Mount>, connection: &Arc<Connection>) {
+    pub(crate) fn begin(&self, mount: &Arc<RunningMount>, connection: &Arc<FuseConnection>) {
         self.served.get_or_init(|| (Arc::downgrade(mount), Arc::downgrade(connection)));
     }
 
@@ -49,9 +49,9 @@ impl Health {
 
 /// When a check first found unread requests, and how many requests the process had taken by then.
 #[derive(Debug, Default)]
-struct Backlog(Option<(Instant, u64)>);
+struct UnreadRequestBacklog(Option<(Instant, u64)>);
 
-impl Backlog {
+impl UnreadRequestBacklog {
     /// Returns how long requests have waited while the process read none. `taken` is `None` if no request is
     /// unread.
     fn age(&mut self, taken: Option<u64>, now: Instant) -> Duration {
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_backlog_ages_only_while_no_request_is_taken() {
-        let mut backlog = Backlog::default();
+        let mut backlog = UnreadRequestBacklog::default();
         let start = Instant::now();
         for (second, taken, age) in [
             (0, None, 0),

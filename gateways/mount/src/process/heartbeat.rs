@@ -13,11 +13,11 @@ use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::names::mount_text;
 use tokio_util::sync::CancellationToken;
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::options::Options;
 
 /// Returns the report for a mount that has just started.
-pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) -> MountReport {
+pub(crate) fn first_report(mount: &RunningMount, mountpoint: &Path, options: &Options) -> MountReport {
     MountReport {
         started_at: mount.cluster.client.now(),
         host: options.host.clone(),
@@ -50,7 +50,7 @@ pub(crate) async fn reported_root(
 }
 
 /// Reports the mount at intervals until it is `unmounted`, and then that it has ended.
-pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: CancellationToken) {
+pub(crate) async fn heartbeat(mount: Arc<RunningMount>, first: MountReport, unmounted: CancellationToken) {
     mount.cluster.client.report_activity(&first.host, Program::Mount(first.mountpoint.clone()));
     tokio::select! {
         () = at_intervals(&mount, &first) => {}
@@ -65,7 +65,7 @@ pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: 
 }
 
 /// Keeps the root in the reports current while no program uses the mount. Never returns.
-async fn watch_root(mount: &Mount) {
+async fn watch_root(mount: &RunningMount) {
     loop {
         tokio::time::sleep(MOUNT_HEARTBEAT).await;
         if let Err(error) = mount.cluster.notice_removal().await {
@@ -75,7 +75,7 @@ async fn watch_root(mount: &Mount) {
 }
 
 /// Keeps the warnings where they can be read without the registry. Never returns.
-async fn record_warnings(mount: &Mount) {
+async fn record_warnings(mount: &RunningMount) {
     let mut changes = mount.writable.shared.warnings.subscribe();
     changes.mark_changed();
     while let Some(record) = mount.record.get()
@@ -91,7 +91,7 @@ async fn record_warnings(mount: &Mount) {
 
 /// Keeps the state of the login in the mount's record. Never returns. The reports to the registry test the
 /// login of an idle mount.
-async fn record_login(mount: &Mount) {
+async fn record_login(mount: &RunningMount) {
     if let Some((record, mut changes)) =
         mount.record.get().zip(Internal(&mount.cluster.client).login_rejection())
     {
@@ -106,7 +106,7 @@ async fn record_login(mount: &Mount) {
     std::future::pending::<()>().await;
 }
 
-async fn at_intervals(mount: &Mount, first: &MountReport) {
+async fn at_intervals(mount: &RunningMount, first: &MountReport) {
     let mut is_listed = true;
     let mut changes = mount.writable.shared.warnings.subscribe();
     let mut roots = mount.cluster.shown.subscribe();

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::kernel::Connection;
+use crate::kernel::FuseConnection;
 
 /// Holds at most one connection with the kernel. As long as any process holds it, calls of programs wait
 /// instead of failing.
 #[derive(Debug, Default)]
 pub struct HeldConnection {
-    connection: Mutex<Option<Connection>>,
+    connection: Mutex<Option<FuseConnection>>,
     is_served: AtomicBool,
 }
 
@@ -22,7 +22,7 @@ impl HeldConnection {
     /// Takes the [descriptors](HeldConnection::descriptors) of another holder, if they belong to the live
     /// mount at `mountpoint`.
     pub fn adopt(&self, descriptors: Vec<OwnedFd>, mountpoint: &Path) {
-        let Some(offered) = Connection::of(descriptors).filter(Connection::is_alive) else { return };
+        let Some(offered) = FuseConnection::of(descriptors).filter(FuseConnection::is_alive) else { return };
         let mut held = self.connection.lock();
         let is_known = held.as_ref().is_some_and(|held| held.number == offered.number && held.is_alive());
         if !is_known && offered.is_at(mountpoint) {
@@ -36,13 +36,13 @@ impl HeldConnection {
     /// This process has too many descriptors.
     pub fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
         let held = self.connection.lock();
-        let descriptors: Vec<_> = held.iter().flat_map(Connection::descriptors).collect();
+        let descriptors: Vec<_> = held.iter().flat_map(FuseConnection::descriptors).collect();
         descriptors.iter().map(BorrowedFd::try_clone_to_owned).collect()
     }
 
     /// Whether a connection is held that the kernel still uses.
     pub fn is_alive(&self) -> bool {
-        self.connection.lock().as_ref().is_some_and(Connection::is_alive)
+        self.connection.lock().as_ref().is_some_and(FuseConnection::is_alive)
     }
 
     /// Whether a process of this supervisor answers the kernel.
@@ -52,7 +52,7 @@ impl HeldConnection {
 
     /// Ends the calls that wait for a process with `ECONNABORTED`.
     pub fn refuse_unread(&self) {
-        self.connection.lock().iter().for_each(Connection::refuse_unread);
+        self.connection.lock().iter().for_each(FuseConnection::refuse_unread);
     }
 
     /// Closes this process's descriptors of the connection.
@@ -60,7 +60,7 @@ impl HeldConnection {
         self.set(None);
     }
 
-    pub(crate) fn set(&self, connection: Option<Connection>) {
+    pub(crate) fn set(&self, connection: Option<FuseConnection>) {
         *self.connection.lock() = connection;
     }
 

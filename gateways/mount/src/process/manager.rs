@@ -33,7 +33,7 @@ const HUNG_AFTER_MIN: Duration = Duration::from_secs(10);
 const DESCRIPTORS_MAX: usize = 2;
 /// Size of the receive buffer, large enough for an error message.
 const MESSAGE_BYTES_MAX: usize = 2048;
-const FIRST_OF_SYSTEMD: RawFd = 3;
+const SYSTEMD_FIRST_FD: RawFd = 3;
 
 /// Returns how long the supervisor waits for a report. Programs should not wait longer for a hung process
 /// than for the cluster.
@@ -60,7 +60,7 @@ impl ServiceManager {
     pub fn systemd() -> ServiceManager {
         let are_ours = std::env::var_os("LISTEN_PID").is_some();
         let passed = systemd::variable("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
-        let kept = (FIRST_OF_SYSTEMD..).zip(0..passed.min(DESCRIPTORS_MAX as u64)).map(|(number, _)| {
+        let kept = (SYSTEMD_FIRST_FD..).zip(0..passed.min(DESCRIPTORS_MAX as u64)).map(|(number, _)| {
             // SAFETY: systemd has opened these descriptors for this process, and nothing else here takes
             // them.
             let descriptor = unsafe { OwnedFd::from_raw_fd(number) };

@@ -12,17 +12,17 @@ use eggs_proto::ClusterId;
 use tokio_util::sync::CancellationToken;
 
 use crate::MoreOptions;
-use crate::dispatch::Mount;
-use crate::kernel::{Connection, Session, terms};
+use crate::dispatch::RunningMount;
+use crate::kernel::{FuseConnection, Session, terms};
 use crate::options::Options;
 use crate::process::guard::uncover;
 use crate::process::health::Health;
 use crate::process::manager::{KEEP, LET_GO, STOPPING, ServiceManager};
 use crate::process::mountpoint::{clear, is_left_behind, prepare, widen_read_ahead};
-use crate::process::record::{Record, STORED};
+use crate::process::record::{MountStatusFile, STORED};
 
 /// How often a process that is waiting for the cluster checks whether its mount was unmounted.
-const LOOKED_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A mountpoint that this process does not serve yet. If the value is dropped before serving starts, programs
 /// waiting on the mount get errors.
@@ -31,14 +31,14 @@ pub struct PendingMount {
     mountpoint: PathBuf,
     pub(crate) manager: Arc<ServiceManager>,
     /// The connection of the previous process. It may have been closed.
-    former: Option<Connection>,
+    former: Option<FuseConnection>,
     /// The status record of this process, if the previous connection was alive at startup.
-    record: Option<Record>,
+    record: Option<MountStatusFile>,
     health: Arc<Health>,
 }
 
-fn record(mountpoint: &Path, connection: &Connection) -> Option<Record> {
-    Record::create(mountpoint, &connection.number)
+fn record(mountpoint: &Path, connection: &FuseConnection) -> Option<MountStatusFile> {
+    MountStatusFile::create(mountpoint, &connection.number)
         .inspect_err(
             |error| tracing::warn!(%error, "`eggsctl mounts` and `umount` will not find this process"),
         )
@@ -82,7 +82,7 @@ impl PendingMount {
 
     /// Takes over the connection that the service manager has kept, without checking the mountpoint.
     pub(crate) fn unchecked(mountpoint: &Path, mut manager: ServiceManager) -> PendingMount {
-        let former = Connection::of(std::mem::take(&mut manager.kept));
+        let former = FuseConnection::of(std::mem::take(&mut manager.kept));
         let mountpoint = mountpoint.to_owned();
         let manager = Arc::new(manager);
         PendingMount { mountpoint, manager, former, record: None, health: Arc::default() }
@@ -114,14 +114,14 @@ impl PendingMount {
     /// nothing left to do.
     pub async fn unmounted(&self) {
         while !self.was_unmounted() {
-            tokio::time::sleep(LOOKED_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Starts serving kernel requests. Returns `None` if the mount was unmounted (see
     /// [`PendingMount::unmounted`]). This blocks on the kernel, so do not call it on a thread that runs async
     /// tasks.
-    pub(crate) fn begin(mut self, mount: &Arc<Mount>, options: &Options) -> io::Result<Option<Session>> {
+    pub(crate) fn begin(mut self, mount: &Arc<RunningMount>, options: &Options) -> io::Result<Option<Session>> {
         if self.was_unmounted() {
             return Ok(None);
         }
@@ -143,7 +143,7 @@ impl PendingMount {
     }
 
     /// Returns the previous connection, if programs still use it and it belongs to this mount.
-    fn in_use(&self, terms: &str) -> Option<&Connection> {
+    fn in_use(&self, terms: &str) -> Option<&FuseConnection> {
         self.former.as_ref().filter(|former| former.is_alive() && former.terms == terms)
     }
 
@@ -171,7 +171,7 @@ impl PendingMount {
     /// Makes a new connection.
     fn mount(
         &mut self,
-        mount: &Arc<Mount>,
+        mount: &Arc<RunningMount>,
         terms: &str,
         options: &Options,
         was_mounted: bool,

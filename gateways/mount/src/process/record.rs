@@ -45,7 +45,7 @@ const LOGIN: &str = "login";
 
 /// The status record of this process. The file is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct MountStatusFile {
     path: PathBuf,
     mountpoint: PathBuf,
     /// The record file, which this process keeps locked.
@@ -64,7 +64,7 @@ pub struct Running {
     /// Number of errors returned to programs, not counting refused requests.
     pub errors: u64,
     pub last_error: Option<String>,
-    /// The shutdown status. See [`Record::note`].
+    /// The shutdown status. See [`MountStatusFile::note`].
     end: String,
     /// The path of the record file.
     path: PathBuf,
@@ -112,10 +112,10 @@ fn folder() -> io::Result<PathBuf> {
     }
 }
 
-impl Record {
+impl MountStatusFile {
     /// # Errors
     /// The folder cannot be made or written to.
-    pub fn create(mountpoint: &Path, device: &str) -> io::Result<Record> {
+    pub fn create(mountpoint: &Path, device: &str) -> io::Result<MountStatusFile> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder()?)?;
         // Check the directory again now that it exists, because another user may have created it first.
         let folder = folder()?;
@@ -127,7 +127,7 @@ impl Record {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
         file.lock()?;
         let mountpoint = mountpoint.to_owned();
-        let record = Record { path, mountpoint, file, written: Mutex::default() };
+        let record = MountStatusFile { path, mountpoint, file, written: Mutex::default() };
         record.write(0, 0, None, "")?;
         remove_all_of(&folder, device);
         std::fs::rename(&new, &record.path)?;
@@ -188,7 +188,7 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for MountStatusFile {
     fn drop(&mut self) {
         remove(&self.path);
     }
@@ -215,7 +215,7 @@ fn device_of(record: &Path) -> Option<&str> {
 }
 
 /// Whether the process that had locked a record has ended.
-fn is_free(record: &File) -> io::Result<bool> {
+fn is_unlocked(record: &File) -> io::Result<bool> {
     match record.try_lock_shared() {
         Ok(()) => Ok(true),
         Err(TryLockError::WouldBlock) => Ok(false),
@@ -285,7 +285,7 @@ impl Running {
     /// The record cannot be read.
     pub fn progress(&self) -> io::Result<Progress> {
         // Check the lock before reading, because the process writes its final status before it exits.
-        let has_ended = is_free(&self.file)?;
+        let has_ended = is_unlocked(&self.file)?;
         let end = Running::read(self.file.try_clone()?, &self.path)?.map(|now| now.end).unwrap_or_default();
         Ok(match (has_ended, &end[..]) {
             (false, "") => Progress::Mounted,
@@ -302,7 +302,7 @@ impl Running {
             return Ok(None);
         }
         let file = File::open(path)?;
-        if is_free(&file)? {
+        if is_unlocked(&file)? {
             remove(path);
             return Ok(None);
         }
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn a_process_is_found_by_its_mountpoint_while_it_lives() {
         let mountpoint = Path::new("/nowhere/a\nb");
-        let record = Record::create(mountpoint, "0:0").unwrap();
+        let record = MountStatusFile::create(mountpoint, "0:0").unwrap();
         record.note(3, 1, Some("stat of /a:\nno answer"), "");
         let running = Running::of(mountpoint).unwrap();
         assert_eq!((running.pid, running.waiting, running.errors), (std::process::id(), 3, 1));

@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::kernel::Connection;
+use crate::kernel::FuseConnection;
 use crate::process::held::HeldConnection;
 use crate::process::manager::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
 
@@ -29,14 +29,14 @@ pub const LOST: u8 = 4;
 /// The file that controls how early the OOM killer picks this process. The next constant is the value that a
 /// mount process sets.
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
-const LATE: i32 = -500;
+const MOUNT_OOM_SCORE_ADJ: i32 = -500;
 /// Maximum number of process starts within [`PERIOD`]. Further starts are delayed.
 const STARTS_MAX: usize = 5;
 const PERIOD: Duration = Duration::from_secs(60);
 /// How often pending requests are refused while the next start is delayed.
 const REFUSED_EVERY: Duration = Duration::from_millis(100);
 /// This program, even if its file was removed or replaced.
-const RUNNING: &str = "/proc/self/exe";
+const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
 /// Works like [`keep_running`], for a process that calls [`serve`](crate::serve) and does not report to its
 /// service manager.
@@ -169,7 +169,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
             manager::send(socket.as_fd(), KEEP, &kept)?;
             let socket = manager::listen(socket)?;
             let mut command = (self.command)(program)?;
-            if program == Path::new(RUNNING) {
+            if program == Path::new(OWN_EXECUTABLE) {
                 command.arg0(&self.program);
             }
             command.stdin(OwnedFd::from(theirs)).stdout(stdout());
@@ -181,7 +181,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
             })
         };
         start(&self.program).or_else(
-            |error: io::Error| if self.is_own_program { start(Path::new(RUNNING)) } else { Err(error) },
+            |error: io::Error| if self.is_own_program { start(Path::new(OWN_EXECUTABLE)) } else { Err(error) },
         )
     }
 
@@ -211,7 +211,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
             tokio::select! {
                 status = process.child.wait() => break status?,
                 Ok(message) = manager::next(&process.socket) => {
-                    self.hear(process, message);
+                    self.handle_message(process, message);
                     missed = 0;
                 }
                 () = self.stop.cancelled(), if !process.is_stopping => {
@@ -233,15 +233,15 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
             }
         };
         while let Ok(message) = manager::receive(process.socket.as_fd()) {
-            self.hear(process, message);
+            self.handle_message(process, message);
         }
         self.held.set_served(false);
         Ok(status)
     }
 
-    fn hear(&self, process: &mut Process, (message, descriptors): (String, Vec<OwnedFd>)) {
+    fn handle_message(&self, process: &mut Process, (message, descriptors): (String, Vec<OwnedFd>)) {
         match &message[..] {
-            KEEP | LET_GO => self.held.set(Connection::of(descriptors)),
+            KEEP | LET_GO => self.held.set(FuseConnection::of(descriptors)),
             ALIVE => process.has_reported = true,
             STOPPING => process.is_stopping = true,
             _ => {}
@@ -262,8 +262,8 @@ pub fn stay_alive() {
     }
     let _ = configure_io_flusher_behavior(true);
     let score = std::fs::read_to_string(OOM_SCORE).ok().and_then(|score| score.trim().parse::<i32>().ok());
-    if score.is_some_and(|score| score > LATE) {
-        let _ = std::fs::write(OOM_SCORE, LATE.to_string());
+    if score.is_some_and(|score| score > MOUNT_OOM_SCORE_ADJ) {
+        let _ = std::fs::write(OOM_SCORE, MOUNT_OOM_SCORE_ADJ.to_string());
     }
 }
 
@@ -312,7 +312,7 @@ mod tests {
         let may = std::fs::write(OOM_SCORE, "-1").is_ok();
         stay_alive();
         let score = std::fs::read_to_string(OOM_SCORE).unwrap();
-        assert!(!may || score.trim() == LATE.to_string(), "{score}");
+        assert!(!may || score.trim() == MOUNT_OOM_SCORE_ADJ.to_string(), "{score}");
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_mount_point::{Mounted, full, unmount, users};
 
-use super::LOOKED_EVERY;
+use super::POLL_INTERVAL;
 use super::record::{Progress, Running};
 
 /// Why [`umount`] has failed.
@@ -73,6 +73,6 @@ pub async fn umount(
         if started.elapsed() > patience {
             return late("exited");
         }
-        tokio::time::sleep(LOOKED_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -26,13 +26,13 @@ const BUDGET_BYTES_MIN: usize = 256 << 20;
 const UNREAD_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(crate) struct Budget {
+pub(crate) struct ReadAheadBudget {
     bytes: Arc<AtomicU64>,
     /// Number of file versions that have read-ahead pieces.
     versions: Arc<AtomicU64>,
 }
 
-impl Budget {
+impl ReadAheadBudget {
     pub fn is_unused(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) == 0
     }
@@ -40,19 +40,19 @@ impl Budget {
 
 /// A share of a counter, which is released on drop.
 #[derive(Debug)]
-struct Part(Arc<AtomicU64>, u64);
+struct BudgetShare(Arc<AtomicU64>, u64);
 
-impl Part {
-    fn take(count: &Arc<AtomicU64>, amount: u64, limit: u64) -> Option<Part> {
+impl BudgetShare {
+    fn take(count: &Arc<AtomicU64>, amount: u64, limit: u64) -> Option<BudgetShare> {
         let add = |used: u64| Some(used + amount).filter(|&sum| sum <= limit);
         count
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .ok()
-            .map(|_| Part(Arc::clone(count), amount))
+            .map(|_| BudgetShare(Arc::clone(count), amount))
     }
 }
 
-impl Drop for Part {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Ordering::Relaxed);
     }
@@ -62,9 +62,9 @@ impl Drop for Part {
 pub(super) struct Pieces {
     sequences: Sequences,
     /// The pieces by offset. They do not overlap.
-    fetched: BTreeMap<u64, Piece>,
-    /// This version's share of [`Budget::versions`].
-    counted: Option<Part>,
+    fetched: BTreeMap<u64, ReadAheadPiece>,
+    /// This version's share of [`ReadAheadBudget::versions`].
+    counted: Option<BudgetShare>,
     began: Option<Instant>,
     /// When a read last started or was seen waiting.
     used_at: Option<Instant>,
@@ -72,13 +72,13 @@ pub(super) struct Pieces {
 
 /// A read-ahead piece that is fetched or in flight. The fetch is aborted when the last clone is dropped.
 #[derive(Debug, Clone)]
-pub(super) struct Piece {
+pub(super) struct ReadAheadPiece {
     range: Range<u64>,
-    fetched: Shared<BoxFuture<'static, Result<Arc<Budgeted>>>>,
+    fetched: Shared<BoxFuture<'static, Result<Arc<BudgetedChunks>>>>,
     task: AbortHandle,
 }
 
-impl Piece {
+impl ReadAheadPiece {
     fn meets(&self, range: &Range<u64>) -> bool {
         self.range.end > range.start && self.range.start < range.end
     }
@@ -95,9 +95,9 @@ impl Pieces {
         &mut self,
         reader: &FileReader,
         range: Range<u64>,
-        budget: &Budget,
+        budget: &ReadAheadBudget,
         wide_bytes: u64,
-    ) -> Option<Vec<Piece>> {
+    ) -> Option<Vec<ReadAheadPiece>> {
         self.used_at = Some(Instant::now());
         let now = self.began.get_or_insert_with(Instant::now).elapsed();
         let limit = wide_bytes.max(eggs_daemon::memory::scaled(BUDGET_BYTES_MIN) as u64);
@@ -109,9 +109,9 @@ impl Pieces {
         });
         self.drop_unwanted();
         if let Some(ahead) = ahead {
-            self.fetch_ahead(reader, &range, ahead.end, |bytes| Part::take(&budget.bytes, bytes, limit));
+            self.fetch_ahead(reader, &range, ahead.end, |bytes| BudgetShare::take(&budget.bytes, bytes, limit));
         }
-        let counted = self.counted.take().or_else(|| Part::take(&budget.versions, 1, u64::MAX));
+        let counted = self.counted.take().or_else(|| BudgetShare::take(&budget.versions, 1, u64::MAX));
         self.counted = counted.filter(|_| !self.fetched.is_empty());
         let pieces = self.covering(range)?;
         if pieces.iter().any(|piece| !piece.task.is_finished()) {
@@ -137,7 +137,7 @@ impl Pieces {
         reader: &FileReader,
         read: &Range<u64>,
         until: u64,
-        take: impl Fn(u64) -> Option<Part>,
+        take: impl Fn(u64) -> Option<BudgetShare>,
     ) {
         let size = reader.size();
         let end = until.next_multiple_of(PIECE_MIN).min(size);
@@ -171,18 +171,18 @@ impl Pieces {
     /// Returns whether programs have stopped reading this version. A waiting read counts as activity, because
     /// on a saturated link one read can take longer than the idle timeout.
     pub fn is_unread(&mut self, now: Instant) -> bool {
-        if self.fetched.values().any(Piece::is_awaited) {
+        if self.fetched.values().any(ReadAheadPiece::is_awaited) {
             self.used_at = Some(now);
         }
         self.used_at.is_some_and(|at| now.saturating_duration_since(at) > UNREAD_FOR)
     }
 
-    fn at(&self, offset: u64) -> Option<&Piece> {
+    fn at(&self, offset: u64) -> Option<&ReadAheadPiece> {
         let (_, piece) = self.fetched.range(..=offset).next_back()?;
         piece.range.contains(&offset).then_some(piece)
     }
 
-    fn covering(&self, mut range: Range<u64>) -> Option<Vec<Piece>> {
+    fn covering(&self, mut range: Range<u64>) -> Option<Vec<ReadAheadPiece>> {
         let mut found = Vec::new();
         while !range.is_empty() {
             let piece = self.at(range.start)?;
@@ -193,7 +193,7 @@ impl Pieces {
     }
 }
 
-fn fetch(reader: FileReader, range: Range<u64>, part: Part) -> Piece {
+fn fetch(reader: FileReader, range: Range<u64>, part: BudgetShare) -> ReadAheadPiece {
     let offset = range.start;
     let length = range.end - range.start;
     let fetching = async move {
@@ -206,20 +206,20 @@ fn fetch(reader: FileReader, range: Range<u64>, part: Part) -> Piece {
         let ended = |error| ClientError::Local { what: "reading ahead".to_owned(), error: Arc::new(error) };
         let read = fetching.await.map_err(|error| ended(std::io::Error::other(error)))?;
         // The budget is released when the piece is dropped, not when the fetch completes.
-        read.map(|chunks| Arc::new(Budgeted { chunks, _part: part }))
+        read.map(|chunks| Arc::new(BudgetedChunks { chunks, _part: part }))
     };
-    Piece { range, fetched: fetched.boxed().shared(), task }
+    ReadAheadPiece { range, fetched: fetched.boxed().shared(), task }
 }
 
 /// Fetched bytes, together with their share of the budget.
 #[derive(Debug)]
-struct Budgeted {
+struct BudgetedChunks {
     chunks: Vec<Bytes>,
-    _part: Part,
+    _part: BudgetShare,
 }
 
 /// Returns the bytes of a range that these pieces cover.
-pub(super) async fn chunks_of(pieces: Vec<Piece>, range: Range<u64>) -> Result<Vec<Bytes>> {
+pub(super) async fn chunks_of(pieces: Vec<ReadAheadPiece>, range: Range<u64>) -> Result<Vec<Bytes>> {
     let mut chunks = Vec::new();
     for piece in pieces {
         let fetched = piece.fetched.await?;

@@ -25,7 +25,7 @@ use rustix::process::{Pid, test_kill_process};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::backend::revoked::Reader;
+use crate::backend::revoked::HistoryReader;
 
 const PROC: &str = "/proc";
 /// Maximum time that a close waits for /proc. Reading it takes microseconds, but a busy host may need much
@@ -52,19 +52,19 @@ pub(crate) struct CloseQuery {
 }
 
 #[derive(Debug)]
-struct Job {
+struct ProcQueryJob {
     question: CloseQuery,
     answer: oneshot::Sender<io::Result<Closer>>,
     /// The sender for the thread that runs the job. The thread puts it back on the idle list afterwards.
-    again: mpsc::Sender<Job>,
-    /// A permit from [`Closers::threads`].
+    again: mpsc::Sender<ProcQueryJob>,
+    /// A permit from [`CloserInspector::threads`].
     thread: OwnedSemaphorePermit,
 }
 
 /// A pool of threads that read /proc. Idle threads exit when the pool is dropped.
 #[derive(Debug)]
-pub(crate) struct Closers {
-    idle: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
+pub(crate) struct CloserInspector {
+    idle: Arc<Mutex<Vec<mpsc::Sender<ProcQueryJob>>>>,
     /// One permit for each thread that is idle or not yet started.
     threads: Arc<Semaphore>,
     /// Whether /proc uses the same process ids as the kernel's requests. This is false if /proc was mounted
@@ -73,11 +73,11 @@ pub(crate) struct Closers {
     warnings: watch::Sender<MountWarnings>,
 }
 
-impl Closers {
-    pub fn new(warnings: watch::Sender<MountWarnings>) -> Closers {
+impl CloserInspector {
+    pub fn new(warnings: watch::Sender<MountWarnings>) -> CloserInspector {
         let own = fs::read_link(Path::new(PROC).join("self"));
         let is_proc_ours = own.is_ok_and(|own| own == Path::new(&std::process::id().to_string()));
-        Closers {
+        CloserInspector {
             idle: Arc::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
             is_proc_ours,
@@ -114,12 +114,12 @@ impl Closers {
 
     /// Returns the user of a thread that is waiting for a reply, unless that user is root with its
     /// capabilities.
-    pub fn reader(&self, thread: u32) -> Option<Reader> {
+    pub fn reader(&self, thread: u32) -> Option<HistoryReader> {
         let status = fs::read(format!("{PROC}/{thread}/status")).ok().filter(|_| self.is_proc_ours)?;
         let status = String::from_utf8_lossy(&status);
         let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
         let Groups::Only(groups) = groups(&status)? else { return None };
-        Some(Reader { uid: ids.split_whitespace().last()?.parse().ok()?, groups })
+        Some(HistoryReader { uid: ids.split_whitespace().last()?.parse().ok()?, groups })
     }
 
     /// Returns the groups of a thread that is waiting for a reply. The request itself names at most one of
@@ -129,7 +129,7 @@ impl Closers {
         status.and_then(|status| groups(&String::from_utf8_lossy(&status))).unwrap_or(Groups::Unknown)
     }
 
-    /// Works like [`Closers::look`], for a live process whose close has already been answered. If the process
+    /// Works like [`CloserInspector::look`], for a live process whose close has already been answered. If the process
     /// has since exited or started an `exec`, its other descriptors are unknown. It is then assumed to have
     /// another one. If it had none, the handle is about to be released anyway.
     pub async fn look_back(&self, question: CloseQuery) -> Closer {
@@ -141,21 +141,21 @@ impl Closers {
 
     async fn ask(&self, question: CloseQuery) -> Option<io::Result<Closer>> {
         let thread = Arc::clone(&self.threads).acquire_owned().await.ok()?;
-        let looker = self.looker()?;
+        let worker = self.worker()?;
         let (answer, answered) = oneshot::channel();
-        let job = Job { question, answer, again: looker.clone(), thread };
-        looker.send(job).ok()?;
+        let job = ProcQueryJob { question, answer, again: worker.clone(), thread };
+        worker.send(job).ok()?;
         answered.await.ok()
     }
 
-    fn looker(&self) -> Option<mpsc::Sender<Job>> {
+    fn worker(&self) -> Option<mpsc::Sender<ProcQueryJob>> {
         if let Some(idle) = self.idle.lock().pop() {
             return Some(idle);
         }
-        let (sender, jobs) = mpsc::channel::<Job>();
+        let (sender, jobs) = mpsc::channel::<ProcQueryJob>();
         let idle = Arc::downgrade(&self.idle);
         let work = move || {
-            while let Ok(Job { question, answer, again, thread }) = jobs.recv() {
+            while let Ok(ProcQueryJob { question, answer, again, thread }) = jobs.recv() {
                 let closer = see(Path::new(PROC), &question);
                 if let Some(idle) = idle.upgrade() {
                     idle.lock().push(again);
@@ -255,15 +255,15 @@ fn signal(process: &Path) -> io::Result<u8> {
 fn groups(status: &str) -> Option<Groups> {
     const CAP_FSETID: u64 = 1 << 4;
     /// Index of the filesystem id, which follows the real, effective and saved ids.
-    const ID_FOR_FILES: usize = 3;
+    const FS_ID_INDEX: usize = 3;
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::split_whitespace);
     let capabilities = u64::from_str_radix(field("CapEff:")?.next()?, 16).ok()?;
     // Trust the capability only for root, because another user's capabilities may apply only in its own user
     // namespace.
-    if capabilities & CAP_FSETID != 0 && field("Uid:")?.nth(ID_FOR_FILES)? == "0" {
+    if capabilities & CAP_FSETID != 0 && field("Uid:")?.nth(FS_ID_INDEX)? == "0" {
         return Some(Groups::All);
     }
-    let groups = field("Groups:")?.chain(field("Gid:")?.nth(ID_FOR_FILES));
+    let groups = field("Groups:")?.chain(field("Gid:")?.nth(FS_ID_INDEX));
     Some(Groups::Only(groups.filter_map(|group| group.parse().ok()).collect()))
 }
 
@@ -359,14 +359,14 @@ mod tests {
 
     #[tokio::test]
     async fn threads_that_look_are_used_again() {
-        let closers = Closers::new(watch::Sender::default());
+        let closers = CloserInspector::new(watch::Sender::default());
         let question =
             CloseQuery { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };
         for _ in 0..50 {
             assert_eq!(closers.look(question).await, Closer::DONE);
             // This query needs no thread.
             let living = CloseQuery { look: Look::Process, ..question };
-            assert_eq!(Closers::new(watch::Sender::default()).look(living).await, Closer::DONE);
+            assert_eq!(CloserInspector::new(watch::Sender::default()).look(living).await, Closer::DONE);
         }
         assert_eq!(closers.idle.lock().len(), 1);
     }

@@ -12,15 +12,15 @@ use eggs_mount_core::file::draft::{Origin, Part, Source};
 use eggs_mount_core::file::plan::{Plan, PlanStep};
 use eggs_mount_core::{Errno, HandleId, NodeId};
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::write::file::{Borrow, WritableFile};
-use crate::write::sources::{Sources, StoredVersion};
+use crate::write::sources::{ContentSources, StoredVersion};
 
 /// Shorter ranges are copied, because a shared reference takes more requests and keeps the whole source from
 /// being collected.
 const BORROWED_BYTES_MIN: u64 = 64 << 10;
 
-impl Mount {
+impl RunningMount {
     /// Copies a range of an open file to `offset` in the target. Returns the number of bytes copied, which is
     /// short at the end of the source or after an error.
     pub async fn copy(
@@ -55,7 +55,7 @@ impl Mount {
         &self,
         (node, handle): (NodeId, HandleId),
         range: Range<u64>,
-    ) -> Result<(Vec<Part>, Sources), Errno> {
+    ) -> Result<(Vec<Part>, ContentSources), Errno> {
         if let Some(file) = self.writable.get(node) {
             return file.parts(range).await;
         }
@@ -71,14 +71,14 @@ impl Mount {
         let parts = Vec::from_iter((!range.is_empty()).then_some(Part { range, source }));
         Ok((
             parts,
-            Sources::of(StoredVersion::published(&self.writable.shared, reader.inode(), Some(reader))),
+            ContentSources::of(StoredVersion::published(&self.writable.shared, reader.inode(), Some(reader))),
         ))
     }
 
     async fn copy_step(
         &self,
         step: PlanStep,
-        sources: &Sources,
+        sources: &ContentSources,
         (target, handle): (&WritableFile, HandleId),
         to: Range<u64>,
     ) -> Result<(), Errno> {

@@ -33,18 +33,18 @@ use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument as _;
 
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::eager;
-use crate::write::shared::{Activity, while_rising};
-use crate::write::sources::{Sources, StoredVersion};
-use crate::write::task::Task;
+use crate::write::shared::{UploadProgress, while_rising};
+use crate::write::sources::{ContentSources, StoredVersion};
+use crate::write::task::WritableFileTask;
 
 /// Maximum number of queued requests for one file's task. Each may be a 1 MiB write. Further requests wait.
 const REQUESTS_MAX: usize = 8;
 
 /// A completed change of the file's name.
 #[derive(Debug)]
-pub(super) enum NameChange {
+pub(super) enum FileNameChange {
     Renamed(NameInDir),
     Removed,
 }
@@ -53,13 +53,13 @@ pub(super) type ReplyTo<T> = oneshot::Sender<Result<T, Errno>>;
 
 /// A request to the file's task. Each variant except `Delayed` corresponds to a method of [`WritableFile`].
 #[derive(Debug)]
-pub(super) enum Command {
+pub(super) enum FileCommand {
     /// [`WritableFile::open`]
     Opened { handle: HandleId, opener: Opener, by_name: bool, answer: ReplyTo<()> },
     /// [`WritableFile::read`]
     Read { range: Range<u64>, answer: ReplyTo<Bytes> },
     /// [`WritableFile::parts`]
-    Parts { range: Range<u64>, answer: ReplyTo<(Vec<Part>, Sources)> },
+    Parts { range: Range<u64>, answer: ReplyTo<(Vec<Part>, ContentSources)> },
     /// [`WritableFile::borrow`]
     Borrow { borrow: Borrow, answer: ReplyTo<()> },
     /// [`WritableFile::write`]
@@ -83,9 +83,9 @@ pub(super) enum Command {
     /// [`WritableFile::set_attributes`]
     SetAttributes { changes: Box<SetAttributes>, answer: ReplyTo<()> },
     /// [`WritableFile::pause`]
-    Pause { change: oneshot::Receiver<NameChange>, answer: ReplyTo<()> },
+    Pause { change: oneshot::Receiver<FileNameChange>, answer: ReplyTo<()> },
     /// [`WritableFile::follow`]
-    Follow { from: InodeId, to: Box<InodeInfo>, answer: ReplyTo<Option<Hidden>> },
+    Follow { from: InodeId, to: Box<InodeInfo>, answer: ReplyTo<Option<HiddenVersionGuard>> },
     /// [`WritableFile::reveal`]
     Reveal { answer: ReplyTo<()> },
     /// [`WritableFile::hand_over`]
@@ -125,8 +125,8 @@ pub(crate) struct SetAttributes {
 /// A file that is open for writing. Clones refer to the same file.
 #[derive(Debug, Clone)]
 pub(crate) struct WritableFile {
-    requests: mpsc::Sender<Command>,
-    moved: Activity,
+    requests: mpsc::Sender<FileCommand>,
+    moved: UploadProgress,
     grace: Duration,
 }
 
@@ -134,7 +134,7 @@ impl WritableFile {
     /// Starts the file's task. `place` is the name of the file, and `reader` is the version that has this
     /// name, if it is open.
     pub fn begin(
-        mount: &Arc<Mount>,
+        mount: &Arc<RunningMount>,
         file: &Writable,
         place: NameInDir,
         reader: Option<FileReader>,
@@ -142,7 +142,7 @@ impl WritableFile {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let shared = &mount.writable.shared;
         let moved = shared.moved();
-        let task = Task::new(mount, file, place, reader, moved.clone());
+        let task = WritableFileTask::new(mount, file, place, reader, moved.clone());
         // The task outlives the request that opens the file.
         let span = tracing::debug_span!(parent: None, "file", node = file.node.0);
         eager::spawn((&shared.tasks, &mount.runtime), task.run(received).instrument(span)).detach();
@@ -150,7 +150,7 @@ impl WritableFile {
     }
 
     /// Sends a request and waits for the reply without a timeout.
-    async fn ask_patiently<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
+    async fn ask_without_timeout<T>(&self, request: impl FnOnce(ReplyTo<T>) -> FileCommand) -> Result<T, Errno> {
         let (answer, answered) = oneshot::channel();
         self.requests.send(request(answer)).await.map_err(|_| Errno::IO)?;
         answered.await.unwrap_or(Err(Errno::IO))
@@ -158,8 +158,8 @@ impl WritableFile {
 
     /// Sends a request and waits for the reply while the file makes progress. After a timeout the task
     /// carries on, and can see that the caller has stopped waiting.
-    async fn ask<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
-        let asking = self.ask_patiently(request);
+    async fn ask<T>(&self, request: impl FnOnce(ReplyTo<T>) -> FileCommand) -> Result<T, Errno> {
+        let asking = self.ask_without_timeout(request);
         tokio::pin!(asking);
         while_rising(&self.moved.file, self.grace, asking.as_mut()).await.unwrap_or(Err(Errno::TIMEDOUT))
     }
@@ -170,13 +170,13 @@ impl WritableFile {
     /// # Errors
     /// `STALE` if the file was opened by name and no longer has one.
     pub async fn open(&self, handle: HandleId, opener: Opener, by_name: bool) -> Result<(), Errno> {
-        self.ask(|answer| Command::Opened { handle, opener, by_name, answer }).await
+        self.ask(|answer| FileCommand::Opened { handle, opener, by_name, answer }).await
     }
 
     /// Reads up to `length` bytes at `offset`. The result is short only at the end of the file.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Bytes, Errno> {
         let range = offset..offset.saturating_add(length.into());
-        self.ask(|answer| Command::Read { range, answer }).await
+        self.ask(|answer| FileCommand::Read { range, answer }).await
     }
 
     pub async fn write(
@@ -186,18 +186,18 @@ impl WritableFile {
         data: Bytes,
         kind: WriteKind,
     ) -> Result<(), Errno> {
-        self.ask(|answer| Command::Write(Write { handle, offset, data, kind, answer })).await
+        self.ask(|answer| FileCommand::Write(Write { handle, offset, data, kind, answer })).await
     }
 
     /// Returns where the bytes of a range are stored, up to the end of the file.
-    pub(super) async fn parts(&self, range: Range<u64>) -> Result<(Vec<Part>, Sources), Errno> {
-        self.ask(|answer| Command::Parts { range, answer }).await
+    pub(super) async fn parts(&self, range: Range<u64>) -> Result<(Vec<Part>, ContentSources), Errno> {
+        self.ask(|answer| FileCommand::Parts { range, answer }).await
     }
 
     /// # Errors
     /// `OPNOTSUPP`: the draft refers to too many versions.
     pub(super) async fn borrow(&self, borrow: Borrow) -> Result<(), Errno> {
-        self.ask(|answer| Command::Borrow { borrow, answer }).await
+        self.ask(|answer| FileCommand::Borrow { borrow, answer }).await
     }
 
     pub(super) async fn zero(
@@ -206,11 +206,11 @@ impl WritableFile {
         range: Range<u64>,
         keeps_size: bool,
     ) -> Result<(), Errno> {
-        self.ask(|answer| Command::Zero { handle, range, keeps_size, answer }).await
+        self.ask(|answer| FileCommand::Zero { handle, range, keeps_size, answer }).await
     }
 
     pub async fn resize(&self, handle: HandleId, size: u64) -> Result<(), Errno> {
-        self.ask(|answer| Command::Resize { handle, size, only_longer: false, answer }).await
+        self.ask(|answer| FileCommand::Resize { handle, size, only_longer: false, answer }).await
     }
 
     /// Implements fallocate(2), without reserving any space.
@@ -219,7 +219,7 @@ impl WritableFile {
         let keeps_size = mode & FALLOC_FL_KEEP_SIZE != 0;
         match mode & !FALLOC_FL_KEEP_SIZE {
             0 if keeps_size => Ok(()),
-            0 => self.ask(|answer| Command::Resize { handle, size: end, only_longer: true, answer }).await,
+            0 => self.ask(|answer| FileCommand::Resize { handle, size: end, only_longer: true, answer }).await,
             FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => self.zero(handle, offset..end, keeps_size).await,
             _ => Err(Errno::OPNOTSUPP),
         }
@@ -228,75 +228,75 @@ impl WritableFile {
     /// Handles a thread's close(2) of one of a handle's descriptors. Returns when the handle's writes are
     /// published, unless a later close will publish them.
     pub async fn close(&self, handle: HandleId, thread: u32) -> Result<(), Errno> {
-        self.ask(|answer| Command::Close { handle, thread, answer }).await
+        self.ask(|answer| FileCommand::Close { handle, thread, answer }).await
     }
 
     /// Returns when all earlier writes are published (MT-2).
     pub async fn sync(&self) -> Result<(), Errno> {
-        self.ask(|answer| Command::Sync { answer }).await
+        self.ask(|answer| FileCommand::Sync { answer }).await
     }
 
     /// Publishes a file that was created without a name. On failure, the file remains unnamed.
     pub async fn give_name(&self, place: NameInDir) -> Result<(), Errno> {
-        self.ask(|answer| Command::GiveName { place, answer }).await
+        self.ask(|answer| FileCommand::GiveName { place, answer }).await
     }
 
     /// Releases a handle whose last descriptor was closed. Returns when its remaining changes are published
     /// or abandoned. No program waits for this, so it may last for as long as the cluster is unreachable.
     pub async fn release(&self, handle: HandleId) -> Result<(), Errno> {
-        let asking = self.ask_patiently(|answer| Command::Release { handle, answer });
+        let asking = self.ask_without_timeout(|answer| FileCommand::Release { handle, answer });
         tokio::pin!(asking);
         loop {
             if let Some(answer) = while_rising(&self.moved.file, self.grace, asking.as_mut()).await {
                 return answer;
             }
             // If the task's queue is full, try again after the next grace time.
-            let _ = self.requests.try_send(Command::Delayed);
+            let _ = self.requests.try_send(FileCommand::Delayed);
         }
     }
 
     /// Cuts the file off, so that programs that have not closed it lose their changes. Each handle is
     /// released afterwards.
     pub async fn cut_off(&self) -> Result<(), Errno> {
-        self.ask(|answer| Command::CutOff { answer }).await
+        self.ask(|answer| FileCommand::CutOff { answer }).await
     }
 
     pub async fn set_attributes(&self, changes: SetAttributes) -> Result<(), Errno> {
-        self.ask(|answer| Command::SetAttributes { changes: Box::new(changes), answer }).await
+        self.ask(|answer| FileCommand::SetAttributes { changes: Box::new(changes), answer }).await
     }
 
     /// Switches the file to a version that another mount has published over `from`, provided that there are
     /// no local changes.
-    pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<Option<Hidden>, Errno> {
-        self.ask(|answer| Command::Follow { from, to: Box::new(to), answer }).await
+    pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<Option<HiddenVersionGuard>, Errno> {
+        self.ask(|answer| FileCommand::Follow { from, to: Box::new(to), answer }).await
     }
 
     /// Returns when the names core knows the version that the file has switched to.
-    pub async fn reveal(&self, _: Hidden) -> Result<(), Errno> {
-        self.ask(|answer| Command::Reveal { answer }).await
+    pub async fn reveal(&self, _: HiddenVersionGuard) -> Result<(), Errno> {
+        self.ask(|answer| FileCommand::Reveal { answer }).await
     }
 
     /// Works like [`WritableFile::sync`], but partial writes of killed writers stay unpublished.
     pub async fn hand_over(&self) -> Result<(), Errno> {
-        self.ask(|answer| Command::HandOver { answer }).await
+        self.ask(|answer| FileCommand::HandOver { answer }).await
     }
 
     /// Returns whether the file has a name and an unreleased write handle.
     pub async fn is_being_written(&self) -> Result<bool, Errno> {
-        self.ask(|answer| Command::IsBeingWritten { answer }).await
+        self.ask(|answer| FileCommand::IsBeingWritten { answer }).await
     }
 
     /// Prevents the changes made so far from being published. Returns when any publication in progress has
     /// finished.
     pub async fn lock_lost(&self) -> Result<(), Errno> {
-        self.ask_patiently(|answer| Command::LockLost { answer }).await
+        self.ask_without_timeout(|answer| FileCommand::LockLost { answer }).await
     }
 
     /// Waits until no version is being published under the name, and blocks further publications until the
     /// returned guard is dropped.
     pub async fn pause(&self) -> Result<Pause, Errno> {
         let (sender, change) = oneshot::channel();
-        self.ask(|answer| Command::Pause { change, answer }).await?;
+        self.ask(|answer| FileCommand::Pause { change, answer }).await?;
         Ok(Pause { change: sender })
     }
 }
@@ -304,24 +304,24 @@ impl WritableFile {
 /// A guard for a file that has switched to a newer version. The names core is not notified while the guard
 /// exists, unless a program changes the file.
 #[derive(Debug)]
-pub(crate) struct Hidden {
+pub(crate) struct HiddenVersionGuard {
     pub(super) _until_dropped: oneshot::Sender<()>,
 }
 
 /// A guard that blocks publication. Dropping it means that the name is unchanged.
 #[derive(Debug)]
 pub(crate) struct Pause {
-    change: oneshot::Sender<NameChange>,
+    change: oneshot::Sender<FileNameChange>,
 }
 
 impl Pause {
     pub fn renamed(self, place: NameInDir) {
-        let _ = self.change.send(NameChange::Renamed(place));
+        let _ = self.change.send(FileNameChange::Renamed(place));
     }
 
     /// Reports that the name was removed or now refers to another file (MT-6).
     pub fn removed(self) {
-        let _ = self.change.send(NameChange::Removed);
+        let _ = self.change.send(FileNameChange::Removed);
     }
 }
 
@@ -336,7 +336,7 @@ mod tests {
     #[tokio::test]
     async fn a_release_waits_for_its_end_however_long_that_takes() {
         let (requests, mut received) = mpsc::channel(REQUESTS_MAX);
-        let file = WritableFile { requests, moved: Activity::default(), grace: Duration::from_millis(1) };
+        let file = WritableFile { requests, moved: UploadProgress::default(), grace: Duration::from_millis(1) };
         let releasing = file.release(HandleId(1));
         tokio::pin!(releasing);
         assert!(poll!(releasing.as_mut()).is_pending());
@@ -344,10 +344,10 @@ mod tests {
         assert_eq!(file.sync().await, Err(Errno::TIMEDOUT));
         assert!(poll!(releasing.as_mut()).is_pending());
 
-        let Some(Command::Release { answer, .. }) = received.recv().await else { panic!("no release") };
+        let Some(FileCommand::Release { answer, .. }) = received.recv().await else { panic!("no release") };
         answer.send(Ok(())).unwrap();
         assert_eq!(releasing.await, Ok(()));
-        assert!(matches!(received.try_recv(), Ok(Command::Sync { .. })));
-        assert!(matches!(received.try_recv(), Ok(Command::Delayed)) && received.is_empty());
+        assert!(matches!(received.try_recv(), Ok(FileCommand::Sync { .. })));
+        assert!(matches!(received.try_recv(), Ok(FileCommand::Delayed)) && received.is_empty());
     }
 }

@@ -18,7 +18,7 @@ const CHUNKS_MAX: usize = 128;
 const KEPT_FROM_READ: u32 = 3;
 
 #[derive(Debug)]
-struct Chunk {
+struct CachedChunk {
     /// The version, and the chunk's offset in it.
     key: (InodeId, u64),
     reads: u32,
@@ -27,7 +27,7 @@ struct Chunk {
 
 /// The cached chunks, most recently read first.
 #[derive(Debug, Default)]
-pub(crate) struct RecentChunks(Mutex<VecDeque<Chunk>>);
+pub(crate) struct RecentChunks(Mutex<VecDeque<CachedChunk>>);
 
 impl RecentChunks {
     /// Reads `range`, which must lie within the version.
@@ -57,7 +57,7 @@ impl RecentChunks {
         let known = chunks.iter().position(|chunk| chunk.key == key).and_then(|at| chunks.remove(at));
         let (reads, bytes) = known.map_or((1, None), |chunk| (chunk.reads.saturating_add(1), chunk.bytes));
         chunks.truncate(eggs_daemon::memory::scaled(CHUNKS_MAX) - 1);
-        chunks.push_front(Chunk { key, reads, bytes: bytes.clone() });
+        chunks.push_front(CachedChunk { key, reads, bytes: bytes.clone() });
         (reads, bytes)
     }
 }

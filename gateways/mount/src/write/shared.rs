@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{Claim, ClaimFinder, Upkeep};
+use eggs_client::upkeep::{RedundancyClaim, ClaimFinder, Upkeep};
 use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountRoot, MountWarnings, Policies};
 use eggs_daemon::memory;
 use eggs_mount_core::Errno;
@@ -22,11 +22,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 use crate::kept::KeptVersions;
 use crate::locks::LockTable;
 use crate::options::{MoreOptions, Options};
-use crate::write::closer::Closers;
+use crate::write::closer::CloserInspector;
 use crate::write::recent::RecentChunks;
 use crate::write::staging::Staging;
 
@@ -48,21 +48,21 @@ const WRITER_SHARE: u64 = 8;
 /// Spans do not get shorter than this, because each one costs a request and a block on every disk.
 const SPAN_BYTES_MIN: u64 = 4 << 20;
 /// How long to wait for a new cluster, which takes a few seconds before it supports conditional publication.
-const NEW_CLUSTER: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time that a change waits to learn its quotas. The change needs its ancestor directories for
 /// nothing else.
 const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the policies of directories with hard links are cached.
-const LINKS_FRESH: Duration = Duration::from_secs(10);
+const LINK_POLICIES_TTL: Duration = Duration::from_secs(10);
 const MIB: u64 = 1 << 20;
 
 /// State shared by all of a mount's files that are open for writing.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedWriteState {
     pub client: Client,
     pub staging: Arc<Staging>,
-    pub closers: Closers,
+    pub closers: CloserInspector,
     pub recent: RecentChunks,
     pub kept: KeptVersions,
     pub rules: Rules,
@@ -95,12 +95,12 @@ pub(crate) struct Shared {
 
 /// Progress counters that increase while one file's data is being uploaded.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Activity {
+pub(crate) struct UploadProgress {
     pub file: Arc<AtomicU64>,
     all: Arc<AtomicU64>,
 }
 
-impl Activity {
+impl UploadProgress {
     pub fn note(&self) {
         self.file.fetch_add(1, Ordering::Relaxed);
         self.all.fetch_add(1, Ordering::Relaxed);
@@ -125,7 +125,7 @@ pub(crate) async fn while_rising<T>(
     }
 }
 
-impl Shared {
+impl SharedWriteState {
     /// Creates the shared state. `stage` is the prepared staging directory. A mount without one is read-only.
     pub fn new(
         client: Client,
@@ -133,12 +133,12 @@ impl Shared {
         stage: Option<PathBuf>,
         options: &Options,
         more: MoreOptions,
-    ) -> Arc<Shared> {
+    ) -> Arc<SharedWriteState> {
         let limit = options.stage.limit;
         let memory_bytes = memory::of_host();
         let streams = (limit.min(memory_bytes) / BYTES_PER_STREAM).clamp(STREAMS_MIN, STREAMS_MAX);
         let warnings = watch::Sender::default();
-        Arc::new(Shared {
+        Arc::new(SharedWriteState {
             client,
             is_read_only: stage.is_none(),
             staging: Staging::new(
@@ -146,7 +146,7 @@ impl Shared {
                 limit,
                 options.grace,
             ),
-            closers: Closers::new(warnings.clone()),
+            closers: CloserInspector::new(warnings.clone()),
             recent: RecentChunks::default(),
             kept: KeptVersions::default(),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
@@ -169,16 +169,16 @@ impl Shared {
     }
 
     /// Returns the progress counters for a newly opened file.
-    pub fn moved(&self) -> Activity {
-        Activity { file: Arc::default(), all: Arc::clone(&self.moved) }
+    pub fn moved(&self) -> UploadProgress {
+        UploadProgress { file: Arc::default(), all: Arc::clone(&self.moved) }
     }
 
-    /// Starts recording lost files for [`Shared::lost`].
+    /// Starts recording lost files for [`SharedWriteState::lost`].
     pub fn note_losses(&self) {
         self.lost.lock().get_or_insert_default();
     }
 
-    /// Records that a file's changes are lost, unless [`Shared::keep`] is called afterwards.
+    /// Records that a file's changes are lost, unless [`SharedWriteState::keep`] is called afterwards.
     pub fn lose(&self, file: &NameInDir) {
         if let Some(lost) = &mut *self.lost.lock() {
             lost.push(file.clone());
@@ -200,7 +200,7 @@ impl Shared {
         });
     }
 
-    /// Returns the files whose changes were lost since [`Shared::note_losses`].
+    /// Returns the files whose changes were lost since [`SharedWriteState::note_losses`].
     pub fn lost(&self) -> Vec<NameInDir> {
         self.lost.lock().clone().unwrap_or_default()
     }
@@ -226,17 +226,17 @@ impl Shared {
         }
         let begun = Instant::now();
         while !self.client.publishes_on_condition().await {
-            if begun.elapsed() > NEW_CLUSTER.min(self.grace) {
+            if begun.elapsed() > NEW_CLUSTER_TIMEOUT.min(self.grace) {
                 tracing::warn!("files cannot be written until all hosts are upgraded");
                 return Err(Errno::ROFS);
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Waits until enough memory is available to publish `size` bytes.
-    pub async fn room(&self, size: u64, moved: &Activity) -> Result<OwnedSemaphorePermit, Failure> {
+    pub async fn room(&self, size: u64, moved: &UploadProgress) -> Result<OwnedSemaphorePermit, MountCallError> {
         let wanted = (size / MIB).clamp(1, memory::scaled(UPLOADS_MIB) as u64) as u32;
         self.part(&self.uploads, wanted, moved).await
     }
@@ -254,7 +254,7 @@ impl Shared {
     }
 
     /// Waits until another file releases its stream. Returns `None` if all streams are idle.
-    pub async fn next_stream(&self, moved: &Activity) -> Option<OwnedSemaphorePermit> {
+    pub async fn next_stream(&self, moved: &UploadProgress) -> Option<OwnedSemaphorePermit> {
         // Wait only half the grace time, because programs get an error once all of it has passed.
         while_rising(&self.streamed, self.grace / 2, self.part(&self.streams, 1, moved)).await?.ok()
     }
@@ -264,14 +264,14 @@ impl Shared {
         &self,
         memory: &Arc<Semaphore>,
         wanted: u32,
-        moved: &Activity,
-    ) -> Result<OwnedSemaphorePermit, Failure> {
+        moved: &UploadProgress,
+    ) -> Result<OwnedSemaphorePermit, MountCallError> {
         let waiting = Arc::clone(memory).acquire_many_owned(wanted);
         tokio::pin!(waiting);
         loop {
             let before = self.moved.load(Ordering::Relaxed);
-            match timeout(LOOK_AGAIN, &mut waiting).await {
-                Ok(room) => return room.map_err(|_| Failure::Refused(Errno::IO)),
+            match timeout(POLL_INTERVAL, &mut waiting).await {
+                Ok(reserve_upload_memory) => return reserve_upload_memory.map_err(|_| MountCallError::Refused(Errno::IO)),
                 Err(_) if self.moved.load(Ordering::Relaxed) != before => {
                     moved.file.fetch_add(1, Ordering::Relaxed);
                 }
@@ -310,13 +310,13 @@ impl Shared {
     }
 
     /// Returns the claims that a file's hard links place on its next version.
-    pub async fn claims_of_links(&self, anchor: InodeId) -> Result<Vec<Claim>, ClientError> {
+    pub async fn claims_of_links(&self, anchor: InodeId) -> Result<Vec<RedundancyClaim>, ClientError> {
         self.recent_links().of_links(anchor).await
     }
 
     fn recent_links(&self) -> Arc<ClaimFinder> {
         let mut recent = self.links.lock();
-        recent.take_if(|(since, _)| since.elapsed() > LINKS_FRESH);
+        recent.take_if(|(since, _)| since.elapsed() > LINK_POLICIES_TTL);
         let begin = || (Instant::now(), Arc::new(ClaimFinder::for_writer(&Upkeep::new(&self.client))));
         Arc::clone(&recent.get_or_insert_with(begin).1)
     }

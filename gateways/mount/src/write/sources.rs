@@ -18,9 +18,9 @@ use tokio::sync::OnceCell;
 use tokio_util::task::TaskTracker;
 
 use super::recent::RecentChunks;
-use super::shared::Shared;
-use super::staging::Stage;
-use crate::backend::errors::Failure;
+use super::shared::SharedWriteState;
+use super::staging::StagedData;
+use crate::backend::errors::MountCallError;
 use crate::kept::KeptVersion;
 
 /// A version that is opened lazily. The version cannot be purged while this value exists (MT-22).
@@ -33,13 +33,13 @@ pub(crate) struct StoredVersion {
     kept: Option<KeptVersion>,
     in_use: Option<InUse>,
     parked: Option<Parked>,
-    temporary: Option<Temporary>,
+    temporary: Option<TemporaryVersion>,
 }
 
 /// A deleted file that substitutes for a parked file while a host runs 0.3.0 or earlier. The file is purged
 /// when it is no longer needed.
 #[derive(Debug)]
-struct Temporary {
+struct TemporaryVersion {
     death: Death,
     tasks: TaskTracker,
     runtime: Handle,
@@ -62,7 +62,7 @@ impl StoredVersion {
     }
 
     /// Creates a version that has or had a name, using the mount's cached data for it.
-    pub fn published(shared: &Shared, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
+    pub fn published(shared: &SharedWriteState, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
         let mut version = StoredVersion::new(&shared.client, inode, reader);
         version.kept = shared.kept.get(inode);
         version
@@ -86,7 +86,7 @@ impl StoredVersion {
     /// shutdown.
     pub fn temporary(client: &Client, death: Death, tasks: &TaskTracker) -> StoredVersion {
         let mut version = StoredVersion::new(client, death.target, None);
-        version.temporary = Some(Temporary { death, tasks: tasks.clone(), runtime: Handle::current() });
+        version.temporary = Some(TemporaryVersion { death, tasks: tasks.clone(), runtime: Handle::current() });
         version
     }
 
@@ -112,7 +112,7 @@ impl Drop for StoredVersion {
     fn drop(&mut self) {
         // End the use first, because it would block the purge.
         drop((self.reader.take(), self.in_use.take(), self.parked.take()));
-        let Some(Temporary { death, tasks, runtime }) = self.temporary.take() else { return };
+        let Some(TemporaryVersion { death, tasks, runtime }) = self.temporary.take() else { return };
         let client = self.client.clone();
         let purge = async move {
             if let Err(error) = client.purge(&death).await {
@@ -125,15 +125,15 @@ impl Drop for StoredVersion {
 
 /// All locations that may hold bytes of a file.
 #[derive(Debug, Clone)]
-pub(crate) struct Sources {
+pub(crate) struct ContentSources {
     pub base: Arc<StoredVersion>,
-    pub stages: BTreeMap<StageId, Arc<Stage>>,
+    pub stages: BTreeMap<StageId, Arc<StagedData>>,
     pub versions: BTreeMap<StageId, Arc<StoredVersion>>,
 }
 
-impl Sources {
-    pub fn of(base: StoredVersion) -> Sources {
-        Sources { base: Arc::new(base), stages: BTreeMap::new(), versions: BTreeMap::new() }
+impl ContentSources {
+    pub fn of(base: StoredVersion) -> ContentSources {
+        ContentSources { base: Arc::new(base), stages: BTreeMap::new(), versions: BTreeMap::new() }
     }
 
     /// Keeps these versions and `more` from being collected for the next hour, even if they have lost their
@@ -161,7 +161,7 @@ impl Sources {
         origin: Origin,
         range: &Range<u64>,
         recent: &RecentChunks,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Bytes, MountCallError> {
         let Origin::Stage(stage) = origin else {
             return Ok(self.version(origin)?.read(range, recent).await?);
         };
@@ -169,8 +169,8 @@ impl Sources {
         stage.read(range.clone(), recent).await
     }
 
-    /// Works like [`Sources::read`], but does not concatenate the pieces that a stage has in memory.
-    pub async fn pieces(&self, parts: &[Part], recent: &RecentChunks) -> Result<Vec<Bytes>, Failure> {
+    /// Works like [`ContentSources::read`], but does not concatenate the pieces that a stage has in memory.
+    pub async fn pieces(&self, parts: &[Part], recent: &RecentChunks) -> Result<Vec<Bytes>, MountCallError> {
         if let [Part { range, source }] = parts
             && let Origin::Stage(stage) = source.origin
             && let Some(stage) = self.stages.get(&stage)
@@ -182,7 +182,7 @@ impl Sources {
     }
 
     /// Reads consecutive parts and concatenates them.
-    pub async fn read(&self, parts: &[Part], recent: &RecentChunks) -> Result<Bytes, Failure> {
+    pub async fn read(&self, parts: &[Part], recent: &RecentChunks) -> Result<Bytes, MountCallError> {
         let mut fetched = Vec::new();
         for fetch in fetches(parts) {
             let bytes = self.fetch(fetch.origin, &fetch.range, recent).await?;

@@ -1,6 +1,6 @@
 //! Buffers written bytes on this host until they are published.
 //!
-//! Data that programs have written and that is not in a published version yet is kept in a [`Stage`]: in
+//! Data that programs have written and that is not in a published version yet is kept in a [`StagedData`]: in
 //! memory while the budget allows, and then in a sparse file on the local disk. All stages of a mount share
 //! one memory budget and one disk budget (MT-12). A write that exceeds them fails with ENOSPC.
 //!
@@ -24,16 +24,16 @@ use bytes::{Bytes, BytesMut};
 use eggs_client::ClientError;
 use eggs_daemon::memory::{of_host, scaled};
 use eggs_mount_core::Errno;
-use eggs_mount_core::file::extents::Extent;
+use eggs_mount_core::file::extents::ChunkExtent;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use self::disk::{Disk, has_lost_pages};
+use self::disk::{StagingDisk, has_lost_pages};
 use self::memory::Memory;
-use self::overflow::{Chunk, Overflow};
+use self::overflow::{OverflowChunk, Overflow};
 use super::recent::RecentChunks;
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 
 /// A stage that is larger than this, or has a gap, is stored in a file. A stage that is written sequentially
 /// becomes a stream before it reaches this size.
@@ -53,7 +53,7 @@ const FETCHES_MAX: usize = 16;
 /// The staging area: where stages are stored, and how much space they may use.
 #[derive(Debug)]
 pub(crate) struct Staging {
-    disk: Disk,
+    disk: StagingDisk,
     /// Maximum bytes on disk or in overflows, for all stages together.
     limit: u64,
     /// Above this many bytes in memory, only short stages may grow in memory.
@@ -67,9 +67,9 @@ pub(crate) struct Staging {
 
 /// A sparse range of written bytes. Each byte is stored at its offset in the file that it was written to.
 #[derive(Debug)]
-pub(crate) struct Stage {
+pub(crate) struct StagedData {
     staging: Arc<Staging>,
-    storage: Mutex<Storage>,
+    storage: Mutex<StageStorage>,
     /// The range from the first to the last byte in `storage`.
     stored: Mutex<Option<Range<u64>>>,
     /// Whether the kernel has failed to write back pages. This is remembered because the kernel reports it
@@ -81,7 +81,7 @@ pub(crate) struct Stage {
 }
 
 #[derive(Debug)]
-enum Storage {
+enum StageStorage {
     Memory(Memory),
     File(Arc<File>),
 }
@@ -109,7 +109,7 @@ impl Staging {
         let [on_disk, in_memory, in_chunks, files] = [const { AtomicU64::new(0) }; 4];
         let memory_limit = LONG_BYTES_TOTAL.min(limit.min(of_host()) / LONG_SHARE);
         Arc::new(Staging {
-            disk: Disk::new(directory, grace),
+            disk: StagingDisk::new(directory, grace),
             limit,
             memory_limit,
             on_disk,
@@ -119,10 +119,10 @@ impl Staging {
         })
     }
 
-    pub fn stage(self: &Arc<Self>) -> Arc<Stage> {
-        Arc::new(Stage {
+    pub fn stage(self: &Arc<Self>) -> Arc<StagedData> {
+        Arc::new(StagedData {
             staging: Arc::clone(self),
-            storage: Mutex::new(Storage::Memory(Memory::default())),
+            storage: Mutex::new(StageStorage::Memory(Memory::default())),
             stored: Mutex::default(),
             has_lost_pages: Mutex::default(),
             overflow: Mutex::default(),
@@ -159,7 +159,7 @@ impl Staging {
     }
 }
 
-impl Stage {
+impl StagedData {
     /// Writes bytes to the stage. Calls must not overlap. Fails only if the staging size is exhausted.
     pub async fn write(self: &Arc<Self>, at: u64, data: Bytes) -> Result<(), Errno> {
         let overflows = self.overflow.lock().is_used();
@@ -173,7 +173,7 @@ impl Stage {
     }
 
     /// Returns the chunk that must be parked before more is written, if any.
-    pub fn full_chunk(&self) -> Option<Arc<Chunk>> {
+    pub fn full_chunk(&self) -> Option<Arc<OverflowChunk>> {
         self.overflow.lock().full_chunk()
     }
 
@@ -205,7 +205,7 @@ impl Stage {
     /// Stores bytes in memory if they are contiguous with the existing bytes and the budget allows it.
     fn keep(&self, at: u64, data: &Bytes) -> bool {
         let mut storage = self.storage.lock();
-        let Storage::Memory(memory) = &mut *storage else { return false };
+        let StageStorage::Memory(memory) = &mut *storage else { return false };
         let Some(more) = memory.growth(at, data.len()) else { return false };
         let bytes = memory.bytes() + more;
         let reserve = if bytes <= SHORT_BYTES_MAX { scaled(SHORT_BYTES_TOTAL) as u64 } else { 0 };
@@ -221,14 +221,14 @@ impl Stage {
     /// Returns this stage's file, first moving any data in memory to it.
     fn file(&self) -> io::Result<Arc<File>> {
         let memory = match &*self.storage.lock() {
-            Storage::File(file) => return Ok(Arc::clone(file)),
-            Storage::Memory(memory) => memory.clone(),
+            StageStorage::File(file) => return Ok(Arc::clone(file)),
+            StageStorage::Memory(memory) => memory.clone(),
         };
         let file = Arc::new(self.staging.file()?);
         for (at, piece) in &memory.pieces {
             self.write_to(&file, *at, piece).inspect_err(|_| self.free_disk())?;
         }
-        *self.storage.lock() = Storage::File(Arc::clone(&file));
+        *self.storage.lock() = StageStorage::File(Arc::clone(&file));
         self.staging.free_memory(&memory);
         Ok(file)
     }
@@ -241,17 +241,17 @@ impl Stage {
 
     fn write_to(&self, file: &File, at: u64, data: &[u8]) -> io::Result<()> {
         let total = &self.staging.on_disk;
-        let most = data.len() as u64;
-        if !charge(total, most, self.staging.limit) {
+        let max_growth = data.len() as u64;
+        if !charge(total, max_growth, self.staging.limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let written = file.write_all_at(data, at);
         // Measure the actual usage, because overwrites take no extra space and new data takes whole blocks.
         let before = self.on_disk.load(Ordering::Relaxed);
-        let now = file.metadata().map_or(before + most, |metadata| metadata.blocks() * BLOCK_BYTES);
+        let now = file.metadata().map_or(before + max_growth, |metadata| metadata.blocks() * BLOCK_BYTES);
         self.on_disk.store(now, Ordering::Relaxed);
         total.fetch_add(now, Ordering::Relaxed);
-        total.fetch_sub(before + most, Ordering::Relaxed);
+        total.fetch_sub(before + max_growth, Ordering::Relaxed);
         staged("disk").increment(now as f64 - before as f64);
         written
     }
@@ -260,13 +260,13 @@ impl Stage {
     pub fn pieces(&self, range: &Range<u64>) -> Option<Vec<Bytes>> {
         let overflows = self.overflow.lock().is_used();
         match &*self.storage.lock() {
-            Storage::Memory(memory) if !overflows => memory.read(range),
+            StageStorage::Memory(memory) if !overflows => memory.read(range),
             _ => None,
         }
     }
 
     /// Reads written bytes. The contents of gaps between writes are undefined.
-    pub async fn read(self: &Arc<Self>, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, Failure> {
+    pub async fn read(self: &Arc<Self>, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, MountCallError> {
         let extents = self.overflow.lock().extents.within(&range);
         if extents.is_empty() {
             return self.read_stored(range).await.map_err(local);
@@ -283,7 +283,7 @@ impl Stage {
         }
         let fetches = extents
             .into_iter()
-            .map(|Extent { range, chunk, at }| async move {
+            .map(|ChunkExtent { range, chunk, at }| async move {
                 let read = chunk.read(at..at + (range.end - range.start), recent).await;
                 read.map(|bytes| (range.start, bytes))
             })
@@ -297,8 +297,8 @@ impl Stage {
 
     async fn read_stored(self: &Arc<Self>, range: Range<u64>) -> io::Result<Bytes> {
         let file = match &*self.storage.lock() {
-            Storage::File(file) => Arc::clone(file),
-            Storage::Memory(memory) => {
+            StageStorage::File(file) => Arc::clone(file),
+            StageStorage::Memory(memory) => {
                 return Ok(memory.read(&range).ok_or(io::ErrorKind::UnexpectedEof)?.concat().into());
             }
         };
@@ -317,13 +317,13 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
+impl Drop for StagedData {
     fn drop(&mut self) {
         self.free_disk();
-        let nothing = Storage::Memory(Memory::default());
+        let nothing = StageStorage::Memory(Memory::default());
         match std::mem::replace(&mut *self.storage.lock(), nothing) {
-            Storage::Memory(memory) => self.staging.free_memory(&memory),
-            Storage::File(file) => {
+            StageStorage::Memory(memory) => self.staging.free_memory(&memory),
+            StageStorage::File(file) => {
                 // Freeing the blocks of a large file is slow.
                 if let Ok(runtime) = Handle::try_current() {
                     runtime.spawn_blocking(move || drop(file));
@@ -334,9 +334,9 @@ impl Drop for Stage {
 }
 
 /// Converts a failure to read staged bytes into a client error.
-fn local(error: io::Error) -> Failure {
+fn local(error: io::Error) -> MountCallError {
     let what = "the disk of --cache-dir has lost written data".to_owned();
-    Failure::Cluster(ClientError::Local { what, error: Arc::new(error) })
+    MountCallError::Cluster(ClientError::Local { what, error: Arc::new(error) })
 }
 
 #[cfg(test)]

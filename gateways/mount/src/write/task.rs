@@ -33,20 +33,20 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tracing::Instrument as _;
 
 use self::background_publish::Timer;
-use self::contents::Blocked;
-use self::quota::Growth;
-use super::file::{Command, Hidden, NameChange, ReplyTo};
-use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
+use self::contents::BlockedWrites;
+use self::quota::QuotaGrowth;
+use super::file::{FileCommand, HiddenVersionGuard, FileNameChange, ReplyTo};
+use super::upload::{UploadStream, VersionUpload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;
-use crate::dispatch::Mount;
+use crate::dispatch::RunningMount;
 use crate::eager;
 use crate::write::closer::CloseQuery;
-use crate::write::shared::{Activity, Shared};
-use crate::write::sources::{Sources, StoredVersion};
+use crate::write::shared::{UploadProgress, SharedWriteState};
+use crate::write::sources::{ContentSources, StoredVersion};
 
 /// How long a killed program waits for its publication, so that whatever runs next finds the file. After
 /// that, the publication continues in the background.
-const KILLED_WAITS: Duration = Duration::from_secs(2);
+const KILLED_WRITER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A file that has been open for longer than this checks for attribute changes by other hosts, which costs
 /// one read per publication.
 const ATTRIBUTES_TRUSTED: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ async fn once<F: Future + Unpin>(pending: &mut Option<F>) -> F::Output {
 }
 
 /// The owner of a file core.
-pub(super) struct Task {
+pub(super) struct WritableFileTask {
     core: FileCore,
     node: NodeId,
     /// [`Writable::first`]
@@ -101,10 +101,10 @@ pub(super) struct Task {
     older_mtime: Time,
     /// Whether the contents have changed since the last publication started.
     is_touched: bool,
-    sources: Sources,
-    stream: Option<Stream>,
-    blocked: Blocked,
-    growth: Growth,
+    sources: ContentSources,
+    stream: Option<UploadStream>,
+    blocked: BlockedWrites,
+    growth: QuotaGrowth,
     /// The withheld reply to the latest page of a memory mapping. The timer below decides when that page
     /// counts as the last one.
     last_page: Option<ReplyTo<()>>,
@@ -113,35 +113,35 @@ pub(super) struct Task {
     /// When the last publication finished or, before that, when the task started.
     last_publication: Instant,
     /// Name changes in progress.
-    pauses: FuturesUnordered<oneshot::Receiver<NameChange>>,
+    pauses: FuturesUnordered<oneshot::Receiver<FileNameChange>>,
     answers: BTreeMap<RequestId, ReplyTo<()>>,
     asked: u64,
     /// Requests that wait for the end of the publication.
-    later: Vec<Command>,
+    later: Vec<FileCommand>,
     /// The state last reported to the names core, and whether the file had a name then.
-    told: Option<(InodeInfo, bool)>,
+    last_reported: Option<(InodeInfo, bool)>,
     must_reread: bool,
-    /// Completes when the [`Hidden`] for the version that the file has switched to is dropped.
+    /// Completes when the [`HiddenVersionGuard`] for the version that the file has switched to is dropped.
     hidden: Option<oneshot::Receiver<()>>,
     /// Whether the mount has ended, so that programs that still have the file open get errors.
     is_cut_off: bool,
-    mount: Weak<Mount>,
-    moved: Activity,
-    shared: Arc<Shared>,
+    mount: Weak<RunningMount>,
+    moved: UploadProgress,
+    shared: Arc<SharedWriteState>,
 }
 
-impl Task {
+impl WritableFileTask {
     pub fn new(
-        mount: &Arc<Mount>,
+        mount: &Arc<RunningMount>,
         file: &Writable,
         place: NameInDir,
         reader: Option<FileReader>,
-        moved: Activity,
-    ) -> Task {
+        moved: UploadProgress,
+    ) -> WritableFileTask {
         let shared = &mount.writable.shared;
         let attributes = file.found.attributes;
         let version = Version { inode: attributes.inode, size: attributes.size };
-        Task {
+        WritableFileTask {
             core: match version.inode {
                 UNPUBLISHED => FileCore::unnamed(shared.rules),
                 _ => FileCore::new(Some(version), shared.rules),
@@ -155,10 +155,10 @@ impl Task {
             opened_at: Instant::now(),
             older_mtime: attributes.mtime,
             is_touched: false,
-            sources: Sources::of(StoredVersion::published(shared, version.inode, reader)),
+            sources: ContentSources::of(StoredVersion::published(shared, version.inode, reader)),
             stream: None,
-            blocked: Blocked::default(),
-            growth: Growth::new(&shared.client),
+            blocked: BlockedWrites::default(),
+            growth: QuotaGrowth::new(&shared.client),
             last_page: None,
             pages_pause: None,
             publication: None,
@@ -167,7 +167,7 @@ impl Task {
             answers: BTreeMap::new(),
             asked: 0,
             later: Vec::new(),
-            told: None,
+            last_reported: None,
             must_reread: false,
             hidden: None,
             is_cut_off: false,
@@ -177,7 +177,7 @@ impl Task {
         }
     }
 
-    pub async fn run(mut self, mut requests: mpsc::Receiver<Command>) {
+    pub async fn run(mut self, mut requests: mpsc::Receiver<FileCommand>) {
         let mut round = None;
         let mut holds = interval_at(Instant::now() + HOLD / 2, HOLD / 2);
         holds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -270,12 +270,12 @@ impl Task {
         let found = InodeInfo { attributes, xattrs: self.xattrs.clone() };
         let state = (found, self.core.is_named());
         let must_reread = std::mem::take(&mut self.must_reread);
-        if must_reread || self.told.as_ref() != Some(&state) {
+        if must_reread || self.last_reported.as_ref() != Some(&state) {
             if let Some(mount) = self.mount.upgrade() {
                 let (node, first, (found, is_named)) = (self.node, self.first, state.clone());
                 mount.report(eggs_mount_core::Event::Written { node, first, found, is_named, must_reread });
             }
-            self.told = Some(state);
+            self.last_reported = Some(state);
         }
     }
 
@@ -322,7 +322,7 @@ impl Task {
     }
 
     /// Captures the inputs for a version that starts now.
-    fn upload(&self) -> Upload {
+    fn upload(&self) -> VersionUpload {
         let &Attributes { mode, uid, gid, mtime, atime, born_at, identity, .. } = &self.attributes;
         // A shard does not know the birth time of a file from another shard.
         let is_known = self.sources.base.inode.shard() == self.place.directory.shard();
@@ -333,7 +333,7 @@ impl Task {
             identity,
         };
         let new = NewAttributes { mode, uid, gid, mtime: Some(mtime.0) };
-        Upload {
+        VersionUpload {
             shared: Arc::clone(&self.shared),
             place: self.place.clone(),
             anchored: self.mount.upgrade().and_then(|mount| mount.names().anchored(self.node)),
@@ -451,7 +451,7 @@ impl Task {
         }
     }
 
-    /// Works like [`Task::try_ask`], for changes. Only reads ever have to wait.
+    /// Works like [`WritableFileTask::try_ask`], for changes. Only reads ever have to wait.
     async fn ask<T>(&mut self, question: impl Fn(&FileCore) -> Result<T, Unready>) -> Result<T, Errno> {
         self.try_ask(question).await?.ok_or(Errno::BUSY)
     }
@@ -459,7 +459,7 @@ impl Task {
     async fn read(&mut self, range: Range<u64>, answer: ReplyTo<Bytes>) {
         let parts = match self.try_ask(|core| core.read(range.clone())).await {
             Ok(Some(parts)) => parts,
-            Ok(None) => return self.later.push(Command::Read { range, answer }),
+            Ok(None) => return self.later.push(FileCommand::Read { range, answer }),
             Err(errno) => return reply(answer, Err(errno)),
         };
         let sources = self.sources.clone();
@@ -505,7 +505,7 @@ impl Task {
             let (inner, answered) = oneshot::channel();
             let outer = std::mem::replace(&mut answer, inner);
             self.shared.tasks.spawn(async move {
-                let answered = timeout(KILLED_WAITS, answered).await;
+                let answered = timeout(KILLED_WRITER_TIMEOUT, answered).await;
                 reply(outer, answered.ok().and_then(Result::ok).unwrap_or(Ok(())));
             });
         }
@@ -514,7 +514,7 @@ impl Task {
     }
 
     /// Switches to a version from another mount, if the file is still at the version that it replaced.
-    async fn follow(&mut self, from: InodeId, to: InodeInfo) -> Option<Hidden> {
+    async fn follow(&mut self, from: InodeId, to: InodeInfo) -> Option<HiddenVersionGuard> {
         let inode = to.attributes.inode;
         let size = to.attributes.size;
         if self.version() == from {
@@ -523,7 +523,7 @@ impl Task {
             self.step(Event::Seen(Version { inode, size })).await;
             if self.version() == inode {
                 (self.attributes, self.xattrs) = (to.attributes, to.xattrs);
-                return Some(Hidden { _until_dropped: sender });
+                return Some(HiddenVersionGuard { _until_dropped: sender });
             }
         }
         self.reveal();
@@ -536,9 +536,9 @@ impl Task {
     }
 
     /// Resumes after a name change. `None` means that the change did not happen.
-    async fn resume(&mut self, change: Option<NameChange>) {
-        let is_named = !matches!(change, Some(NameChange::Removed));
-        if let Some(NameChange::Renamed(place)) = change {
+    async fn resume(&mut self, change: Option<FileNameChange>) {
+        let is_named = !matches!(change, Some(FileNameChange::Removed));
+        if let Some(FileNameChange::Renamed(place)) = change {
             // The writer of a stream cannot move to another name.
             if let Err(errno) = self.ask(|core| core.prepare_hole(&(0..0))).await {
                 tracing::debug!(errno = errno.0, "renamed with a stream that has failed");

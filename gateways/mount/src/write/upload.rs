@@ -29,13 +29,13 @@ use eggs_proto::{InodeId, Time};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
-use crate::backend::errors::{Failure, errno, is_passing};
-use crate::write::shared::{Activity, Shared};
-use crate::write::sources::{Sources, StoredVersion};
+use crate::backend::errors::{MountCallError, errno, is_transient};
+use crate::write::shared::{UploadProgress, SharedWriteState};
+use crate::write::sources::{ContentSources, StoredVersion};
 
 /// Delay between publication attempts while the cluster is unreachable. The client has already retried for a
 /// long time within each attempt.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The memory that a version reserves for data that it shares with other versions, because the writer may
 /// copy some of that data.
 const BORROWING_BYTES: u64 = 8 << 20;
@@ -70,7 +70,7 @@ impl VersionAttributes {
 
 /// New contents that are being uploaded to the cluster.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct UploadStream {
     pub writer: FileWriter,
     /// The directory in which the stream started. This is an anchor if the file has hard links.
     directory: InodeId,
@@ -80,16 +80,16 @@ pub(super) struct Stream {
     /// The versions whose data the stream shares. No shared reference protects them until the stream is
     /// published.
     pub lenders: BTreeMap<InodeId, Arc<StoredVersion>>,
-    /// Whether the stream holds one of the [`Shared::streams`] permits, which other files may be waiting for.
+    /// Whether the stream holds one of the [`SharedWriteState::streams`] permits, which other files may be waiting for.
     is_while_written: bool,
     /// The stream's share of the memory for writers.
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The inputs for a new version. They do not change while the version is written.
 #[derive(Debug)]
-pub(super) struct Upload {
-    pub shared: Arc<Shared>,
+pub(super) struct VersionUpload {
+    pub shared: Arc<SharedWriteState>,
     pub place: NameInDir,
     /// Where a file with hard links is published. Its `place` is one of its names, which may be gone.
     pub anchored: Option<NameInDir>,
@@ -97,8 +97,8 @@ pub(super) struct Upload {
     /// The version takes mode, owner and extended attributes of the one that it replaces, which another host
     /// may have changed.
     pub inherits: bool,
-    pub sources: Sources,
-    pub moved: Activity,
+    pub sources: ContentSources,
+    pub moved: UploadProgress,
 }
 
 /// The outcome of a publication.
@@ -108,7 +108,7 @@ pub(super) struct UploadOutcome {
     /// When the version got its name.
     pub published_at: Option<Time>,
     /// The stream, if it can be used again.
-    pub stream: Option<Stream>,
+    pub stream: Option<UploadStream>,
     /// A reader for the new version, if it shares data and is not cached. The reader knows where the shared
     /// data is, which saves requests for the next version.
     pub reader: Option<FileReader>,
@@ -122,7 +122,7 @@ impl UploadOutcome {
     }
 }
 
-impl Upload {
+impl VersionUpload {
     fn name(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.place.name)
     }
@@ -141,15 +141,15 @@ impl Upload {
         Ok((self.shared.client.directory_with(anchored.directory, policies, "")?, &anchored.name))
     }
 
-    /// Writes a whole file that has no name yet. `room` is the memory permit of a stream. Any other file
+    /// Writes a whole file that has no name yet. `permit` is the memory permit of a stream. Any other file
     /// waits for its own permit.
-    pub async fn write(&self, plan: &Plan, room: Option<OwnedSemaphorePermit>) -> Result<Stream, Failure> {
-        let is_while_written = room.is_some();
+    pub async fn write(&self, plan: &Plan, permit: Option<OwnedSemaphorePermit>) -> Result<UploadStream, MountCallError> {
+        let is_while_written = permit.is_some();
         let (directory, name) = self.destination().await?;
         let shares = directory.shares_contents();
         let stored = if shares { plan.size().min(plan.staged() + BORROWING_BYTES) } else { plan.size() };
-        let room = match room {
-            Some(room) => room,
+        let permit = match permit {
+            Some(permit) => permit,
             None => self.shared.room(stored, &self.moved).await?,
         };
         let replace = if self.sources.base.inode == UNPUBLISHED { Replace::Refuse } else { Replace::File };
@@ -159,14 +159,14 @@ impl Upload {
         let mut writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         writer.limit_spans(self.shared.span_bytes_max(&directory));
-        let mut stream = Stream {
+        let mut stream = UploadStream {
             writer,
             directory: directory.inode(),
             given: self.given.clone(),
             shares,
             lenders: BTreeMap::new(),
             is_while_written,
-            _room: room,
+            _permit: permit,
         };
         if is_while_written {
             // The stream will hold the only copy of the written data.
@@ -177,8 +177,8 @@ impl Upload {
     }
 
     /// Writes the part of the file that follows the data already in the writer.
-    pub async fn extend(&self, stream: &mut Stream, plan: &Plan) -> Result<(), Failure> {
-        let Stream { writer, shares, lenders, is_while_written, .. } = stream;
+    pub async fn extend(&self, stream: &mut UploadStream, plan: &Plan) -> Result<(), MountCallError> {
+        let UploadStream { writer, shares, lenders, is_while_written, .. } = stream;
         let mut note = |_| {
             self.moved.note();
             self.shared.streamed.fetch_add(u64::from(*is_while_written), Ordering::Relaxed);
@@ -209,7 +209,7 @@ impl Upload {
     }
 
     /// Writes the rest of a version that the stream does not have yet.
-    async fn finish(&self, contents: &Contents, stream: Option<Stream>) -> Result<Stream, Failure> {
+    async fn finish(&self, contents: &Contents, stream: Option<UploadStream>) -> Result<UploadStream, MountCallError> {
         match contents {
             Contents::Plan(plan) => self.write(plan, None).await,
             Contents::Stream(rest) => {
@@ -223,10 +223,10 @@ impl Upload {
     /// even if the requester has given up.
     async fn wait(&self, error: &ClientError) {
         tracing::warn!(file = %self.name(), %error, "not published yet; trying again");
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_DELAY).await;
     }
 
-    pub async fn publish(mut self, publication: Publication, mut stream: Option<Stream>) -> UploadOutcome {
+    pub async fn publish(mut self, publication: Publication, mut stream: Option<UploadStream>) -> UploadOutcome {
         let Some(expected) = publication.expected else {
             return self.publish_first(&publication.contents).await;
         };
@@ -238,7 +238,7 @@ impl Upload {
                         let is_left = publication.contents.is_stream() && !is_published;
                         return UploadOutcome { stream: is_left.then_some(written), ..ended };
                     }
-                    Err(error) => Failure::Cluster(error),
+                    Err(error) => MountCallError::Cluster(error),
                 },
                 Err(failure) => failure,
             };
@@ -261,7 +261,7 @@ impl Upload {
     async fn publish_first(mut self, contents: &Contents) -> UploadOutcome {
         loop {
             let finished =
-                async { Ok::<_, Failure>(self.finish(contents, None).await?.writer.finish().await?) };
+                async { Ok::<_, MountCallError>(self.finish(contents, None).await?.writer.finish().await?) };
             let failure = match finished.await {
                 Ok(published) => {
                     let event = Event::Published(Version { inode: published.inode, size: published.size });
@@ -288,7 +288,7 @@ impl Upload {
     /// written data is lost.
     async fn link(
         &self,
-        written: &mut Stream,
+        written: &mut UploadStream,
         expected: InodeId,
         only_grows: bool,
     ) -> Result<UploadOutcome, ClientError> {
@@ -302,7 +302,7 @@ impl Upload {
             // A retry does not count as progress.
             let moved = moved.take();
             let published = async {
-                written.writer.send_pieces(&mut || moved.map_or((), Activity::note)).await?;
+                written.writer.send_pieces(&mut || moved.map_or((), UploadProgress::note)).await?;
                 let own = written.writer.own_bytes();
                 written.writer.publish(expected).await.map(|published| (published, own))
             };
@@ -337,7 +337,7 @@ impl Upload {
                 Some(Refusal::Changed | Refusal::NotFound | Refusal::IsDirectory) => {
                     return Ok(UploadOutcome::with(self.newest().await));
                 }
-                _ if is_passing(&error) => self.wait(&error).await,
+                _ if is_transient(&error) => self.wait(&error).await,
                 _ => {
                     tracing::warn!(file = %self.name(), %error, "not published");
                     return Ok(UploadOutcome::with(Event::Refused(errno(&error))));
@@ -371,7 +371,7 @@ impl Upload {
     async fn complete(&self, version: InodeId, changes: Option<AttributeChanges>) -> bool {
         let Some(changes) = changes else { return false };
         while let Err(error) = self.shared.client.set_attributes_inode(version, changes.clone()).await {
-            if !is_passing(&error) {
+            if !is_transient(&error) {
                 tracing::warn!(file = %self.name(), %error, "published, but with outdated attributes");
                 break;
             }
@@ -414,7 +414,7 @@ impl Upload {
                     Event::Changed(Some(Newest { version, is_same_file }))
                 }
                 Err(error) if error.is_not_found() => Event::Changed(None),
-                Err(error) if is_passing(&error) => {
+                Err(error) if is_transient(&error) => {
                     self.wait(&error).await;
                     continue;
                 }
@@ -425,13 +425,13 @@ impl Upload {
 
     /// Waits briefly and returns true if writing the contents again may succeed. A stream cannot be written
     /// again.
-    async fn tries_again(&mut self, contents: &Contents, failure: &Failure) -> bool {
+    async fn tries_again(&mut self, contents: &Contents, failure: &MountCallError) -> bool {
         match (contents, failure) {
-            (Contents::Plan(_), Failure::Cluster(error)) if is_passing(error) || is_unwritten(error) => {
+            (Contents::Plan(_), MountCallError::Cluster(error)) if is_transient(error) || is_unwritten(error) => {
                 self.wait(error).await;
                 // Resending the same data does not count as progress, so a request that waits for it times
                 // out.
-                self.moved = Activity::default();
+                self.moved = UploadProgress::default();
                 true
             }
             _ => false,

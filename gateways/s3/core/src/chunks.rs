@@ -16,7 +16,7 @@ const LINE_BYTES_MAX: usize = 256;
 const END: &[u8] = b"\r\n";
 
 #[derive(Debug, Clone, Copy)]
-enum State {
+enum ChunkParserState {
     Size,
     /// Chunk data, with the number of bytes remaining.
     Data(u64),
@@ -30,7 +30,7 @@ pub struct Chunks {
     is_signed: bool,
     /// The most memory that is reserved for a signed chunk.
     signed_bytes_max: u64,
-    state: State,
+    state: ChunkParserState,
     line: Vec<u8>,
     /// A signed chunk is passed on in one piece, since a list of many small ones would take more memory than
     /// its bytes.
@@ -43,7 +43,7 @@ impl Chunks {
         Chunks {
             is_signed,
             signed_bytes_max: length.min(SIGNED_BYTES_MAX),
-            state: State::Size,
+            state: ChunkParserState::Size,
             line: Vec::new(),
             signed: BytesMut::new(),
         }
@@ -52,7 +52,7 @@ impl Chunks {
     /// Limits the input of one [`Chunks::take`], because tiny chunks grow twentyfold in its output.
     pub fn bytes_at_once(&self) -> usize {
         match self.state {
-            State::Data(left) => usize::try_from(left).unwrap_or(usize::MAX),
+            ChunkParserState::Data(left) => usize::try_from(left).unwrap_or(usize::MAX),
             _ => LINE_BYTES_MAX,
         }
     }
@@ -61,18 +61,18 @@ impl Chunks {
     pub fn take(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
         while !input.is_empty() {
             match self.state {
-                State::Trailers => output.push_back(std::mem::take(&mut input)),
-                State::Data(left) => {
+                ChunkParserState::Trailers => output.push_back(std::mem::take(&mut input)),
+                ChunkParserState::Data(left) => {
                     let data = input.split_to(left.min(input.len() as u64) as usize);
                     let left = left - data.len() as u64;
-                    self.state = if left == 0 { State::EndOfData } else { State::Data(left) };
+                    self.state = if left == 0 { ChunkParserState::EndOfData } else { ChunkParserState::Data(left) };
                     if self.is_signed {
                         self.signed.extend_from_slice(&data);
                     } else {
                         output.extend([format!("{:x}\r\n", data.len()).into(), data, END.into()]);
                     }
                 }
-                State::Size | State::EndOfData => {
+                ChunkParserState::Size | ChunkParserState::EndOfData => {
                     let end = input.iter().position(|&byte| byte == b'\n').map_or(input.len(), |at| at + 1);
                     if self.line.len() + end > LINE_BYTES_MAX {
                         refuse!(IncompleteBody, "the body is not in aws-chunked");
@@ -89,8 +89,8 @@ impl Chunks {
 
     fn end_line(&mut self, output: &mut VecDeque<Bytes>) -> Result<()> {
         let line = std::mem::take(&mut self.line);
-        if let (State::EndOfData, END) = (self.state, &line[..]) {
-            self.state = State::Size;
+        if let (ChunkParserState::EndOfData, END) = (self.state, &line[..]) {
+            self.state = ChunkParserState::Size;
             output.extend(
                 self.is_signed
                     .then(|| [std::mem::take(&mut self.signed).freeze(), END.into()])
@@ -100,7 +100,7 @@ impl Chunks {
             return Ok(());
         }
         let line =
-            std::str::from_utf8(&line).ok().filter(|_| matches!(self.state, State::Size)).unwrap_or_default();
+            std::str::from_utf8(&line).ok().filter(|_| matches!(self.state, ChunkParserState::Size)).unwrap_or_default();
         let (size, rest) = line.split_at(line.find([';', '\r']).unwrap_or(0));
         let Ok(size) = u64::from_str_radix(size, 16) else {
             refuse!(IncompleteBody, "the body is not in aws-chunked")
@@ -116,14 +116,14 @@ impl Chunks {
         }
         // Re-encode the size, so that `s3s` cannot parse it differently.
         output.extend((self.is_signed || size == 0).then(|| format!("{size:x}{rest}").into()));
-        self.state = if size == 0 { State::Trailers } else { State::Data(size) };
+        self.state = if size == 0 { ChunkParserState::Trailers } else { ChunkParserState::Data(size) };
         Ok(())
     }
 
     /// Checks that the body may end here. `s3s` would accept a body that is truncated between two chunks.
     pub fn end(&self) -> Result<()> {
         match self.state {
-            State::Trailers => Ok(()),
+            ChunkParserState::Trailers => Ok(()),
             _ => refuse!(IncompleteBody, "the body ends before its last chunk"),
         }
     }

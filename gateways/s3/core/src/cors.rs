@@ -22,7 +22,7 @@ const RULES_BYTES_MAX: usize = 16 << 10;
 /// preflights.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rule {
+pub struct CorsBucketRule {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub origins: Vec<String>,
@@ -38,11 +38,11 @@ pub struct Rule {
 
 /// The parts of a response that a page may read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sharing {
+pub enum CorsSharing {
     Nothing,
     /// The bucket has no rules.
     Everything,
-    ByRule(Rule),
+    ByRule(CorsBucketRule),
 }
 
 /// Checks an origin that an operator has typed, and returns it as browsers send it.
@@ -69,26 +69,26 @@ pub fn is_listed(patterns: &[String], origin: &str) -> bool {
     })
 }
 
-impl Sharing {
+impl CorsSharing {
     /// Returns what is shared with an origin that the gateway lists. The first matching rule decides, as in
     /// S3.
-    pub fn of(rules: Option<Vec<Rule>>, origin: &str, method: &str) -> Sharing {
-        let Some(rules) = rules else { return Sharing::Everything };
-        let allows = |rule: &Rule| {
+    pub fn of(rules: Option<Vec<CorsBucketRule>>, origin: &str, method: &str) -> CorsSharing {
+        let Some(rules) = rules else { return CorsSharing::Everything };
+        let allows = |rule: &CorsBucketRule| {
             is_listed(&rule.origins, origin) && rule.methods.iter().any(|known| known == method)
         };
-        rules.into_iter().find(allows).map_or(Sharing::Nothing, Sharing::ByRule)
+        rules.into_iter().find(allows).map_or(CorsSharing::Nothing, CorsSharing::ByRule)
     }
 }
 
 /// Returns the rules of the bucket whose directory has these attributes. Damaged rules allow nothing.
-pub fn rules(xattrs: &Xattrs) -> Option<Vec<Rule>> {
+pub fn rules(xattrs: &Xattrs) -> Option<Vec<CorsBucketRule>> {
     record::find(xattrs, RULES).map(|json| serde_json::from_slice(json).unwrap_or_default())
 }
 
 /// Returns the attribute that stores these rules, which must stay within the origins that the gateway has
 /// `listed`.
-pub fn rules_xattr(rules: &[Rule], listed: &[String]) -> Result<(Bytes, Bytes)> {
+pub fn rules_xattr(rules: &[CorsBucketRule], listed: &[String]) -> Result<(Bytes, Bytes)> {
     if listed.is_empty() {
         refuse!(NotImplemented, "this gateway allows no other origins: start it with --cors-origin");
     }
@@ -100,7 +100,7 @@ pub fn rules_xattr(rules: &[Rule], listed: &[String]) -> Result<(Bytes, Bytes)> 
     Ok((RULES.into(), json.into()))
 }
 
-fn check(rule: &Rule, listed: &[String]) -> Result<()> {
+fn check(rule: &CorsBucketRule, listed: &[String]) -> Result<()> {
     if rule.origins.is_empty() || rule.methods.is_empty() {
         refuse!(MalformedXML, "a rule of CORS needs an origin and a method");
     }
@@ -127,8 +127,8 @@ fn check(rule: &Rule, listed: &[String]) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn rule(origin: &str, method: &str) -> Rule {
-        Rule { origins: vec![origin.to_owned()], methods: vec![method.to_owned()], ..Rule::default() }
+    fn rule(origin: &str, method: &str) -> CorsBucketRule {
+        CorsBucketRule { origins: vec![origin.to_owned()], methods: vec![method.to_owned()], ..CorsBucketRule::default() }
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
             (rule("https://a.other", "GET"), "InvalidRequest"),
             (rule("https://*.*.test", "GET"), "InvalidRequest"),
             (rule("https://a.test", "PATCH"), "InvalidRequest"),
-            (Rule::default(), "MalformedXML"),
+            (CorsBucketRule::default(), "MalformedXML"),
         ] {
             assert_eq!(rules_xattr(&[wrong], &listed).unwrap_err().code, code);
         }
@@ -168,8 +168,8 @@ mod tests {
         let xattrs = vec![rules_xattr(&given, &listed).unwrap()];
         let stored = r#"[{"origins":["https://*.a.test"],"methods":["GET"]},{"origins":["https://b.test"],"methods":["PUT"]}]"#;
         assert_eq!(xattrs[0].1, stored);
-        assert_eq!(Sharing::of(rules(&xattrs), "https://b.test", "PUT"), Sharing::ByRule(given[1].clone()));
-        assert_eq!(Sharing::of(rules(&xattrs), "https://b.test", "GET"), Sharing::Nothing);
-        assert_eq!(Sharing::of(rules(&Vec::new()), "https://b.test", "GET"), Sharing::Everything);
+        assert_eq!(CorsSharing::of(rules(&xattrs), "https://b.test", "PUT"), CorsSharing::ByRule(given[1].clone()));
+        assert_eq!(CorsSharing::of(rules(&xattrs), "https://b.test", "GET"), CorsSharing::Nothing);
+        assert_eq!(CorsSharing::of(rules(&Vec::new()), "https://b.test", "GET"), CorsSharing::Everything);
     }
 }

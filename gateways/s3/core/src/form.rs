@@ -9,7 +9,7 @@ mod policy;
 
 use std::collections::BTreeMap;
 
-pub use self::multipart::{FIELDS_BYTES_MAX, FieldReader, FileReader};
+pub use self::multipart::{FIELDS_BYTES_MAX, FieldReader, FormFileReader};
 pub use self::policy::Policy;
 use crate::record::HEADERS;
 use crate::refusal::{Result, refuse};
@@ -18,7 +18,7 @@ use crate::refusal::{Result, refuse};
 const FILENAME: &str = "${filename}";
 /// Prefix of field names that are ignored.
 const IGNORED: &str = "x-ignore-";
-const OF_SIGV4: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
+const SIGV4_FIELDS: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
 /// Fields that become headers of the upload, in addition to `x-amz-*` and the headers that an object keeps.
 const CHECKS: [&str; 3] = ["content-md5", "if-match", "if-none-match"];
 /// Fields that are rejected, because as headers they would turn the upload into a copy or change how its body
@@ -28,7 +28,7 @@ const REFUSED: [&str; 4] =
 
 /// The fields that come before the file.
 #[derive(Debug, Default)]
-pub struct Form {
+pub struct PostForm {
     /// The fields, by lowercase name.
     fields: BTreeMap<String, String>,
 }
@@ -39,11 +39,11 @@ pub struct Signature<'a> {
     pub key_id: &'a str,
     pub policy: &'a str,
     pub value: &'a str,
-    pub version: Version<'a>,
+    pub version: FormSignatureVersion<'a>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Version<'a> {
+pub enum FormSignatureVersion<'a> {
     V2,
     /// The scope is `DATE/REGION/s3/aws4_request`.
     V4 {
@@ -61,7 +61,7 @@ pub enum Success<'a> {
     Empty(u16),
 }
 
-impl Form {
+impl PostForm {
     fn add(&mut self, name: String, value: &str) -> Result<()> {
         match self.fields.get_mut(&name) {
             None => drop(self.fields.insert(name, value.to_owned())),
@@ -73,7 +73,7 @@ impl Form {
     }
 
     /// Replaces `${filename}`, before the policy sees the fields. Some browsers send a whole path.
-    fn with_filename(mut self, path: &str) -> Result<Form> {
+    fn with_filename(mut self, path: &str) -> Result<PostForm> {
         let filename = path.rsplit(['/', '\\']).next().unwrap_or_default();
         let count: usize = self.fields.values().map(|value| value.matches(FILENAME).count()).sum();
         if count * filename.len() > FIELDS_BYTES_MAX {
@@ -109,7 +109,7 @@ impl Form {
     /// Returns the form's signature, or `None` if the form is anonymous.
     pub fn signature(&self) -> Result<Option<Signature<'_>>> {
         let has_any = |names: &[&str]| names.iter().any(|name| self.fields.contains_key(*name));
-        if has_any(&OF_SIGV4) {
+        if has_any(&SIGV4_FIELDS) {
             return self.signature_v4().map(Some);
         }
         if !has_any(&["awsaccesskeyid", "policy", "signature"]) {
@@ -119,7 +119,7 @@ impl Form {
             key_id: self.needed("awsaccesskeyid")?,
             policy: self.needed("policy")?,
             value: self.needed("signature")?,
-            version: Version::V2,
+            version: FormSignatureVersion::V2,
         }))
     }
 
@@ -140,7 +140,7 @@ impl Form {
             key_id,
             policy: self.needed("policy")?,
             value: self.needed("x-amz-signature")?,
-            version: Version::V4 { scope },
+            version: FormSignatureVersion::V4 { scope },
         })
     }
 
@@ -155,7 +155,7 @@ impl Form {
             let is_header = name.starts_with("x-amz-") || HEADERS.contains(&name) || CHECKS.contains(&name);
             // A browser also sends the inputs that were left empty.
             let is_given = !value.is_empty() || name.starts_with("x-amz-meta-");
-            if is_header && is_given && !OF_SIGV4.contains(&name) {
+            if is_header && is_given && !SIGV4_FIELDS.contains(&name) {
                 headers.push((name, value.as_str()));
             }
         }
@@ -184,9 +184,9 @@ mod tests {
     const V4: &str = "policy=p&x-amz-algorithm=AWS4-HMAC-SHA256&x-amz-credential=k/20300101/r/s3/aws4_request\
                       &x-amz-date=20300101T000000Z&x-amz-signature=s";
 
-    pub(super) fn form(fields: &str) -> Form {
+    pub(super) fn form(fields: &str) -> PostForm {
         let pairs = fields.split('&').filter_map(|pair| pair.split_once('='));
-        Form { fields: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect() }
+        PostForm { fields: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect() }
     }
 
     #[test]

@@ -23,10 +23,10 @@ const EMPTY_SUMS: &str = "x-amz-checksum-crc32=AAAAAA== x-amz-checksum-crc32c=AA
 
 /// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and
 /// `name=value` matches only that value.
-const PROMISES: &str = "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
+const GUARANTEE_HEADERS: &str = "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
 /// Headers that a modifying operation may not ignore. Reads are exempt, because caches add conditions to any
 /// read, and can always handle a full response.
-const PROMISES_OF_CHANGES: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* \
+const WRITE_GUARANTEE_HEADERS: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* \
     x-amz-acl x-amz-grant-* x-amz-object-ownership x-amz-object-lock-* x-amz-bucket-* x-amz-mfa \
     x-amz-storage-class x-amz-website-redirect-location x-amz-write-offset-bytes x-amz-rename-source* \
     x-amz-copy-source-* x-amz-source-expected-bucket-owner x-amz-checksum-* x-amz-trailer \
@@ -111,7 +111,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
 ];
 
 /// Keywords in the names of rejected operations and headers, each with the EggsFS alternative.
-const OUR_WAYS: [(&str, &str); 5] = [
+const ALTERNATIVES: [(&str, &str); 5] = [
     (
         "acl grant policy publicaccess ownership",
         "rights belong to directories; use `eggsctl grant USER DIR ROLE`, with the user anonymous for public access",
@@ -163,9 +163,9 @@ pub fn is_form(content_type: &[u8]) -> bool {
 }
 
 /// Returns the hint that is appended to the error message for this unsupported operation or header.
-fn our_way(name: &str) -> String {
+fn alternative_hint(name: &str) -> String {
     let name = name.to_ascii_lowercase();
-    let found = OUR_WAYS.iter().find(|(words, _)| words.split(' ').any(|word| name.contains(word)));
+    let found = ALTERNATIVES.iter().find(|(words, _)| words.split(' ').any(|word| name.contains(word)));
     found.map(|(_, way)| format!(": {way}")).unwrap_or_default()
 }
 
@@ -285,7 +285,7 @@ impl<'a> Head<'a> {
     /// Checks that the gateway supports an operation and every guarantee that the request asks for.
     pub fn operation(&self, name: &str) -> Result<Operation> {
         let Some(&(name, changes, takes)) = OPERATIONS.iter().find(|(known, ..)| *known == name) else {
-            refuse!(NotImplemented, "{name} is not supported{}", our_way(name));
+            refuse!(NotImplemented, "{name} is not supported{}", alternative_hint(name));
         };
         let operation = Operation { name, changes };
         // A URL for one prefix would list the whole bucket, and one for an upload would lock the object.
@@ -305,7 +305,7 @@ impl<'a> Head<'a> {
                 refuse!(InvalidArgument, "the header {header} is not valid by RFC 2047");
             }
             let is_promise =
-                lists(PROMISES, header, value) || changes && lists(PROMISES_OF_CHANGES, header, value);
+                lists(GUARANTEE_HEADERS, header, value) || changes && lists(WRITE_GUARANTEE_HEADERS, header, value);
             if is_promise && value.is_empty() && !header.starts_with("x-amz-") {
                 refuse!(InvalidArgument, "the header {header} is empty");
             }
@@ -313,7 +313,7 @@ impl<'a> Head<'a> {
                 refuse!(
                     NotImplemented,
                     "{name} does not support the header {header}, or not this value of it{}",
-                    our_way(header)
+                    alternative_hint(header)
                 );
             }
         }

@@ -32,7 +32,7 @@ const DAYS_MAX: u32 = 200_000;
 /// The XML form in which a rule specified its prefix. Programs that manage buckets compare it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Spelling {
+pub enum PrefixSpelling {
     #[default]
     Filter,
     EmptyFilter,
@@ -44,10 +44,10 @@ pub enum Spelling {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rule {
+pub struct BucketLifecycleRule {
     pub id: String,
     pub prefix: String,
-    pub spelling: Spelling,
+    pub spelling: PrefixSpelling,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_disabled: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,7 +66,7 @@ pub struct Rule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Configuration {
-    pub rules: Vec<Rule>,
+    pub rules: Vec<BucketLifecycleRule>,
     /// `x-amz-transition-default-minimum-object-size`. The value has no effect, but Terraform waits until it
     /// reads back what it wrote.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,7 +102,7 @@ pub fn has_only_rules(own: &pb::Policies) -> bool {
     !has_layout && kept == pb::Kept::default() && retention == pb::Retention::default()
 }
 
-impl Rule {
+impl BucketLifecycleRule {
     fn days(&self, word: Lifetime) -> Option<u32> {
         if word == Lifetime::Expire { self.expire_days } else { self.noncurrent_days }
     }
@@ -157,7 +157,7 @@ impl Rule {
 
 impl Configuration {
     /// Checks the rules of a request, and gives ids to those that have none.
-    pub fn new(rules: Vec<Rule>, minimum_size: Option<String>) -> Result<Configuration> {
+    pub fn new(rules: Vec<BucketLifecycleRule>, minimum_size: Option<String>) -> Result<Configuration> {
         if rules.is_empty() {
             refuse!(MalformedXML, "a lifecycle needs at least one rule");
         }
@@ -202,13 +202,13 @@ impl Configuration {
 
     /// Returns the rule with the shortest time among those that cover a key, which is the rule that S3
     /// follows.
-    fn shortest(&self, key: &str, word: Lifetime) -> Option<(u64, &Rule)> {
+    fn shortest(&self, key: &str, word: Lifetime) -> Option<(u64, &BucketLifecycleRule)> {
         let covering = self.rules.iter().filter(|rule| rule.covers(key));
         covering.filter_map(|rule| Some((nanoseconds(rule.days(word)?), rule))).min_by_key(|&(ns, _)| ns)
     }
 
     /// Returns whether a rule asks for delete markers to expire although no rule makes them expire.
-    fn leaves_markers(&self, rule: &Rule) -> bool {
+    fn leaves_markers(&self, rule: &BucketLifecycleRule) -> bool {
         let is_asked = !rule.is_disabled && rule.ends_markers == Some(true);
         is_asked && self.shortest(&rule.prefix, Lifetime::Noncurrent).is_none()
     }
@@ -269,9 +269,9 @@ impl Configuration {
             }
         }
         self.show_uploads(actual.uploads_ns);
-        let mut more = BTreeMap::<String, Rule>::new();
+        let mut more = BTreeMap::<String, BucketLifecycleRule>::new();
         for ((prefix, word), ns) in unshown {
-            let rule = more.entry(prefix.clone()).or_insert_with(|| Rule { prefix, ..Rule::default() });
+            let rule = more.entry(prefix.clone()).or_insert_with(|| BucketLifecycleRule { prefix, ..BucketLifecycleRule::default() });
             rule.set_days(word, days(ns));
         }
         self.rules.extend(more.into_values());
@@ -280,7 +280,7 @@ impl Configuration {
                 self.rules[index].ends_markers = None;
             }
         }
-        self.rules.retain(Rule::has_action);
+        self.rules.retain(BucketLifecycleRule::has_action);
         self.name_rules();
         self
     }
@@ -293,7 +293,7 @@ impl Configuration {
         }
         let own = own_ns.and_then(days);
         if shortest.is_none() {
-            self.rules.push(Rule { abort_days: own, ..Rule::default() });
+            self.rules.push(BucketLifecycleRule { abort_days: own, ..BucketLifecycleRule::default() });
             return;
         }
         for rule in self.rules.iter_mut().filter(|rule| !rule.is_disabled) {

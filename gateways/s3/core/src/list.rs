@@ -322,11 +322,11 @@ mod tests {
     use super::*;
 
     /// The directories that the gateway would create for a set of keys. Each object is described by its key.
-    pub(super) struct Tree(Vec<BTreeMap<Bytes, Node<String>>>);
+    pub(super) struct ModelDirectoryTree(Vec<BTreeMap<Bytes, Node<String>>>);
 
-    impl Tree {
-        pub(super) fn of(keys: &BTreeSet<String>) -> Tree {
-            let mut tree = Tree(vec![BTreeMap::new()]);
+    impl ModelDirectoryTree {
+        pub(super) fn of(keys: &BTreeSet<String>) -> ModelDirectoryTree {
+            let mut tree = ModelDirectoryTree(vec![BTreeMap::new()]);
             let homes = keys.iter().map(|key| tree.make(key, keys)).collect::<Vec<_>>();
             for (key, home) in keys.iter().zip(homes) {
                 let Some(name) = key::Key::parse(key).unwrap().file else { continue };
@@ -411,7 +411,7 @@ mod tests {
                 expected.insert(item.key().to_owned(), item);
             }
             let expected = expected.into_values().filter(|item| item.key() > after.as_str()).collect::<Vec<_>>();
-            let tree = Tree::of(&keys);
+            let tree = ModelDirectoryTree::of(&keys);
             let mut rest = &expected[..];
             let mut query = Query { prefix, delimiter, after, items_max, is_encoded: true };
             loop {
@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     fn a_page_takes_few_rounds() {
-        let tree = Tree::of(&(0..3000).map(|n| format!("{:02}/{n:04}", n / 100)).collect());
+        let tree = ModelDirectoryTree::of(&(0..3000).map(|n| format!("{:02}/{n:04}", n / 100)).collect());
         let rounds = |delimiter: &str, after: &str| {
             let delimiter = delimiter.to_owned();
             let after = after.to_owned();
@@ -442,7 +442,7 @@ mod tests {
         let empty = Node::Directory(1, Shown::WhileEmpty(String::new()));
         let names: [&[u8]; 5] = [b".eggs-uploads", b"bell\x07", b"empty", b"latin\xe9", b"link"];
         let top = names.map(Bytes::from_static).into_iter().zip([file(), file(), empty, file(), Node::Other]);
-        let tree = Tree(vec![top.collect(), BTreeMap::new()]);
+        let tree = ModelDirectoryTree(vec![top.collect(), BTreeMap::new()]);
         let keys = |is_encoded| {
             let (items, ..) = tree.list(Query { items_max: 9, is_encoded, ..Query::default() }, 1);
             items.iter().map(Item::key).collect::<Vec<_>>().join(" ")

@@ -26,7 +26,7 @@ const UNTIL_MAX: Time = Time(u64::MAX / 2);
 /// The lock that an upload asks for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Asked {
+pub struct RequestedObjectLock {
     /// The retain-until time, or 0 for the directory's default retention.
     pub until: u64,
     pub has_legal_hold: bool,
@@ -34,7 +34,7 @@ pub struct Asked {
 
 /// A retention mode and date, as given in a request.
 #[derive(Debug, Clone, Copy)]
-pub struct Retention<'a> {
+pub struct RequestedRetention<'a> {
     pub mode: Option<&'a str>,
     pub until: Option<Time>,
 }
@@ -46,14 +46,14 @@ pub enum Period {
     Years(i32),
 }
 
-impl Asked {
+impl RequestedObjectLock {
     /// Parses the lock headers of an upload. Returns `None` if they request no lock.
     pub fn of(
-        retention: Retention<'_>,
+        retention: RequestedRetention<'_>,
         legal_hold: Option<&str>,
         policy: Option<u64>,
         now: Time,
-    ) -> Result<Option<Asked>> {
+    ) -> Result<Option<RequestedObjectLock>> {
         if !matches!(legal_hold, None | Some("ON" | "OFF")) {
             refuse!(InvalidArgument, "x-amz-object-lock-legal-hold is ON or OFF");
         }
@@ -72,11 +72,11 @@ impl Asked {
         };
         check_enabled(policy)?;
         check_supported(retention.mode)?;
-        Ok(Some(Asked { until: until.0, has_legal_hold }))
+        Ok(Some(RequestedObjectLock { until: until.0, has_legal_hold }))
     }
 
     /// Returns the lock of a version that is published `now`, or `None` if it gets no lock.
-    pub fn or_default(asked: Option<Asked>, policy: Option<u64>, now: Time) -> Option<Asked> {
+    pub fn or_default(asked: Option<RequestedObjectLock>, policy: Option<u64>, now: Time) -> Option<RequestedObjectLock> {
         let mut lock = asked.unwrap_or_default();
         if let Some(lasts_ns) = policy.filter(|&lasts_ns| lasts_ns != 0 && lock.until == 0) {
             // Round up, because dates are shown in milliseconds and a client must be able to send back what
@@ -84,11 +84,11 @@ impl Asked {
             lock.until =
                 now.0.saturating_add(lasts_ns).min(UNTIL_MAX.0 - SECOND_NS).next_multiple_of(SECOND_NS);
         }
-        (lock != Asked::default()).then_some(lock)
+        (lock != RequestedObjectLock::default()).then_some(lock)
     }
 }
 
-impl Retention<'_> {
+impl RequestedRetention<'_> {
     /// Returns a version's new date for `PutObjectRetention`, or `None` if the request removes a lock that
     /// does not exist.
     pub fn change(self, state: VersionState, policy: Option<u64>, now: Time) -> Result<Option<Time>> {
@@ -214,25 +214,25 @@ mod tests {
             (Some(GOVERNANCE), SOON, None, None, "InvalidRequest"),
             (Some(GOVERNANCE), SOON, None, ON, "NotImplemented"),
         ] {
-            let asked = Asked::of(Retention { mode, until }, hold, policy, NOW);
+            let asked = RequestedObjectLock::of(RequestedRetention { mode, until }, hold, policy, NOW);
             assert_eq!(code(asked), expected, "{mode:?} {until:?} {hold:?} {policy:?}");
         }
     }
 
     #[test]
     fn a_default_retention_applies_unless_the_upload_has_a_date() {
-        let held = Asked { until: 0, has_legal_hold: true };
-        let dated = Asked { until: 5, has_legal_hold: false };
+        let held = RequestedObjectLock { until: 0, has_legal_hold: true };
+        let dated = RequestedObjectLock { until: 5, has_legal_hold: false };
         let second = Some(SECOND_NS);
-        assert_eq!(Asked::or_default(None, None, NOW), None);
-        assert_eq!(Asked::or_default(None, ON, NOW), None);
-        assert_eq!(Asked::or_default(Some(held), ON, NOW), Some(held));
+        assert_eq!(RequestedObjectLock::or_default(None, None, NOW), None);
+        assert_eq!(RequestedObjectLock::or_default(None, ON, NOW), None);
+        assert_eq!(RequestedObjectLock::or_default(Some(held), ON, NOW), Some(held));
         assert_eq!(
-            Asked::or_default(Some(held), second, NOW),
-            Some(Asked { until: 102 * SECOND_NS, ..held })
+            RequestedObjectLock::or_default(Some(held), second, NOW),
+            Some(RequestedObjectLock { until: 102 * SECOND_NS, ..held })
         );
-        assert_eq!(Asked::or_default(Some(dated), second, NOW), Some(dated));
-        assert!(Asked::or_default(None, Some(u64::MAX), NOW).unwrap().until <= UNTIL_MAX.0);
+        assert_eq!(RequestedObjectLock::or_default(Some(dated), second, NOW), Some(dated));
+        assert!(RequestedObjectLock::or_default(None, Some(u64::MAX), NOW).unwrap().until <= UNTIL_MAX.0);
     }
 
     #[test]
@@ -250,7 +250,7 @@ mod tests {
             (Some("abc"), LATER, ended, "MalformedXML"),
         ] {
             assert_eq!(
-                code(Retention { mode, until }.change(state, ON, NOW)),
+                code(RequestedRetention { mode, until }.change(state, ON, NOW)),
                 expected,
                 "{mode:?} {until:?} {state:?}"
             );

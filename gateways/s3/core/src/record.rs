@@ -84,11 +84,11 @@ impl Sum {
 /// The record format version, which determines how [`properties::drop_notes`] finds the notes of an object. A
 /// record written by 0.3.0 has no version, and its object has no [`NOTED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version(Option<u8>);
+pub struct RecordFormatVersion(Option<u8>);
 
-impl Version {
-    fn missing() -> Version {
-        Version(None)
+impl RecordFormatVersion {
+    fn missing() -> RecordFormatVersion {
+        RecordFormatVersion(None)
     }
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -97,9 +97,9 @@ impl Version {
     }
 }
 
-impl Default for Version {
-    fn default() -> Version {
-        Version(Some(1))
+impl Default for RecordFormatVersion {
+    fn default() -> RecordFormatVersion {
+        RecordFormatVersion(Some(1))
     }
 }
 
@@ -136,10 +136,10 @@ pub struct Record {
     pub key: Option<String>,
     /// For an upload, the lock that its object gets.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub lock: Option<crate::lock::Asked>,
+    pub lock: Option<crate::lock::RequestedObjectLock>,
     /// The format version. This must stay the last field, because shards find it without parsing the JSON.
-    #[serde(rename = "v", default = "Version::missing", skip_serializing_if = "Version::is_missing")]
-    pub version: Version,
+    #[serde(rename = "v", default = "RecordFormatVersion::missing", skip_serializing_if = "RecordFormatVersion::is_missing")]
+    pub version: RecordFormatVersion,
 }
 
 impl Record {
@@ -179,7 +179,7 @@ impl Record {
             (0, _) => "d41d8cd98f00b204e9800998ecf8427e".to_owned(),
             (_, crc) => format!("{inode:016x}{crc:016x}-1"),
         };
-        let version = if stored.of == of { stored.version } else { Version::default() };
+        let version = if stored.of == of { stored.version } else { RecordFormatVersion::default() };
         Record { of, etag, headers: stored.headers, version, ..Record::default() }
     }
 
@@ -244,7 +244,7 @@ pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Resu
 pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
     let mut shown = Vec::new();
     let mut missing = 0;
-    let mut room = METADATA_BYTES_MAX;
+    let mut remaining = METADATA_BYTES_MAX;
     for (name, value) in xattrs.iter().filter(|(name, _)| name != properties::SOURCE_ETAG) {
         let Some(name) = name.strip_prefix(USER.as_bytes()) else { continue };
         let is_token = !name.is_empty()
@@ -252,9 +252,9 @@ pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
         let text = std::str::from_utf8(value)
             .ok()
             .filter(|text| is_token && !text.contains(|c: char| c != '\t' && c.is_ascii_control()));
-        match text.zip(room.checked_sub(name.len() + value.len())) {
+        match text.zip(remaining.checked_sub(name.len() + value.len())) {
             Some((text, left)) => {
-                room = left;
+                remaining = left;
                 shown.push((String::from_utf8_lossy(name).to_ascii_lowercase(), text.to_owned()));
             }
             None => missing += 1,

@@ -8,8 +8,8 @@ use eggs_s3_core::key::Key;
 use futures_util::{StreamExt as _, stream};
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::second_name::{Target, targets};
-use super::{Bucket, Prune, TRIES_MAX, Version};
+use super::second_name::{NameTarget, targets};
+use super::{Bucket, Prune, TRIES_MAX, VersionLookup};
 use crate::callers::Callers;
 use crate::error::{InS3 as _, QUOTA_EXCEEDED, failed, is_race};
 
@@ -20,7 +20,7 @@ const DROPS_IN_FLIGHT: usize = 16;
 
 /// The version or marker that a deletion added or removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deleted {
+pub enum DeletionOutcome {
     /// No version is involved.
     Plain,
     Version(VersionId),
@@ -32,7 +32,7 @@ fn keeps_changing() -> S3Error {
 }
 
 async fn has_object(directory: &Directory, name: &Bytes) -> S3Result<bool> {
-    Ok(matches!(targets(directory, name).await?, (Target::Object(_), _) | (_, Target::Object(_))))
+    Ok(matches!(targets(directory, name).await?, (NameTarget::Object(_), _) | (_, NameTarget::Object(_))))
 }
 
 impl Bucket {
@@ -49,10 +49,10 @@ impl Bucket {
         path: &[Bytes],
         reached: Reached,
         names: &[Bytes],
-    ) -> S3Result<Vec<S3Result<Deleted>>> {
+    ) -> S3Result<Vec<S3Result<DeletionOutcome>>> {
         // No key leads through a link.
         if names.is_empty() || !(reached.inode.is_directory() || reached.inode.is_file()) {
-            return Ok(names.iter().map(|_| Ok(Deleted::Plain)).collect());
+            return Ok(names.iter().map(|_| Ok(DeletionOutcome::Plain)).collect());
         }
         let mut directory = reached.directory;
         let mut is_missing = reached.depth < path.len();
@@ -65,7 +65,7 @@ impl Bucket {
                     // These keys have no objects, and deleting must work in a full tree.
                     Err(error) if error.code().as_str() == QUOTA_EXCEEDED => {
                         for &number in &left {
-                            results[number] = Ok(Deleted::Plain);
+                            results[number] = Ok(DeletionOutcome::Plain);
                         }
                         break;
                     }
@@ -78,11 +78,11 @@ impl Bucket {
                 match answer {
                     Ok(marked) => {
                         which = if marked.has_unlinked { Prune::Emptied } else { which };
-                        results[number] = Ok(Deleted::Marker(marked.id));
+                        results[number] = Ok(DeletionOutcome::Marker(marked.id));
                     }
                     // A directory or a link leaves no name for the marker.
                     Err(error) if error.is_exists() && !has_object(&directory, &names[number]).await? => {
-                        results[number] = Ok(Deleted::Plain);
+                        results[number] = Ok(DeletionOutcome::Plain);
                     }
                     Err(error) if is_race(&error) => left.push(number),
                     Err(error) => results[number] = Err(failed(error)),
@@ -94,7 +94,7 @@ impl Bucket {
             // Another deletion may have pruned it.
             is_missing = true;
         }
-        let is_null = |number: &usize| matches!(results[*number], Ok(Deleted::Marker(VersionId::Null)));
+        let is_null = |number: &usize| matches!(results[*number], Ok(DeletionOutcome::Marker(VersionId::Null)));
         let nulls = (0..names.len()).filter(is_null).map(|number| names[number].clone()).collect::<Vec<_>>();
         self.drop_replaced_nulls(path, &nulls).await;
         self.prune_from(&directory, path, which).await;
@@ -107,7 +107,7 @@ impl Bucket {
         key: &Key,
         directory: &Directory,
         current: &KeyVersion,
-    ) -> S3Result<Option<Deleted>> {
+    ) -> S3Result<Option<DeletionOutcome>> {
         let marked = match directory.delete_version_with_marker(current, self.marker_attributes()).await {
             Err(error) if is_race(&error) => return Ok(None),
             marked => marked.s3()?,
@@ -116,7 +116,7 @@ impl Bucket {
             self.drop_replaced_nulls(&key.directories, key.file.as_slice()).await;
         }
         self.prune_from(directory, &key.directories, Prune::Emptied).await;
-        Ok(Some(Deleted::Marker(marked.id)))
+        Ok(Some(DeletionOutcome::Marker(marked.id)))
     }
 
     /// Drops replaced `null` versions. While versioning is suspended, a new version replaces the key's `null`
@@ -147,19 +147,19 @@ impl Bucket {
         key: &Key,
         id: VersionId,
         expected: Option<InodeId>,
-    ) -> S3Result<Deleted> {
+    ) -> S3Result<DeletionOutcome> {
         // This can expose an old version, so it requires the right to read old versions (S3-8).
         if self.is_unsigned()
-            && let Version::Missing =
+            && let VersionLookup::Missing =
                 self.for_history(callers).await?.look_up_old(key, Some(id), false).await?
         {
-            return Ok(Deleted::Version(id));
+            return Ok(DeletionOutcome::Version(id));
         }
         let dropped = self.drop_version(key, id, expected).await;
         let has_unlinked = matches!(&dropped, Ok(Some(version)) if version.is_latest && !version.is_marker());
         self.prune(&key.directories, if has_unlinked { Prune::Emptied } else { Prune::Implied }).await;
         let was_marker = dropped?.is_some_and(|version| version.is_marker());
-        Ok(if was_marker { Deleted::Marker(id) } else { Deleted::Version(id) })
+        Ok(if was_marker { DeletionOutcome::Marker(id) } else { DeletionOutcome::Version(id) })
     }
 
     async fn drop_version(

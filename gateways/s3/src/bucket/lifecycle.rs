@@ -24,13 +24,13 @@ const DIRECTORIES_MAX: usize = 1 << 16;
 const PAGES_IN_FLIGHT: usize = 32;
 
 /// New values for some lifetime policies. `None` unsets a policy.
-type Words = Vec<(Lifetime, Option<u64>)>;
+type LifetimeValues = Vec<(Lifetime, Option<u64>)>;
 
 /// The changes that a lifecycle replacement has made so far.
 #[derive(Default)]
-struct Progress {
+struct LifecycleUpdateProgress {
     /// The changed directories, with their previous values.
-    changed: Vec<(InodeId, Words)>,
+    changed: Vec<(InodeId, LifetimeValues)>,
     /// Paths that were created, or that may no longer be needed.
     paths: Vec<Vec<Bytes>>,
 }
@@ -101,11 +101,11 @@ impl Bucket {
 
     /// Sets the policies that implement these rules. On failure, the changes are rolled back.
     pub async fn set_lifecycle(&self, rules: &Configuration) -> S3Result<()> {
-        let mut progress = Progress::default();
+        let mut progress = LifecycleUpdateProgress::default();
         let result = self.replace_lifecycle(rules, &mut progress).await;
         if result.is_err() {
             for (directory, former) in progress.changed.into_iter().rev() {
-                if let Err(error) = self.set_words(directory, &former).await {
+                if let Err(error) = self.set_lifetime_values(directory, &former).await {
                     tracing::warn!(%error, %directory, "a lifecycle that has failed leaves a policy behind");
                 }
             }
@@ -118,7 +118,7 @@ impl Bucket {
 
     /// Sets the policies, and writes the note last. If the gateway dies in between, a retried request can
     /// still find the directories of the previous rules.
-    async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut Progress) -> S3Result<()> {
+    async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut LifecycleUpdateProgress) -> S3Result<()> {
         let (noted, actual) = self.lifecycle().await?;
         let wanted = rules.policies_after(noted, &actual);
         for (prefix, words) in actual.changes_to(&wanted) {
@@ -133,14 +133,14 @@ impl Bucket {
             let former =
                 |&(word, _): &(Lifetime, _)| (word, actual.words.get(&(prefix.clone(), word)).copied());
             progress.changed.push((directory, words.iter().map(former).collect()));
-            self.set_words(directory, &words).await?;
+            self.set_lifetime_values(directory, &words).await?;
             self.mark_above(&names).await?;
         }
         let top = self.reach(&[], false).await?;
         if wanted.uploads_ns != actual.uploads_ns {
             let uploads = self.make_uploads(&top.directory).await?.inode();
             progress.changed.push((uploads, vec![(Lifetime::Expire, actual.uploads_ns)]));
-            self.set_words(uploads, &[(Lifetime::Expire, wanted.uploads_ns)]).await?;
+            self.set_lifetime_values(uploads, &[(Lifetime::Expire, wanted.uploads_ns)]).await?;
         }
         let changes = if rules.rules.is_empty() {
             AttributeChanges { remove_xattrs: vec![NOTE.into()], ..AttributeChanges::default() }
@@ -167,7 +167,7 @@ impl Bucket {
     }
 
     /// Sets lifetime policies on a directory. As always, a change that retains less takes effect after a day.
-    async fn set_words(&self, directory: InodeId, words: &[(Lifetime, Option<u64>)]) -> S3Result<()> {
+    async fn set_lifetime_values(&self, directory: InodeId, words: &[(Lifetime, Option<u64>)]) -> S3Result<()> {
         let client = &self.caller.client;
         let Some(found) = if_found(client.stat_inode(directory).await)? else { return Ok(()) };
         let own = found.policies.and_then(|own| own.retention).unwrap_or_default();

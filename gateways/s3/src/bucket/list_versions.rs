@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::{S3ErrorCode, S3Result};
 
 use super::list::{STATS_IN_FLIGHT, node};
-use super::version_pages::{Entry, History, Pages};
+use super::version_pages::{VersionListEntry, HistoryAccess, VersionPageReader};
 use super::{Bucket, Object};
 use crate::callers::Callers;
 use crate::error::if_found;
@@ -54,10 +54,10 @@ impl Bucket {
             return self.list_past(query).await;
         }
         let shown =
-            async { self.for_history(callers).await?.list_present(&query, marker, History::Shown).await };
+            async { self.for_history(callers).await?.list_present(&query, marker, HistoryAccess::Shown).await };
         match Box::pin(shown).await {
             Err(error) if self.is_unsigned() && *error.code() == S3ErrorCode::AccessDenied => {
-                Box::pin(self.list_present(&query, marker, History::Refused)).await
+                Box::pin(self.list_present(&query, marker, HistoryAccess::Refused)).await
             }
             page => page,
         }
@@ -65,7 +65,7 @@ impl Bucket {
 
     /// Whether a version or a delete marker is left, also in removed directories.
     pub async fn has_versions(&self) -> S3Result<bool> {
-        Pages::new(self, self.key_place(&[]).await?, History::Shown).has_versions().await
+        VersionPageReader::new(self, self.key_place(&[]).await?, HistoryAccess::Shown).has_versions().await
     }
 
     /// Lists a past instant, at which each object has the single version `null`.
@@ -81,12 +81,12 @@ impl Bucket {
         Ok((items.collect(), next))
     }
 
-    async fn list_present(&self, query: &Query, marker: &str, history: History) -> S3Result<VersionPage> {
+    async fn list_present(&self, query: &Query, marker: &str, history: HistoryAccess) -> S3Result<VersionPage> {
         let Ok((names, _)) = key::split(&query.prefix) else {
             return self.top().await.map(|_| (Vec::new(), None));
         };
         let (place, living) = tokio::try_join!(self.key_place(&names), self.directory(&names))?;
-        let pages = Pages::new(self, place, history);
+        let pages = VersionPageReader::new(self, place, history);
         let top = living.map_or(Node::Other, |top| {
             pages.named_at.lock().insert(top.inode, top.named_at);
             node(top.inode, top.metadata)
@@ -99,13 +99,13 @@ impl Bucket {
 
     /// Describes a listed item. Returns `None` if it was collected in the meantime, or is the hard link of a
     /// special file.
-    async fn describe(&self, item: Item<Entry>) -> S3Result<Option<Item<ListedVersion>>> {
+    async fn describe(&self, item: Item<VersionListEntry>) -> S3Result<Option<Item<ListedVersion>>> {
         let (key, version) = match item {
             Item::Prefix(prefix) => return Ok(Some(Item::Prefix(prefix))),
-            Item::Object(key, Entry::Only(metadata)) => {
+            Item::Object(key, VersionListEntry::Only(metadata)) => {
                 return Ok(Some(Item::Object(key, ListedVersion::only(*metadata))));
             }
-            Item::Object(key, Entry::Version(version)) => (key, version),
+            Item::Object(key, VersionListEntry::Version(version)) => (key, version),
         };
         let modified = eggs_client::system_time(version.since()).unwrap_or(SystemTime::UNIX_EPOCH);
         let mut listed =

@@ -31,7 +31,7 @@ pub enum Prune {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Removal {
+enum DirectoryRemoval {
     Done,
     /// The directory must stay.
     Kept,
@@ -49,7 +49,7 @@ impl Bucket {
         // Under versioning, mark the directory as implied first, so that `revive` can restore it with the
         // versions in it.
         let goes_as_it_is = is_empty && self.versioned(&directory).is_none();
-        if goes_as_it_is && self.remove(names, directory.inode()).await? == Removal::Done {
+        if goes_as_it_is && self.remove(names, directory.inode()).await? == DirectoryRemoval::Done {
             self.prune(&names[..names.len() - 1], Prune::Emptied).await;
             return Ok(());
         }
@@ -93,9 +93,9 @@ impl Bucket {
             return Ok(false);
         }
         match self.remove(names, directory.inode()).await? {
-            Removal::Done => {}
-            Removal::Kept if !is_implied => return self.mark_implied(&directory).await.map(|()| false),
-            Removal::Kept | Removal::Overtaken => return Ok(false),
+            DirectoryRemoval::Done => {}
+            DirectoryRemoval::Kept if !is_implied => return self.mark_implied(&directory).await.map(|()| false),
+            DirectoryRemoval::Kept | DirectoryRemoval::Overtaken => return Ok(false),
         }
         // A removal is unconditional, so the directory may have become an object after it was checked.
         let removed = if_found(self.caller.client.stat_inode(directory.inode()).await)?;
@@ -135,25 +135,25 @@ impl Bucket {
 
     /// Removes an empty directory. An object that moved to its second name because of the directory gets its
     /// first name back.
-    async fn remove(&self, names: &[Bytes], meant: InodeId) -> S3Result<Removal> {
-        let Some((name, above)) = names.split_last() else { return Ok(Removal::Kept) };
+    async fn remove(&self, names: &[Bytes], meant: InodeId) -> S3Result<DirectoryRemoval> {
+        let Some((name, above)) = names.split_last() else { return Ok(DirectoryRemoval::Kept) };
         if self.may_have_settings(meant).await? {
-            return Ok(Removal::Kept);
+            return Ok(DirectoryRemoval::Kept);
         }
         let (own, parent) = tokio::try_join!(self.directory(names), self.directory(above))?;
         let Some((own, parent)) = own.zip(parent).filter(|(own, _)| own.inode == meant) else {
-            return Ok(Removal::Overtaken);
+            return Ok(DirectoryRemoval::Overtaken);
         };
         let both = own.metadata.zip(parent.metadata);
         if both.is_none_or(|(own, parent)| self.has_own_permissions(&own, &parent)) {
-            return Ok(Removal::Kept);
+            return Ok(DirectoryRemoval::Kept);
         }
         match parent.directory.rmdir(name).await {
             Err(error) if is_race(&error) || error.refusal() == Some(Refusal::NotEmpty) => {
-                Ok(Removal::Overtaken)
+                Ok(DirectoryRemoval::Overtaken)
             }
             Err(error) => Err(error).s3(),
-            Ok(_) => second_name::settle(&parent.directory, name).await.map(|()| Removal::Done),
+            Ok(_) => second_name::settle(&parent.directory, name).await.map(|()| DirectoryRemoval::Done),
         }
     }
 }

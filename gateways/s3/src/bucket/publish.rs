@@ -10,7 +10,7 @@ use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
 use s3s::{S3Result, s3_error};
 
-use super::second_name::{self, Destination};
+use super::second_name::{self, ObjectDestination};
 use super::{Bucket, Found, Prune, TRIES_MAX};
 use crate::error::{InS3 as _, failed, is_race};
 
@@ -67,7 +67,7 @@ impl Bucket {
             }
             replace = Replace::Refuse;
         }
-        let Destination { name, reached, moving } = self.destination(&key.directories, name).await?;
+        let ObjectDestination { name, reached, moving } = self.destination(&key.directories, name).await?;
         let expected = moving.filter(|_| replace == Replace::File).unwrap_or(InodeId::NULL);
         let mut directory = reached.directory;
         let is_complete = reached.depth == key.directories.len();

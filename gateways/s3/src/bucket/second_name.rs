@@ -15,7 +15,7 @@ const ENTRIES_READ: u32 = 4;
 
 /// The kind of entry that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum NameTarget {
     Nothing,
     Object(InodeId),
     Directory,
@@ -25,7 +25,7 @@ pub(super) enum Target {
 }
 
 /// The name that a new version of an object gets, and the walk to that name.
-pub(super) struct Destination {
+pub(super) struct ObjectDestination {
     pub name: Bytes,
     pub reached: Reached,
     /// The old version, if it has the second name. The write must fail if that version has moved back,
@@ -36,12 +36,12 @@ pub(super) struct Destination {
 impl Bucket {
     /// Chooses the name for a write. A new version goes where the old one is, and a new object takes the
     /// first name unless a directory has it.
-    pub(super) async fn destination(&self, directories: &[Bytes], name: Bytes) -> S3Result<Destination> {
+    pub(super) async fn destination(&self, directories: &[Bytes], name: Bytes) -> S3Result<ObjectDestination> {
         let reach = async |name: Bytes| self.reach(&[directories, &[name]].concat(), false).await;
         let beside = key::beside(&name);
         let (first, second) =
             tokio::join!(reach(name.clone()), OptionFuture::from(beside.clone().map(reach)));
-        let mut chosen = Destination { name, reached: first?, moving: None };
+        let mut chosen = ObjectDestination { name, reached: first?, moving: None };
         let has_second = !chosen.reached.inode.is_file()
             && matches!(&second, Some(Ok(second)) if second.inode.is_file() && second.depth == directories.len());
         if chosen.reached.depth > directories.len() || has_second {
@@ -52,9 +52,9 @@ impl Bucket {
                 _ if reached.depth != directories.len() => {
                     chosen.reached = reach(chosen.name.clone()).await?;
                 }
-                (Target::Object(_), _) => chosen.reached = reach(chosen.name.clone()).await?,
-                (_, Target::Object(old)) => chosen = Destination { name, reached, moving: Some(old) },
-                _ => chosen = Destination { name, reached, moving: None },
+                (NameTarget::Object(_), _) => chosen.reached = reach(chosen.name.clone()).await?,
+                (_, NameTarget::Object(old)) => chosen = ObjectDestination { name, reached, moving: Some(old) },
+                _ => chosen = ObjectDestination { name, reached, moving: None },
             }
         }
         let there = chosen.reached.inode;
@@ -63,19 +63,19 @@ impl Bucket {
 }
 
 /// Returns what both names of a key referred to at a single instant.
-pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(Target, Target)> {
+pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(NameTarget, NameTarget)> {
     let mut listing =
         directory.list(ListOptions { prefix: name.clone(), page: ENTRIES_READ, ..Default::default() });
     let page = if_found(listing.next_page().await)?.flatten().unwrap_or_default();
     let target = |name: &Bytes| match page.iter().find(|entry| entry.name == *name).map(|entry| entry.target)
     {
-        None => Target::Nothing,
-        Some(inode) if inode.is_directory() => Target::Directory,
-        Some(inode) if listing.is_placeholder(inode) => Target::Placeholder,
-        Some(inode) if inode.is_file() => Target::Object(inode),
-        Some(_) => Target::Other,
+        None => NameTarget::Nothing,
+        Some(inode) if inode.is_directory() => NameTarget::Directory,
+        Some(inode) if listing.is_placeholder(inode) => NameTarget::Placeholder,
+        Some(inode) if inode.is_file() => NameTarget::Object(inode),
+        Some(_) => NameTarget::Other,
     };
-    Ok((target(name), key::beside(name).as_ref().map_or(Target::Nothing, target)))
+    Ok((target(name), key::beside(name).as_ref().map_or(NameTarget::Nothing, target)))
 }
 
 /// Returns the error for a key whose name, or a name along whose path, belongs to an entry that must not be
@@ -89,14 +89,14 @@ pub(super) fn in_the_way() -> S3Error {
 pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let beside = key::beside(name).ok_or_else(in_the_way)?;
     match targets(directory, name).await? {
-        (Target::Nothing | Target::Directory, _) => return Ok(()),
-        (Target::Object(_), Target::Nothing) => {}
-        (Target::Object(_), Target::Object(older)) => {
+        (NameTarget::Nothing | NameTarget::Directory, _) => return Ok(()),
+        (NameTarget::Object(_), NameTarget::Nothing) => {}
+        (NameTarget::Object(_), NameTarget::Object(older)) => {
             unless_race(directory.unlink_expected(&beside, older).await)?;
         }
         // Another client is about to undo its move, as below.
-        (Target::Object(_), Target::Directory) => return Ok(()),
-        (Target::Placeholder, _) => {
+        (NameTarget::Object(_), NameTarget::Directory) => return Ok(()),
+        (NameTarget::Placeholder, _) => {
             return Err(s3_error!(
                 OperationAborted,
                 "a mount is writing a file that is in the way of this key"
@@ -106,7 +106,7 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
     }
     // A move is unconditional, and another client may have deleted the file and created the directory. Undo
     // the move in that case.
-    if rename(directory, name, &beside).await? && targets(directory, name).await?.1 == Target::Directory {
+    if rename(directory, name, &beside).await? && targets(directory, name).await?.1 == NameTarget::Directory {
         rename(directory, &beside, name).await?;
     }
     Ok(())
@@ -117,8 +117,8 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
 pub async fn settle(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let Some(beside) = key::beside(name) else { return Ok(()) };
     match targets(directory, name).await? {
-        (Target::Nothing, Target::Object(_)) => rename(directory, &beside, name).await.map(drop),
-        (Target::Object(_), Target::Object(older)) => {
+        (NameTarget::Nothing, NameTarget::Object(_)) => rename(directory, &beside, name).await.map(drop),
+        (NameTarget::Object(_), NameTarget::Object(older)) => {
             unless_race(directory.unlink_expected(&beside, older).await).map(drop)
         }
         _ => Ok(()),

@@ -10,7 +10,7 @@ use eggs_client::{InodeId, KeyPlace, ListOptions, Listing, Metadata, Time};
 use eggs_proto::pb;
 use eggs_s3_core::key;
 use eggs_s3_core::list::merge::{MapPage, Merged, by_key};
-use eggs_s3_core::list::versions::{Marker, Step, VersionLister, Versions};
+use eggs_s3_core::list::versions::{Marker, VersionListStep, VersionLister, KeyVersionBatch};
 use eggs_s3_core::list::{Item, Node, Page, Query, Read, Shown};
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -32,19 +32,19 @@ const FIRST_VERSIONS: usize = 8;
 
 /// Whether the caller may see the directories that have versioning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum History {
+pub(super) enum HistoryAccess {
     Shown,
     Refused,
 }
 
 #[derive(Debug)]
-pub(super) enum Entry {
+pub(super) enum VersionListEntry {
     /// A directory that is an object, or a file without versioning. Its id is `null`.
     Only(Box<Metadata>),
     Version(Box<KeyVersion>),
 }
 
-type Key = Versions<Entry>;
+type Key = KeyVersionBatch<VersionListEntry>;
 type Named = (Bytes, Node<Key>);
 type InDirectory = (Stay, pb::Entry);
 
@@ -57,9 +57,9 @@ struct Child {
 }
 
 /// The reads of one request.
-pub(super) struct Pages<'a> {
+pub(super) struct VersionPageReader<'a> {
     bucket: &'a Bucket,
-    history: History,
+    history: HistoryAccess,
     /// The place that the prefix resolves to, up to its last slash. Its number is 0.
     top: Arc<KeyPlace>,
     /// The other directories, numbered from 1.
@@ -70,8 +70,8 @@ pub(super) struct Pages<'a> {
 }
 
 fn only(metadata: Metadata) -> Key {
-    let version = (Entry::Only(Box::new(metadata)), VersionId::Null.to_string());
-    Versions { read: [version].into(), rest: None }
+    let version = (VersionListEntry::Only(Box::new(metadata)), VersionId::Null.to_string());
+    KeyVersionBatch { read: [version].into(), rest: None }
 }
 
 fn shown_as_version(shown: Shown<Metadata>) -> Shown<Key> {
@@ -82,8 +82,8 @@ fn shown_as_version(shown: Shown<Metadata>) -> Shown<Key> {
     }
 }
 
-fn with_marker((version, bookmark): (KeyVersion, Bookmark)) -> (Entry, String) {
-    (Entry::Version(Box::new(version)), bookmark.to_string())
+fn with_marker((version, bookmark): (KeyVersion, Bookmark)) -> (VersionListEntry, String) {
+    (VersionListEntry::Version(Box::new(version)), bookmark.to_string())
 }
 
 /// Builds the versions of a key from all of its entries.
@@ -95,7 +95,7 @@ fn whole_key(place: &Place, entries: Vec<InDirectory>, now: Time) -> Key {
         bookmark = bookmark.after(&version, now);
         with_marker((version, bookmark))
     });
-    Versions { read: read.collect(), rest: None }
+    KeyVersionBatch { read: read.collect(), rest: None }
 }
 
 async fn first_page(stay: Stay, mut listing: Listing) -> S3Result<MapPage<InDirectory>> {
@@ -108,9 +108,9 @@ async fn first_page(stay: Stay, mut listing: Listing) -> S3Result<MapPage<InDire
     Ok(MapPage { entries: Vec::new(), has_more: false })
 }
 
-impl<'a> Pages<'a> {
-    pub fn new(bucket: &'a Bucket, top: KeyPlace, history: History) -> Pages<'a> {
-        Pages {
+impl<'a> VersionPageReader<'a> {
+    pub fn new(bucket: &'a Bucket, top: KeyPlace, history: HistoryAccess) -> VersionPageReader<'a> {
+        VersionPageReader {
             bucket,
             history,
             top: Arc::new(top),
@@ -126,21 +126,21 @@ impl<'a> Pages<'a> {
         query: Query,
         marker: String,
         living: Node<Metadata>,
-    ) -> S3Result<(Vec<Item<Entry>>, Option<Marker>)> {
+    ) -> S3Result<(Vec<Item<VersionListEntry>>, Option<Marker>)> {
         let own = if let Node::Directory(_, shown) = living { shown_as_version(shown) } else { Shown::Never };
         let depth = query.prefix.matches('/').count();
         let mut lister = VersionLister::new(query.clone(), marker, Node::Directory(0, own));
         loop {
             match lister.step() {
-                Step::Directories(reads) => {
+                VersionListStep::Directories(reads) => {
                     let pages = reads.iter().map(|read| self.page(read, &query)).collect::<Vec<_>>();
                     let pages = try_join_all(pages).await?;
                     reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
                 }
-                Step::Key { after, limit } => {
+                VersionListStep::Key { after, limit } => {
                     lister.take_versions(self.rest_of_key(&after, depth, limit).await?);
                 }
-                Step::Done => return Ok(lister.finish()),
+                VersionListStep::Done => return Ok(lister.finish()),
             }
         }
     }
@@ -154,7 +154,7 @@ impl<'a> Pages<'a> {
                 self.children.lock().clear();
                 let query = Query { after: key, items_max: 1, is_encoded: true, ..Query::default() };
                 let (items, following) = self.list(query, version, Node::Other).await?;
-                if matches!(items.first(), Some(Item::Object(_, Entry::Version(_)))) {
+                if matches!(items.first(), Some(Item::Object(_, VersionListEntry::Version(_)))) {
                     return Ok(true);
                 }
                 next = following;
@@ -175,7 +175,7 @@ impl<'a> Pages<'a> {
     }
 
     fn check_history(&self, place: &Place) -> S3Result<()> {
-        if self.history == History::Refused && place.versioned.is_some() {
+        if self.history == HistoryAccess::Refused && place.versioned.is_some() {
             return Err(s3_error!(
                 AccessDenied,
                 "the request is not signed, and old versions are not public"
@@ -322,7 +322,7 @@ impl<'a> Pages<'a> {
     async fn versions(&self, place: &KeyPlace, name: &Bytes, after: Bookmark, limit: usize) -> S3Result<Key> {
         let some = self.bucket.internal().some_versions(place, name, after, limit).await.s3()?;
         let read = some.versions.into_iter().map(with_marker).collect();
-        Ok(Versions { read, rest: some.rest.map(|rest| rest.to_string()) })
+        Ok(KeyVersionBatch { read, rest: some.rest.map(|rest| rest.to_string()) })
     }
 
     /// Reads further versions of the marker's key. The key's first `depth` directories lead to the top.
@@ -394,6 +394,6 @@ impl<'a> Pages<'a> {
 
     async fn has_versions_below(&self, child: &Child) -> S3Result<bool> {
         let top = child.parent.below(&child.name).await.s3()?;
-        Pages::new(self.bucket, top, self.history).has_versions().await
+        VersionPageReader::new(self.bucket, top, self.history).has_versions().await
     }
 }

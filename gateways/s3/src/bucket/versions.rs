@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderValue};
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::modified;
-use super::{Bucket, Found, Object, Search};
+use super::{Bucket, Found, Object, KeySearchResult};
 use crate::callers::{ANONYMOUS, Callers};
 use crate::error::{InS3 as _, if_found};
 
@@ -21,7 +21,7 @@ const DELETE_MARKER: &str = "x-amz-delete-marker";
 
 /// The result of looking up a key, either currently or by version id.
 #[derive(Debug)]
-pub enum Version {
+pub enum VersionLookup {
     Object(Box<Found>),
     Marker(Box<KeyVersion>),
     Missing,
@@ -129,12 +129,12 @@ impl Bucket {
         let id = id.map(parse_id).transpose()?;
         let version = match Key::parse(key) {
             Ok(key) => self.look_up(callers, &key, id, opens).await?,
-            Err(_) => self.top().await.map(|_| Version::Missing)?,
+            Err(_) => self.top().await.map(|_| VersionLookup::Missing)?,
         };
         match version {
-            Version::Object(found) => Ok(*found),
-            Version::Marker(marker) => Err(refusal(id, Some(&marker))),
-            Version::Missing => Err(refusal(id, None)),
+            VersionLookup::Object(found) => Ok(*found),
+            VersionLookup::Marker(marker) => Err(refusal(id, Some(&marker))),
+            VersionLookup::Missing => Err(refusal(id, None)),
         }
     }
 
@@ -146,8 +146,8 @@ impl Bucket {
         key: &Key,
         id: Option<VersionId>,
         opens: bool,
-    ) -> S3Result<Version> {
-        let Search { found, is_versioned } = self.search(key, opens).await?;
+    ) -> S3Result<VersionLookup> {
+        let KeySearchResult { found, is_versioned } = self.search(key, opens).await?;
         if let Some(mut found) = found.filter(|found| id.is_none_or(|id| id == found.id())) {
             if found.is_stand_in() {
                 Box::pin(self.show_original(&mut found, opens)).await?;
@@ -155,11 +155,11 @@ impl Bucket {
             if let (Some(VersionId::Inode(_)), Some(version)) = (id, &found.version) {
                 found.object.metadata = modified::of_version(found.object.metadata, version.since());
             }
-            return Ok(Version::Object(Box::new(found)));
+            return Ok(VersionLookup::Object(Box::new(found)));
         }
         // An unsigned request for a missing key must get 404, whatever history has.
         if !is_versioned || (id.is_none() && self.is_unsigned()) {
-            return Ok(Version::Missing);
+            return Ok(VersionLookup::Missing);
         }
         Box::pin(self.for_history(callers).await?.look_up_old(key, id, opens)).await
     }
@@ -169,26 +169,26 @@ impl Bucket {
         key: &Key,
         id: Option<VersionId>,
         opens: bool,
-    ) -> S3Result<Version> {
-        let Some(name) = &key.file else { return Ok(Version::Missing) };
+    ) -> S3Result<VersionLookup> {
+        let Some(name) = &key.file else { return Ok(VersionLookup::Missing) };
         let client = &self.caller.client;
         let place = self.key_place(&key.directories).await?;
         let Some(version) = self.internal().find_version(&place, name, id).await.s3()? else {
-            return Ok(Version::Missing);
+            return Ok(VersionLookup::Missing);
         };
         if version.is_marker() {
-            return Ok(Version::Marker(Box::new(version)));
+            return Ok(VersionLookup::Marker(Box::new(version)));
         }
         let open = async { if opens { client.open_version(&version).await.map(Some) } else { Ok(None) } };
         let Some((metadata, reader)) = if_found(tokio::try_join!(client.version_metadata(&version), open))?
         else {
-            return Ok(Version::Missing);
+            return Ok(VersionLookup::Missing);
         };
         let directory = match place.living {
             Some(directory) => directory,
             None => self.reach(&key.directories, false).await?.directory,
         };
-        Ok(Version::Object(Box::new(Found {
+        Ok(VersionLookup::Object(Box::new(Found {
             object: Object::new(modified::of_version(metadata, version.since())),
             directory,
             name: Some(version.entry.name.clone()),

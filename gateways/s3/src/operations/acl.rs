@@ -3,10 +3,10 @@
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
-use super::Call;
+use super::OperationContext;
 use crate::public::{self, Public};
 
-const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+const ALL_USERS_URI: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 /// The remaining canned ACLs of S3.
 const OTHER_CANNED: [&str; 6] = [
     "authenticated-read",
@@ -26,7 +26,7 @@ enum Acl {
 fn to_everybody(permission: &'static str) -> Grant {
     let grantee = Grantee {
         type_: Type::from_static(Type::GROUP),
-        uri: Some(EVERYBODY.to_owned()),
+        uri: Some(ALL_USERS_URI.to_owned()),
         display_name: None,
         email_address: None,
         id: None,
@@ -45,7 +45,7 @@ fn to_owner(user: &str) -> Grant {
     Grant { grantee: Some(grantee), permission: Some(Permission::from_static(Permission::FULL_CONTROL)) }
 }
 
-pub async fn get(call: &mut Call, input: GetBucketAclInput) -> S3Result<GetBucketAclOutput> {
+pub async fn get(call: &mut OperationContext, input: GetBucketAclInput) -> S3Result<GetBucketAclOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let directory = bucket.reach(&[], false).await?.inode;
     let public = public::of(&call.key.callers, &bucket.caller, directory).await?;
@@ -56,7 +56,7 @@ pub async fn get(call: &mut Call, input: GetBucketAclInput) -> S3Result<GetBucke
     Ok(GetBucketAclOutput { grants: Some(grants), owner: call.owner() })
 }
 
-pub async fn put(call: &mut Call, input: PutBucketAclInput) -> S3Result<PutBucketAclOutput> {
+pub async fn put(call: &mut OperationContext, input: PutBucketAclInput) -> S3Result<PutBucketAclOutput> {
     let directory = call.bucket(&input.bucket).await?.reach(&[], false).await?.inode;
     let acl = match (input.acl, input.access_control_policy) {
         (Some(name), None) => Acl::named(name.as_str())?,

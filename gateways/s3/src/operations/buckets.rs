@@ -13,7 +13,7 @@ use eggs_s3_core::list::Shown;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, FIRST_REGION, lock, page_size, uploads, versioning};
+use super::{OperationContext, FIRST_REGION, lock, page_size, uploads, versioning};
 use crate::bucket::shown;
 use crate::error::{InS3 as _, if_found};
 
@@ -22,7 +22,7 @@ const BUCKETS_MAX: usize = 10_000;
 /// A small page size, because the first entry usually shows that a bucket is not empty.
 const LEFTOVERS_PAGE: u32 = 16;
 
-pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBucketsOutput> {
+pub async fn list(call: &mut OperationContext, input: ListBucketsInput) -> S3Result<ListBucketsOutput> {
     let count_max = page_size(input.max_buckets, BUCKETS_MAX)?.max(1);
     let prefix = input.prefix.as_deref().unwrap_or_default();
     let after = input.continuation_token.unwrap_or_default();
@@ -62,7 +62,7 @@ pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBuck
 
 /// Returns the buckets in which the caller has grants. This is for a caller who may not list its root, as
 /// with hosts that run 0.3.0.
-async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
+async fn granted(call: &OperationContext) -> S3Result<BTreeMap<String, Time>> {
     let key = &call.caller.key;
     let mut found = BTreeMap::new();
     let root = key.key.root_path.strip_suffix(b"/").unwrap_or(&key.key.root_path);
@@ -79,7 +79,7 @@ async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
     Ok(found)
 }
 
-pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
+pub async fn create(call: &mut OperationContext, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let name = &input.bucket;
     let made = CreateBucketOutput { location: Some(format!("/{name}")) };
@@ -106,18 +106,18 @@ pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<Creat
     }
 }
 
-pub async fn head(call: &mut Call, input: HeadBucketInput) -> S3Result<HeadBucketOutput> {
+pub async fn head(call: &mut OperationContext, input: HeadBucketInput) -> S3Result<HeadBucketOutput> {
     call.bucket(&input.bucket).await?.reach(&[], false).await?;
     Ok(HeadBucketOutput { bucket_region: Some(call.region.to_string()), ..Default::default() })
 }
 
-pub async fn location(call: &mut Call, input: GetBucketLocationInput) -> S3Result<GetBucketLocationOutput> {
+pub async fn location(call: &mut OperationContext, input: GetBucketLocationInput) -> S3Result<GetBucketLocationOutput> {
     call.bucket(&input.bucket).await?.reach(&[], false).await?;
     let region = Some(call.region.to_string()).filter(|region| region != FIRST_REGION);
     Ok(GetBucketLocationOutput { location_constraint: region.map(Into::into) })
 }
 
-pub async fn delete(call: &mut Call, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
+pub async fn delete(call: &mut OperationContext, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     Box::pin(clear(call, &bucket)).await?;
     remove(&call.caller.root, &bucket.name).await.map(|()| DeleteBucketOutput {})
@@ -131,7 +131,7 @@ fn not_empty() -> S3Error {
 }
 
 /// Fails if removing the directory would orphan a setting.
-async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Result<()> {
+async fn check_nothing_depends_on(call: &OperationContext, directory: &Directory) -> S3Result<()> {
     let mut settings = call.caller.client.settings_of(directory.inode()).await.s3()?;
     let has_policies = settings.contains(&Setting::Quota) || settings.contains(&Setting::Policies);
     settings.retain(|setting| match setting {
@@ -152,10 +152,10 @@ async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Resul
 
 /// Checks that the caller may remove the directory's policies. The servers check this too, but only after the
 /// directories below have been removed.
-async fn check_may_end_policies(call: &Call, directory: &Directory) -> S3Result<()> {
+async fn check_may_end_policies(call: &OperationContext, directory: &Directory) -> S3Result<()> {
     let own = call.caller.client.stat_inode(directory.inode()).await.s3()?.policies.unwrap_or_default();
     // A bucket that has grants is never removed, so only grants on its ancestors count.
-    let above = call.caller.with_those_above(call.caller.root.inode()).await.s3()?;
+    let above = call.caller.with_ancestors(call.caller.root.inode()).await.s3()?;
     let role_in = |directories: &[u64]| {
         let mut of_admin = call.caller.key.grants.iter().filter(|grant| grant.role == UserRole::Admin);
         let is_admin = of_admin
@@ -179,7 +179,7 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
 
 /// Removes the uploads, and the directories that are not objects. The bucket is left unchanged if it contains
 /// anything else, or if the caller may not remove it.
-async fn clear(call: &Call, bucket: &crate::bucket::Bucket) -> S3Result<()> {
+async fn clear(call: &OperationContext, bucket: &crate::bucket::Bucket) -> S3Result<()> {
     let leftovers = leftovers(call, bucket.top().await?).await?;
     if bucket.has_versions().await? {
         return Err(s3_error!(
@@ -199,7 +199,7 @@ async fn clear(call: &Call, bucket: &crate::bucket::Bucket) -> S3Result<()> {
 }
 
 /// Returns the directories of a bucket that has no objects, each as its parent and its name, children first.
-async fn leftovers(call: &Call, top: Directory) -> S3Result<Vec<(Directory, Bytes)>> {
+async fn leftovers(call: &OperationContext, top: Directory) -> S3Result<Vec<(Directory, Bytes)>> {
     let options = || ListOptions { attributes: true, page: LEFTOVERS_PAGE, ..Default::default() };
     let mut found = Vec::new();
     // The stack of directories from the top down to the one being searched.

@@ -14,8 +14,8 @@ use eggs_s3_core::record::{Algorithm, Record, Sum, TAGS, is_metadata};
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::uploads::{Upload, no_upload};
-use super::{Call, copy, lifecycle, list, lock, room, versioning};
+use super::uploads::{OpenMultipartUpload, no_upload};
+use super::{OperationContext, copy, lifecycle, list, lock, room, versioning};
 use crate::bucket::{Bucket, Found, Object};
 use crate::error::{InS3 as _, if_found};
 use crate::sums::{self, Claims, with_sum};
@@ -29,7 +29,7 @@ const SILENT_COPY_BYTES_MAX: u64 = 256 << 20;
 type Ranges = Vec<(FileReader, Range<u64>)>;
 
 pub async fn complete(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: CompleteMultipartUploadInput,
 ) -> S3Result<CompleteMultipartUploadOutput> {
     let answer = Box::pin(complete_once(call, &input)).await;
@@ -40,16 +40,16 @@ pub async fn complete(
     let found = bucket.find(&key, false).await.ok().flatten();
     let done = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id));
     let Some(done) = done else { return Err(error) };
-    let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?;
+    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?;
     repeat(call, &input, upload.as_ref(), &done).await
 }
 
 /// Builds the response for an object that is already published. While its upload exists, the object may still
 /// lack its lock.
 async fn repeat(
-    call: &Call,
+    call: &OperationContext,
     input: &CompleteMultipartUploadInput,
-    upload: Option<&Upload>,
+    upload: Option<&OpenMultipartUpload>,
     done: &Found,
 ) -> S3Result<CompleteMultipartUploadOutput> {
     if let Some((upload, name)) = upload.zip(done.name.as_ref()) {
@@ -61,13 +61,13 @@ async fn repeat(
 }
 
 async fn complete_once(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: &CompleteMultipartUploadInput,
 ) -> S3Result<CompleteMultipartUploadOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let key = Key::parse(&input.key).s3()?;
     let (upload, found) =
-        tokio::try_join!(Upload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
+        tokio::try_join!(OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
     let replaced_bytes = found.as_ref().map_or(0, |found| found.object.metadata.size);
     if let Some(done) = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id)) {
         let answer = repeat(call, input, upload.as_ref(), &done).await?;
@@ -132,7 +132,7 @@ async fn complete_once(
 }
 
 fn output(
-    call: &Call,
+    call: &OperationContext,
     input: &CompleteMultipartUploadInput,
     record: &Record,
 ) -> CompleteMultipartUploadOutput {
@@ -154,7 +154,7 @@ fn invalid(number: i32) -> S3Error {
 }
 
 /// Returns the parts that the request lists.
-async fn chosen(upload: &Upload, listed: &[CompletedPart]) -> S3Result<Vec<Object>> {
+async fn chosen(upload: &OpenMultipartUpload, listed: &[CompletedPart]) -> S3Result<Vec<Object>> {
     let numbers = listed.iter().map(|part| part.part_number.unwrap_or(0)).collect::<Vec<_>>();
     parts::check_order(&numbers).s3()?;
     let mut stored = upload.parts(0, parts::NUMBER_MAX as usize).await?;
@@ -185,9 +185,9 @@ fn value_of(part: &Object, algorithm: Algorithm) -> Option<String> {
 
 /// Builds the object's record, and checks the size and checksum that the request claims.
 fn describe(
-    call: &Call,
+    call: &OperationContext,
     input: &CompleteMultipartUploadInput,
-    upload: &Upload,
+    upload: &OpenMultipartUpload,
     parts: &[Object],
 ) -> S3Result<Record> {
     let sizes = parts.iter().map(|part| part.metadata.size).collect::<Vec<_>>();
@@ -243,7 +243,7 @@ fn describe(
 
 /// Opens the files that hold the bytes. A copied part is replaced by its source, so that a copy in many parts
 /// becomes one piece again.
-async fn open(call: &Call, parts: &[Object]) -> S3Result<Ranges> {
+async fn open(call: &OperationContext, parts: &[Object]) -> S3Result<Ranges> {
     let mut readers = BTreeMap::new();
     let sources = parts.iter().filter_map(|part| part.record.source).map(|(file, _)| InodeId(file));
     open_all(call, sources.filter(|source| source.is_file()).collect(), &mut readers).await?;
@@ -266,7 +266,7 @@ async fn open(call: &Call, parts: &[Object]) -> S3Result<Ranges> {
 
 /// Opens files into `readers`, skipping files that are gone or that the caller may not read.
 async fn open_all(
-    call: &Call,
+    call: &OperationContext,
     mut files: Vec<InodeId>,
     readers: &mut BTreeMap<u64, FileReader>,
 ) -> S3Result<()> {
@@ -284,7 +284,7 @@ async fn open_all(
 
 async fn compose(
     mut writer: FileWriter,
-    upload: &Upload,
+    upload: &OpenMultipartUpload,
     ranges: &[(FileReader, Range<u64>)],
 ) -> S3Result<FileWriter> {
     writer.joins_files_in(&upload.directory);
@@ -297,7 +297,7 @@ async fn compose(
 }
 
 /// Joins many ranges into a few files, which are removed with the upload.
-async fn grouped(bucket: &Bucket, upload: &Upload, ranges: Ranges) -> S3Result<Ranges> {
+async fn grouped(bucket: &Bucket, upload: &OpenMultipartUpload, ranges: Ranges) -> S3Result<Ranges> {
     if ranges.len() <= GROUP_MAX {
         return Ok(ranges);
     }

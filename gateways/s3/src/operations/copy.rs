@@ -13,8 +13,8 @@ use eggs_transfer::{Reserved, download};
 use s3s::dto::*;
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
-use super::uploads::{Upload, no_upload};
-use super::{Call, lifecycle, lock, put, room, tags, versioning};
+use super::uploads::{OpenMultipartUpload, no_upload};
+use super::{OperationContext, lifecycle, lock, put, room, tags, versioning};
 use crate::bucket::{Bucket, Found, Object, Written, seconds};
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, Sums, with_sum};
@@ -22,12 +22,12 @@ use crate::sums::{self, Claims, Hasher, Sums, with_sum};
 /// The amount that a copying writer reads at a time, including the rest of the affected cells.
 const READ_BYTES: u64 = 16 << 20;
 
-fn source_bucket<'a>(call: &'a Call, named: &'a str) -> &'a str {
+fn source_bucket<'a>(call: &'a OperationContext, named: &'a str) -> &'a str {
     call.source_bucket.as_deref().unwrap_or(named)
 }
 
 /// Returns the source and its version id, if the conditions on the source hold.
-async fn source(call: &Call, source: &CopySource) -> S3Result<(Found, Option<String>)> {
+async fn source(call: &OperationContext, source: &CopySource) -> S3Result<(Found, Option<String>)> {
     let CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(s3_error!(NotImplemented, "access points are not supported"));
     };
@@ -59,7 +59,7 @@ pub(super) async fn borrows(directory: &Directory, source: Option<&FileReader>) 
 /// Reserves the memory for a file in `directory` that is built from `length` bytes of other files. Also
 /// returns its maximum span length.
 pub(super) async fn reserve(
-    call: &Call,
+    call: &OperationContext,
     directory: &Directory,
     borrows: bool,
     length: u64,
@@ -72,7 +72,7 @@ pub(super) async fn reserve(
 
 /// Reads a range to compute a checksum that the cluster does not store.
 pub(super) async fn read_sums(
-    call: &Call,
+    call: &OperationContext,
     source: Option<&FileReader>,
     range: Range<u64>,
     algorithm: Option<Algorithm>,
@@ -89,7 +89,7 @@ pub(super) async fn read_sums(
     Ok(hasher.finish())
 }
 
-fn replaces(call: &Call, directive: &str) -> S3Result<bool> {
+fn replaces(call: &OperationContext, directive: &str) -> S3Result<bool> {
     match call.header(directive) {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
@@ -100,7 +100,7 @@ fn replaces(call: &Call, directive: &str) -> S3Result<bool> {
 /// Returns the record and all attributes of a copy. They come from its source, unless the request replaces
 /// them.
 async fn properties(
-    call: &Call,
+    call: &OperationContext,
     object: &Object,
     reader: Option<&FileReader>,
     new_metadata: Option<Metadata>,
@@ -112,7 +112,7 @@ async fn properties(
     let mut xattrs = kept(record::is_metadata).collect::<Vec<_>>();
     if let Some(metadata) = new_metadata {
         record.headers = Record::with_headers(|name| call.header(name)).s3()?.headers;
-        record.version = record::Version::default();
+        record.version = record::RecordFormatVersion::default();
         xattrs = record::user_xattrs(metadata).s3()?;
     }
     if replaces(call, "x-amz-tagging-directive")? {
@@ -128,7 +128,7 @@ async fn properties(
     Ok((record, xattrs))
 }
 
-pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
+pub async fn object(call: &mut OperationContext, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let key = Key::parse(&input.key).s3()?;
     let (found, copy_source_version_id) = source(call, &input.copy_source).await?;
@@ -185,7 +185,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
 
 /// Publishes a new file with all bytes of `source`.
 async fn write(
-    call: &Call,
+    call: &OperationContext,
     bucket: &Bucket,
     key: &Key,
     source: Option<&FileReader>,
@@ -220,11 +220,11 @@ async fn write(
     lock::publish(call, asked, (bucket, key, &conditions), place, written).await
 }
 
-pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<UploadPartCopyOutput> {
+pub async fn part(call: &mut OperationContext, input: UploadPartCopyInput) -> S3Result<UploadPartCopyOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let name = parts::name(input.part_number).s3()?;
     let (upload, source) = tokio::try_join!(
-        Upload::find(&bucket, &input.key, &input.upload_id),
+        OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id),
         source(call, &input.copy_source)
     )?;
     let upload = upload.ok_or_else(no_upload)?;

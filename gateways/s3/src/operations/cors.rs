@@ -1,18 +1,18 @@
 //! A bucket's CORS rules, which are stored in one extended attribute of its directory.
 
 use eggs_client::{AttributeChanges, InodeId, Refusal};
-use eggs_s3_core::cors::{self, RULES, Rule};
+use eggs_s3_core::cors::{self, RULES, CorsBucketRule};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
-use super::Call;
+use super::OperationContext;
 use crate::error::InS3 as _;
 
-async fn directory(call: &Call, bucket: &str) -> S3Result<InodeId> {
+async fn directory(call: &OperationContext, bucket: &str) -> S3Result<InodeId> {
     Ok(call.bucket(bucket).await?.reach(&[], false).await?.inode)
 }
 
-pub async fn get(call: &mut Call, input: GetBucketCorsInput) -> S3Result<GetBucketCorsOutput> {
+pub async fn get(call: &mut OperationContext, input: GetBucketCorsInput) -> S3Result<GetBucketCorsOutput> {
     let directory = call.bucket(&input.bucket).await?.reach(&[], false).await?.metadata;
     let rules = directory.and_then(|directory| cors::rules(&directory.xattrs));
     let rules = rules.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no rules of CORS"))?;
@@ -27,12 +27,12 @@ pub async fn get(call: &mut Call, input: GetBucketCorsInput) -> S3Result<GetBuck
     Ok(GetBucketCorsOutput { cors_rules: Some(shown.collect()) })
 }
 
-pub async fn put(call: &mut Call, input: PutBucketCorsInput) -> S3Result<PutBucketCorsOutput> {
+pub async fn put(call: &mut OperationContext, input: PutBucketCorsInput) -> S3Result<PutBucketCorsOutput> {
     let rules = input
         .cors_configuration
         .cors_rules
         .into_iter()
-        .map(|rule| Rule {
+        .map(|rule| CorsBucketRule {
             id: rule.id,
             origins: rule.allowed_origins,
             methods: rule.allowed_methods,
@@ -48,7 +48,7 @@ pub async fn put(call: &mut Call, input: PutBucketCorsInput) -> S3Result<PutBuck
     Ok(PutBucketCorsOutput {})
 }
 
-pub async fn delete(call: &mut Call, input: DeleteBucketCorsInput) -> S3Result<DeleteBucketCorsOutput> {
+pub async fn delete(call: &mut OperationContext, input: DeleteBucketCorsInput) -> S3Result<DeleteBucketCorsOutput> {
     let changes = AttributeChanges { remove_xattrs: vec![RULES.into()], ..AttributeChanges::default() };
     let directory = directory(call, &input.bucket).await?;
     match call.caller.client.set_attributes_inode(directory, changes).await {

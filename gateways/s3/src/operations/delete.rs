@@ -14,8 +14,8 @@ use futures_util::{StreamExt as _, stream};
 use s3s::dto::{self, *};
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, list};
-use crate::bucket::{Bucket, Deleted, Found, Object, Prune, TRIES_MAX, Version, parse_id, second_name};
+use super::{OperationContext, list};
+use crate::bucket::{Bucket, DeletionOutcome, Found, Object, Prune, TRIES_MAX, VersionLookup, parse_id, second_name};
 use crate::callers::Callers;
 use crate::error::{unless_race, with_code};
 
@@ -23,7 +23,7 @@ use crate::error::{unless_race, with_code};
 const IN_FLIGHT: usize = 16;
 
 /// Results, each with the position of its object in the request.
-type Numbered = Vec<(usize, S3Result<Deleted>)>;
+type Numbered = Vec<(usize, S3Result<DeletionOutcome>)>;
 
 /// A file that can be deleted in one write with others of its directory.
 struct Batched {
@@ -33,7 +33,7 @@ struct Batched {
     id: Option<VersionId>,
 }
 
-pub async fn one(call: &mut Call, input: DeleteObjectInput) -> S3Result<DeleteObjectOutput> {
+pub async fn one(call: &mut OperationContext, input: DeleteObjectInput) -> S3Result<DeleteObjectOutput> {
     input.version_id.as_deref().map(parse_id).transpose()?;
     let object = ObjectIdentifier {
         e_tag: call.conditions("").if_match.map(|etags| ETag::Strong(etags.to_owned())),
@@ -44,15 +44,15 @@ pub async fn one(call: &mut Call, input: DeleteObjectInput) -> S3Result<DeleteOb
     };
     let bucket = call.bucket(&input.bucket).await?;
     let deleted = all(&call.key.callers, &bucket, &[object]).await.pop();
-    let (id, delete_marker) = match deleted.map_or(Ok(Deleted::Plain), |(_, deleted)| deleted)? {
-        Deleted::Plain => (None, None),
-        Deleted::Version(id) => (Some(id), None),
-        Deleted::Marker(id) => (Some(id), Some(true)),
+    let (id, delete_marker) = match deleted.map_or(Ok(DeletionOutcome::Plain), |(_, deleted)| deleted)? {
+        DeletionOutcome::Plain => (None, None),
+        DeletionOutcome::Version(id) => (Some(id), None),
+        DeletionOutcome::Marker(id) => (Some(id), Some(true)),
     };
     Ok(DeleteObjectOutput { delete_marker, version_id: id.map(|id| id.to_string()), ..Default::default() })
 }
 
-pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<DeleteObjectsOutput> {
+pub async fn many(call: &mut OperationContext, input: DeleteObjectsInput) -> S3Result<DeleteObjectsOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let objects = &input.delete.objects;
     if objects.len() > ITEMS_MAX {
@@ -66,7 +66,7 @@ pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<Delete
         let version_id = objects[number].version_id.clone();
         match result {
             Ok(_) if input.delete.quiet == Some(true) => {}
-            Ok(Deleted::Marker(id)) => deleted.push(DeletedObject {
+            Ok(DeletionOutcome::Marker(id)) => deleted.push(DeletedObject {
                 key,
                 version_id,
                 delete_marker: Some(true),
@@ -96,7 +96,7 @@ async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -
     let together = directories.into_iter().map(|(path, batch)| async move {
         match files(bucket, &path, &batch).await {
             Ok(results) => results,
-            Err(error) => batch.iter().map(|file| (file.number, Err(same(&error)))).collect(),
+            Err(error) => batch.iter().map(|file| (file.number, Err(clone_error(&error)))).collect(),
         }
     });
     let together = stream::iter(together.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT).concat().await;
@@ -129,7 +129,7 @@ async fn of_one_key(
     results
 }
 
-fn same(error: &S3Error) -> S3Error {
+fn clone_error(error: &S3Error) -> S3Error {
     with_code(error.code().as_str(), error.message().unwrap_or_default().to_owned())
 }
 
@@ -147,15 +147,15 @@ fn has_conditions(object: &ObjectIdentifier) -> bool {
 }
 
 /// Checks the conditions of a deletion. A marker has no ETag and no size, so it meets only the condition `*`.
-fn check_conditions(meant: &ObjectIdentifier, version: &Version) -> S3Result<()> {
+fn check_conditions(meant: &ObjectIdentifier, version: &VersionLookup) -> S3Result<()> {
     let holds = match version {
-        Version::Object(found) => is_meant(meant, &found.object),
-        Version::Marker(_) => {
+        VersionLookup::Object(found) => is_meant(meant, &found.object),
+        VersionLookup::Marker(_) => {
             meant.e_tag.as_ref().is_none_or(|etags| etags.value() == "*")
                 && meant.size.is_none()
                 && meant.last_modified_time.is_none()
         }
-        Version::Missing => true,
+        VersionLookup::Missing => true,
     };
     if holds { Ok(()) } else { Err(s3_error!(PreconditionFailed, "the object has changed")) }
 }
@@ -174,9 +174,9 @@ fn is_meant(meant: &ObjectIdentifier, object: &Object) -> bool {
 }
 
 /// Deletes one object or version. A missing key is not an error.
-async fn delete(callers: &Callers, bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<Deleted> {
+async fn delete(callers: &Callers, bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<DeletionOutcome> {
     let id = id_of(meant)?;
-    let Ok(key) = Key::parse(&meant.key) else { return bucket.top().await.map(|_| Deleted::Plain) };
+    let Ok(key) = Key::parse(&meant.key) else { return bucket.top().await.map(|_| DeletionOutcome::Plain) };
     if let Some(id) = id {
         let nearest = bucket.reach(&key.directories, false).await?.directory;
         if key.file.is_some() && bucket.versioned(&nearest).is_some() {
@@ -187,12 +187,12 @@ async fn delete(callers: &Callers, bucket: &Bucket, meant: &ObjectIdentifier) ->
         }
     }
     if key.file.is_none() && !has_conditions(meant) {
-        return bucket.delete_directory(&key.directories).await.map(|()| Deleted::Plain);
+        return bucket.delete_directory(&key.directories).await.map(|()| DeletionOutcome::Plain);
     }
     for _ in 0..TRIES_MAX {
         let newest = bucket.look_up(callers, &key, None, false).await?;
         check_conditions(meant, &newest)?;
-        let Version::Object(found) = newest else { return Ok(Deleted::Plain) };
+        let VersionLookup::Object(found) = newest else { return Ok(DeletionOutcome::Plain) };
         if let Some(deleted) = unless_changed(bucket, &key, &found).await? {
             return Ok(deleted);
         }
@@ -206,26 +206,26 @@ async fn by_id(
     key: &Key,
     id: VersionId,
     meant: &ObjectIdentifier,
-) -> S3Result<Deleted> {
+) -> S3Result<DeletionOutcome> {
     if !has_conditions(meant) {
         return bucket.delete_version(callers, key, id, None).await;
     }
     let version = bucket.look_up(callers, key, Some(id), false).await?;
     check_conditions(meant, &version)?;
     let checked = match version {
-        Version::Object(found) => found.version,
-        Version::Marker(marker) => Some(*marker),
-        Version::Missing => None,
+        VersionLookup::Object(found) => found.version,
+        VersionLookup::Marker(marker) => Some(*marker),
+        VersionLookup::Missing => None,
     };
-    let Some(checked) = checked else { return Ok(Deleted::Version(id)) };
+    let Some(checked) = checked else { return Ok(DeletionOutcome::Version(id)) };
     bucket.delete_version(callers, key, id, Some(InodeId(checked.entry.target))).await
 }
 
 /// Deletes an object. Returns `None` if the key has had a different object since it was found.
-async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<Option<Deleted>> {
+async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<Option<DeletionOutcome>> {
     let Found { object, directory, name, current, .. } = found;
     let Some(name) = name else {
-        return bucket.delete_directory(&key.directories).await.map(|()| Some(Deleted::Plain));
+        return bucket.delete_directory(&key.directories).await.map(|()| Some(DeletionOutcome::Plain));
     };
     // An older object under the second name would reappear otherwise.
     if Some(name) == key.file.as_ref() {
@@ -240,7 +240,7 @@ async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<O
         return Ok(None);
     }
     bucket.prune_from(directory, &key.directories, Prune::Emptied).await;
-    Ok(Some(Deleted::Plain))
+    Ok(Some(DeletionOutcome::Plain))
 }
 
 /// Removes both names of each of these objects. Under versioning it adds markers instead, and skips the
@@ -257,7 +257,7 @@ async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<N
         return Ok(numbers.into_iter().zip(marked).collect());
     }
     if reached.depth < path.len() {
-        return Ok(batch.iter().map(|file| (file.number, Ok(Deleted::Plain))).collect());
+        return Ok(batch.iter().map(|file| (file.number, Ok(DeletionOutcome::Plain))).collect());
     }
     // If there is no second name, use the first name in its place.
     let both = batch
@@ -268,6 +268,6 @@ async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<N
     let which = if unlinked.iter().any(Result::is_ok) { Prune::Emptied } else { Prune::Implied };
     bucket.prune_from(&reached.directory, path, which).await;
     let mut unlinked = unlinked.into_iter().map(unless_race);
-    let results = std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(|_| Deleted::Plain)));
+    let results = std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(|_| DeletionOutcome::Plain)));
     Ok(batch.iter().map(|file| file.number).zip(results).collect())
 }

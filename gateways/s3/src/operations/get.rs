@@ -14,12 +14,12 @@ use http_body_util::StreamBody;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, lifecycle, lock, md5_note, page_size};
+use super::{OperationContext, lifecycle, lock, md5_note, page_size};
 use crate::bucket::{Found, Object, seconds};
 use crate::error::InS3 as _;
 use crate::sums::with_sum;
 
-pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOutput> {
+pub async fn get(call: &mut OperationContext, input: GetObjectInput) -> S3Result<GetObjectOutput> {
     let found = find(call, &input.bucket, &input.key, input.version_id.as_deref(), true).await?;
     let (range, metadata) = describe(call, &input.key, &found.object, input.part_number)?;
     let body = match found.reader.filter(|_| !range.is_empty()) {
@@ -31,7 +31,7 @@ pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOu
 
 /// Finds an object. If the request identifies it only by a date that other contents have also had, the whole
 /// object is returned.
-async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens: bool) -> S3Result<Found> {
+async fn find(call: &mut OperationContext, bucket: &str, key: &str, id: Option<&str>, opens: bool) -> S3Result<Found> {
     let bucket = call.bucket(bucket).await?;
     let found = call.object(&bucket, key, id, opens).await?;
     if let Some(version) = &found.version {
@@ -54,7 +54,7 @@ async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens:
 }
 
 /// Returns a body with a range of a file. The body is aborted if the access key is removed.
-async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Result<s3s::Body> {
+async fn contents(call: &OperationContext, reader: FileReader, range: Range<u64>) -> S3Result<s3s::Body> {
     let key = call.key.clone();
     let chunks = download::with_read_ahead(call.budget.clone(), reader, range);
     let chunks = download::begin(chunks).await.s3()?;
@@ -75,7 +75,7 @@ async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Resul
     Ok(s3s::Body::http_body_unsync(StreamBody::new(frames)))
 }
 
-pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjectOutput> {
+pub async fn head(call: &mut OperationContext, input: HeadObjectInput) -> S3Result<HeadObjectOutput> {
     let found = find(call, &input.bucket, &input.key, input.version_id.as_deref(), false).await?;
     let (_, mut metadata) = describe(call, &input.key, &found.object, input.part_number)?;
     md5_note::add(call, &found.object, metadata.get_or_insert_default()).await?;
@@ -84,7 +84,7 @@ pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjec
 
 /// Checks the conditions, and sets the response headers. Returns the range to send and the object's metadata.
 fn describe(
-    call: &mut Call,
+    call: &mut OperationContext,
     key: &str,
     object: &Object,
     part: Option<i32>,
@@ -150,7 +150,7 @@ fn describe(
 }
 
 /// Sets the object's stored headers on the response, or their overrides from the `response-*` parameters.
-fn stored_headers(call: &mut Call, key: &str, object: &Object) -> S3Result<()> {
+fn stored_headers(call: &mut OperationContext, key: &str, object: &Object) -> S3Result<()> {
     let query = call.query.clone();
     call.set_header("content-type", media_type::of(key.as_bytes(), &object.record));
     for name in HEADERS {
@@ -176,7 +176,7 @@ fn unsatisfiable(size: u64) -> S3Error {
 }
 
 pub async fn attributes(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: GetObjectAttributesInput,
 ) -> S3Result<GetObjectAttributesOutput> {
     let bucket = call.bucket(&input.bucket).await?;

@@ -6,12 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use eggs_client::{Directory, Lifetime, LifetimeChange, Time};
 use eggs_proto::properties::touched_at;
 use eggs_proto::retention::ALL_TIME;
-use eggs_s3_core::lifecycle::{Configuration, Rule, Spelling};
+use eggs_s3_core::lifecycle::{Configuration, BucketLifecycleRule, PrefixSpelling};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
-use super::Call;
+use super::OperationContext;
 use super::versioning::as_admin;
 use crate::bucket::{Bucket, Found, Written};
 use crate::error::InS3 as _;
@@ -23,7 +23,7 @@ const MINIMUM_SIZES: [&str; 2] = ["all_storage_classes_128K", "varies_by_storage
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 pub async fn put(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: PutBucketLifecycleConfigurationInput,
 ) -> S3Result<PutBucketLifecycleConfigurationOutput> {
     let given = input.lifecycle_configuration.unwrap_or_default().rules;
@@ -41,7 +41,7 @@ pub async fn put(
 }
 
 pub async fn get(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: GetBucketLifecycleConfigurationInput,
 ) -> S3Result<GetBucketLifecycleConfigurationOutput> {
     let bucket = call.bucket(&input.bucket).await?;
@@ -61,13 +61,13 @@ pub async fn get(
 }
 
 pub async fn delete(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: DeleteBucketLifecycleInput,
 ) -> S3Result<DeleteBucketLifecycleOutput> {
     replace(call, &input.bucket, &Configuration::default()).await.map(|()| DeleteBucketLifecycleOutput {})
 }
 
-async fn replace(call: &mut Call, bucket: &str, rules: &Configuration) -> S3Result<()> {
+async fn replace(call: &mut OperationContext, bucket: &str, rules: &Configuration) -> S3Result<()> {
     let bucket = call.bucket_of_admin(bucket).await?;
     let _turn = call.turn_to_list().await?;
     let top = bucket.reach(&[], false).await?.inode;
@@ -138,23 +138,23 @@ fn check_supported(rule: &LifecycleRule) -> S3Result<()> {
     Err(s3_error!(NotImplemented, "{instead}"))
 }
 
-fn from_xml(rule: LifecycleRule) -> Rule {
+fn from_xml(rule: LifecycleRule) -> BucketLifecycleRule {
     let has_filter = rule.filter.is_some();
     let filter = rule.filter.unwrap_or_default();
     let given = [
-        (Spelling::Filter, filter.prefix),
-        (Spelling::And, filter.and.and_then(|and| and.prefix)),
-        (Spelling::Prefix, rule.prefix),
+        (PrefixSpelling::Filter, filter.prefix),
+        (PrefixSpelling::And, filter.and.and_then(|and| and.prefix)),
+        (PrefixSpelling::Prefix, rule.prefix),
     ];
     let given = given.into_iter().filter_map(|(spelling, prefix)| Some((spelling, prefix?)));
-    let without = if has_filter { Spelling::EmptyFilter } else { Spelling::Nothing };
+    let without = if has_filter { PrefixSpelling::EmptyFilter } else { PrefixSpelling::Nothing };
     // Some clients send an empty prefix in addition to the one that they mean.
     let (spelling, prefix) =
         given.min_by_key(|(_, prefix)| prefix.is_empty()).unwrap_or((without, String::new()));
     // Map invalid counts to 0, which the core rejects.
     let count = |days: Option<i32>| days.and_then(|days| u32::try_from(days).ok()).unwrap_or(0);
     let expiration = rule.expiration.unwrap_or_default();
-    Rule {
+    BucketLifecycleRule {
         id: rule.id.unwrap_or_default(),
         prefix,
         spelling,
@@ -166,18 +166,18 @@ fn from_xml(rule: LifecycleRule) -> Rule {
     }
 }
 
-fn to_xml(rule: Rule) -> LifecycleRule {
+fn to_xml(rule: BucketLifecycleRule) -> LifecycleRule {
     let count = |days: u32| i32::try_from(days).unwrap_or(i32::MAX);
     let prefix = Some(rule.prefix);
     let (prefix, filter) = match rule.spelling {
-        Spelling::Filter => (None, Some(LifecycleRuleFilter { prefix, ..Default::default() })),
-        Spelling::EmptyFilter => (None, Some(LifecycleRuleFilter::default())),
-        Spelling::And => {
+        PrefixSpelling::Filter => (None, Some(LifecycleRuleFilter { prefix, ..Default::default() })),
+        PrefixSpelling::EmptyFilter => (None, Some(LifecycleRuleFilter::default())),
+        PrefixSpelling::And => {
             let and = Some(LifecycleRuleAndOperator { prefix, ..Default::default() });
             (None, Some(LifecycleRuleFilter { and, ..Default::default() }))
         }
-        Spelling::Prefix => (prefix, None),
-        Spelling::Nothing => (None, None),
+        PrefixSpelling::Prefix => (prefix, None),
+        PrefixSpelling::Nothing => (None, None),
     };
     let expiration = LifecycleExpiration {
         date: None,
@@ -204,7 +204,7 @@ fn to_xml(rule: Rule) -> LifecycleRule {
 }
 
 /// Sets the header that says when an object expires. Directories and old versions do not get it.
-pub(super) async fn describe(call: &mut Call, bucket: &Bucket, key: &str, found: &Found) {
+pub(super) async fn describe(call: &mut OperationContext, bucket: &Bucket, key: &str, found: &Found) {
     let file = &found.object.metadata;
     let is_living = found.version.as_ref().is_none_or(|version| version.is_latest);
     let modified_at = file.created_at.max(touched_at(file.mtime, file.changed_at));

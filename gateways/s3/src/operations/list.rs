@@ -3,13 +3,13 @@
 use data_encoding::BASE64URL_NOPAD;
 use eggs_client::key_versions::Bookmark;
 use eggs_s3_core::key;
-use eggs_s3_core::list::order::{Element, Order};
+use eggs_s3_core::list::order::{Element, VersionListOrder};
 use eggs_s3_core::list::{ITEMS_MAX, Item, Query};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::{self, *};
 use s3s::{S3Result, s3_error};
 
-use super::{Call, page_size};
+use super::{OperationContext, page_size};
 use crate::bucket::{ListedVersion, Object, parse_id};
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -45,14 +45,14 @@ pub(super) fn delimiter(query: &Query) -> Option<String> {
     (!query.delimiter.is_empty()).then(|| shown(query, &query.delimiter))
 }
 
-struct Page {
+struct ObjectListPage {
     objects: Vec<dto::Object>,
     prefixes: Vec<CommonPrefix>,
     /// The last item, if there are more.
     next: Option<String>,
 }
 
-async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) -> S3Result<Page> {
+async fn page(call: &OperationContext, bucket: &str, query: &Query, owner: Option<Owner>) -> S3Result<ObjectListPage> {
     // This parameter and this restriction come from Ceph. The parameter allows any order, so sorted output is
     // fine.
     if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
@@ -61,7 +61,7 @@ async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) ->
     let _turn = call.turn_to_list().await?;
     let (items, has_more) = call.bucket(bucket).await?.list(query.clone()).await?;
     let next = items.last().filter(|_| has_more).map(|last| last.key().to_owned());
-    let mut page = Page { objects: Vec::with_capacity(items.len()), prefixes: Vec::new(), next };
+    let mut page = ObjectListPage { objects: Vec::with_capacity(items.len()), prefixes: Vec::new(), next };
     for item in items {
         let key = Some(shown(query, item.key()));
         let Item::Object(_, metadata) = item else {
@@ -82,7 +82,7 @@ async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) ->
     Ok(page)
 }
 
-pub async fn first_form(call: &mut Call, input: ListObjectsInput) -> S3Result<ListObjectsOutput> {
+pub async fn first_form(call: &mut OperationContext, input: ListObjectsInput) -> S3Result<ListObjectsOutput> {
     let query = query(
         [&input.prefix, &input.delimiter, &input.marker],
         input.max_keys,
@@ -105,7 +105,7 @@ pub async fn first_form(call: &mut Call, input: ListObjectsInput) -> S3Result<Li
     })
 }
 
-pub async fn second_form(call: &mut Call, input: ListObjectsV2Input) -> S3Result<ListObjectsV2Output> {
+pub async fn second_form(call: &mut OperationContext, input: ListObjectsV2Input) -> S3Result<ListObjectsV2Output> {
     let mut query = query(
         [&input.prefix, &input.delimiter, &input.start_after],
         input.max_keys,
@@ -135,7 +135,7 @@ pub async fn second_form(call: &mut Call, input: ListObjectsV2Input) -> S3Result
     })
 }
 
-pub async fn versions(call: &mut Call, input: ListObjectVersionsInput) -> S3Result<ListObjectVersionsOutput> {
+pub async fn versions(call: &mut OperationContext, input: ListObjectVersionsInput) -> S3Result<ListObjectVersionsOutput> {
     let query = query(
         [&input.prefix, &input.delimiter, &input.key_marker],
         input.max_keys,
@@ -160,7 +160,7 @@ pub async fn versions(call: &mut Call, input: ListObjectVersionsInput) -> S3Resu
         encoding_type: input.encoding_type,
         ..Default::default()
     };
-    let mut order = Order::default();
+    let mut order = VersionListOrder::default();
     for item in items {
         let key = Some(shown(&query, item.key()));
         match item {

@@ -11,11 +11,11 @@ use eggs_client::{Directory, InodeId, Lifetime, LifetimeChange, LockChange, Refu
 use eggs_proto::pb;
 use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
-use eggs_s3_core::lock::{self, Asked, COMPLIANCE, Period, Retention};
+use eggs_s3_core::lock::{self, RequestedObjectLock, COMPLIANCE, Period, RequestedRetention};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
-use super::{Call, versioning};
+use super::{OperationContext, versioning};
 use crate::bucket::Bucket;
 use crate::bucket::{Place, Written};
 use crate::error::InS3 as _;
@@ -25,7 +25,7 @@ const UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 
 /// A version, and the policy `object-lock` of its directory.
-struct Lockable {
+struct LockableVersion {
     version: KeyVersion,
     policy: Option<u64>,
 }
@@ -48,32 +48,32 @@ fn date_of(state: pb::VersionState) -> Option<Timestamp> {
     (state.locked_until != 0).then(|| (UNIX_EPOCH + Duration::from_nanos(state.locked_until)).into())
 }
 
-fn asked_under(call: &Call, policy: Option<u64>) -> S3Result<Option<Asked>> {
+fn asked_under(call: &OperationContext, policy: Option<u64>) -> S3Result<Option<RequestedObjectLock>> {
     let header = |name| call.header(name).filter(|value| !value.is_empty());
     let date = header(UNTIL).map(|text| Timestamp::parse(TimestampFormat::DateTime, text)).transpose();
     let date = date.map_err(|_| s3_error!(InvalidArgument, "{UNTIL} is not a date of ISO 8601"))?;
-    let retention = Retention { mode: header(MODE), until: date.as_ref().map(time_of) };
-    Asked::of(retention, header(LEGAL_HOLD), policy, call.caller.client.date()).s3()
+    let retention = RequestedRetention { mode: header(MODE), until: date.as_ref().map(time_of) };
+    RequestedObjectLock::of(retention, header(LEGAL_HOLD), policy, call.caller.client.date()).s3()
 }
 
-fn has_headers(call: &Call) -> bool {
+fn has_headers(call: &OperationContext) -> bool {
     [MODE, UNTIL, LEGAL_HOLD].iter().any(|name| call.header(name).is_some())
 }
 
 /// Returns the lock that the headers request for a new object in or below `directory`.
-pub(super) fn asked(call: &Call, directory: &Directory) -> S3Result<Option<Asked>> {
+pub(super) fn asked(call: &OperationContext, directory: &Directory) -> S3Result<Option<RequestedObjectLock>> {
     asked_under(call, policy_of(directory))
 }
 
 /// Works like [`asked`], for the start of a multipart upload.
-pub(super) async fn asked_for(call: &Call, bucket: &Bucket, key: &Key) -> S3Result<Option<Asked>> {
+pub(super) async fn asked_for(call: &OperationContext, bucket: &Bucket, key: &Key) -> S3Result<Option<RequestedObjectLock>> {
     if !has_headers(call) {
         return Ok(None);
     }
     asked(call, &bucket.reach(&key.directories, false).await?.directory)
 }
 
-pub(super) fn refuse_for_directory(call: &Call) -> S3Result<()> {
+pub(super) fn refuse_for_directory(call: &OperationContext) -> S3Result<()> {
     match asked_under(call, Some(0))? {
         Some(_) => Err(s3_error!(
             NotImplemented,
@@ -85,8 +85,8 @@ pub(super) fn refuse_for_directory(call: &Call) -> S3Result<()> {
 
 /// Publishes a file with the lock that its upload has `asked` for, or with the default retention.
 pub(super) async fn publish(
-    call: &Call,
-    asked: Option<Asked>,
+    call: &OperationContext,
+    asked: Option<RequestedObjectLock>,
     (bucket, key, conditions): (&Bucket, &Key, &Conditions<'_>),
     place: Place,
     mut written: S3Result<FileWriter>,
@@ -104,17 +104,17 @@ pub(super) async fn publish(
     Ok(written)
 }
 
-fn or_default(call: &Call, asked: Option<Asked>, directory: &Directory) -> Option<Asked> {
+fn or_default(call: &OperationContext, asked: Option<RequestedObjectLock>, directory: &Directory) -> Option<RequestedObjectLock> {
     // After a long downtime, the cluster may distrust a correct clock. The request's signature has confirmed
     // this host's clock.
     let now = call.caller.client.date().max(eggs_daemon::clock::wall());
-    Asked::or_default(asked, policy_of(directory), now)
+    RequestedObjectLock::or_default(asked, policy_of(directory), now)
 }
 
 /// Gives a file that was just published the lock that its upload has `asked` for, or the default retention.
 pub(super) async fn apply(
-    call: &Call,
-    asked: Option<Asked>,
+    call: &OperationContext,
+    asked: Option<RequestedObjectLock>,
     directory: &Directory,
     name: &[u8],
     file: InodeId,
@@ -134,7 +134,7 @@ pub(super) async fn apply(
 }
 
 /// Adds the headers for a version's lock to the response.
-pub(super) fn describe(call: &mut Call, state: pb::VersionState) {
+pub(super) fn describe(call: &mut OperationContext, state: pb::VersionState) {
     let mut text = Vec::new();
     if date_of(state).is_some_and(|date| date.format(TimestampFormat::DateTime, &mut text).is_ok()) {
         call.set_header(MODE, COMPLIANCE);
@@ -154,7 +154,7 @@ pub(super) fn check_may_suspend(bucket: &Directory) -> S3Result<()> {
 
 /// Sets the policy on a newly created bucket, which also enables versioning. On failure, the bucket is
 /// removed again.
-pub(super) async fn enable_in_new(call: &mut Call, name: &str, made: InodeId) -> S3Result<()> {
+pub(super) async fn enable_in_new(call: &mut OperationContext, name: &str, made: InodeId) -> S3Result<()> {
     let enabled = async { set_policy(&call.bucket_of_admin(name).await?, made, Duration::ZERO).await }.await;
     if enabled.is_err() {
         let _ = call.caller.root.rmdir(name).await;
@@ -176,7 +176,7 @@ async fn set_policy(bucket: &Bucket, top: InodeId, retention: Duration) -> S3Res
 }
 
 pub async fn put_configuration(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: PutObjectLockConfigurationInput,
 ) -> S3Result<PutObjectLockConfigurationOutput> {
     let ObjectLockConfiguration { object_lock_enabled, rule } =
@@ -198,7 +198,7 @@ pub async fn put_configuration(
 }
 
 pub async fn get_configuration(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: GetObjectLockConfigurationInput,
 ) -> S3Result<GetObjectLockConfigurationOutput> {
     let Some(lasts_ns) = policy_of(&call.bucket(&input.bucket).await?.top().await?) else {
@@ -219,10 +219,10 @@ pub async fn get_configuration(
     Ok(GetObjectLockConfigurationOutput { object_lock_configuration: Some(configuration) })
 }
 
-impl Lockable {
+impl LockableVersion {
     /// Finds a lockable version. A lock outlasts the policy, so a locked version is found even if the policy
     /// is gone.
-    async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>) -> S3Result<Lockable> {
+    async fn find(call: &mut OperationContext, bucket: &str, key: &str, id: Option<&str>) -> S3Result<LockableVersion> {
         let bucket = call.bucket(bucket).await?;
         let found = call.object(&bucket, key, id, false).await?;
         let policy = policy_of(&found.directory);
@@ -235,10 +235,10 @@ impl Lockable {
         if !version.state().is_locked(Internal(&call.caller.client).lock_date()) {
             lock::check_enabled(policy).s3()?;
         }
-        Ok(Lockable { version, policy })
+        Ok(LockableVersion { version, policy })
     }
 
-    async fn change(&self, call: &Call, change: LockChange) -> S3Result<()> {
+    async fn change(&self, call: &OperationContext, change: LockChange) -> S3Result<()> {
         match call.caller.client.lock_version(self.version.directory, self.version.to_wire(), change).await {
             Err(error) if error.refusal() == Some(Refusal::NotFound) => {
                 Err(s3_error!(NoSuchVersion, "the version was deleted meanwhile"))
@@ -249,12 +249,12 @@ impl Lockable {
 }
 
 pub async fn put_retention(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: PutObjectRetentionInput,
 ) -> S3Result<PutObjectRetentionOutput> {
-    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let found = LockableVersion::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let ObjectLockRetention { mode, retain_until_date } = input.retention.unwrap_or_default();
-    let retention = Retention {
+    let retention = RequestedRetention {
         mode: mode.as_ref().map(ObjectLockRetentionMode::as_str),
         until: retain_until_date.as_ref().map(time_of),
     };
@@ -267,10 +267,10 @@ pub async fn put_retention(
 }
 
 pub async fn get_retention(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: GetObjectRetentionInput,
 ) -> S3Result<GetObjectRetentionOutput> {
-    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let found = LockableVersion::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let Some(date) = date_of(found.version.state()) else {
         return Err(s3_error!(NoSuchObjectLockConfiguration, "the version has no retention"));
     };
@@ -281,21 +281,21 @@ pub async fn get_retention(
 }
 
 pub async fn put_legal_hold(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: PutObjectLegalHoldInput,
 ) -> S3Result<PutObjectLegalHoldOutput> {
     let status = input.legal_hold.and_then(|hold| hold.status);
     let is_on = lock::legal_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str)).s3()?;
-    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let found = LockableVersion::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     found.change(call, LockChange::default().legal_hold(is_on)).await?;
     Ok(PutObjectLegalHoldOutput::default())
 }
 
 pub async fn get_legal_hold(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: GetObjectLegalHoldInput,
 ) -> S3Result<GetObjectLegalHoldOutput> {
-    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let found = LockableVersion::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let status = if found.version.state().has_legal_hold {
         ObjectLockLegalHoldStatus::ON
     } else {

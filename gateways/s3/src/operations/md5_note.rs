@@ -6,22 +6,22 @@ use data_encoding::BASE64;
 use s3s::S3Result;
 use s3s::dto::Metadata;
 
-use super::{Call, copy};
+use super::{OperationContext, copy};
 use crate::bucket::Object;
 use crate::error::InS3 as _;
 
 /// These clients ask for every object in every run, so the read must not cost much more than the request.
 const SIZE_MAX: u64 = 1 << 20;
-const OF_RCLONE: &str = "md5chksum";
-const OF_S3CMD: &str = "s3cmd-attrs";
+const RCLONE_MD5_NAME: &str = "md5chksum";
+const S3CMD_MD5_NAME: &str = "s3cmd-attrs";
 
 /// Adds the MD5 where the client would have noted it, if that is missing.
-pub(super) async fn add(call: &Call, object: &Object, metadata: &mut Metadata) -> S3Result<()> {
+pub(super) async fn add(call: &OperationContext, object: &Object, metadata: &mut Metadata) -> S3Result<()> {
     let name = match call.header("user-agent") {
-        Some(agent) if agent.starts_with("rclone/") => OF_RCLONE,
+        Some(agent) if agent.starts_with("rclone/") => RCLONE_MD5_NAME,
         Some(_) => return Ok(()),
         // s3cmd sends no user agent.
-        None => OF_S3CMD,
+        None => S3CMD_MD5_NAME,
     };
     let file = &object.metadata;
     let has_md5 = !object.record.etag.contains('-') || metadata.contains_key(name);
@@ -34,7 +34,7 @@ pub(super) async fn add(call: &Call, object: &Object, metadata: &mut Metadata) -
         opened => opened.s3()?,
     };
     let sums = copy::read_sums(call, Some(&reader), 0..file.size, None).await?;
-    let value = if name == OF_RCLONE { BASE64.encode(&sums.md5) } else { format!("md5:{}", sums.etag()) };
+    let value = if name == RCLONE_MD5_NAME { BASE64.encode(&sums.md5) } else { format!("md5:{}", sums.etag()) };
     metadata.insert(name.to_owned(), value);
     Ok(())
 }

@@ -12,8 +12,8 @@ use futures_util::StreamExt as _;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
 
-use super::uploads::{Upload, no_upload};
-use super::{Call, lifecycle, lock, room, tags, versioning};
+use super::uploads::{OpenMultipartUpload, no_upload};
+use super::{OperationContext, lifecycle, lock, room, tags, versioning};
 use crate::error::{InS3 as _, damaged, if_found};
 use crate::sums::{Claims, Hasher, Sums};
 
@@ -26,13 +26,13 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_PIECES_MAX: usize = 32;
 
 /// Returns the metadata and tags that a request gives to a new object.
-pub(super) fn given_xattrs(call: &Call, metadata: Option<Metadata>) -> S3Result<Xattrs> {
+pub(super) fn given_xattrs(call: &OperationContext, metadata: Option<Metadata>) -> S3Result<Xattrs> {
     let mut xattrs = record::user_xattrs(metadata.unwrap_or_default()).s3()?;
     xattrs.extend(tags::in_header(call)?);
     Ok(xattrs)
 }
 
-pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjectOutput> {
+pub async fn object(call: &mut OperationContext, input: PutObjectInput) -> S3Result<PutObjectOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let key = Key::parse(&input.key).s3()?;
     let claims = Claims::of(&call.headers)?;
@@ -94,12 +94,12 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
     })
 }
 
-pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPartOutput> {
+pub async fn part(call: &mut OperationContext, input: UploadPartInput) -> S3Result<UploadPartOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let name = parts::name(input.part_number).s3()?;
     let mut claims = Claims::of(&call.headers)?;
     let size = size(call)?;
-    let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     if let Some(Sum(algorithm, _)) = upload.object.record.sum
         && *claims.algorithm.get_or_insert(algorithm) != algorithm
     {
@@ -123,11 +123,11 @@ pub(super) async fn publish_part(mut writer: FileWriter, record: &Record) -> S3R
     if_found(writer.publish_as(Replace::File, InodeId::NULL).await)?.map(drop).ok_or_else(no_upload)
 }
 
-fn payload(call: &Call) -> &str {
+fn payload(call: &OperationContext) -> &str {
     call.header("x-amz-content-sha256").unwrap_or_default()
 }
 
-fn size(call: &Call) -> S3Result<u64> {
+fn size(call: &OperationContext) -> S3Result<u64> {
     let name = if payload(call).starts_with("STREAMING-") {
         "x-amz-decoded-content-length"
     } else {
@@ -141,7 +141,7 @@ fn size(call: &Call) -> S3Result<u64> {
 }
 
 /// Reserves the memory for a body of this size, and returns its maximum span length.
-async fn reserve(call: &Call, directory: &Directory, size: u64) -> S3Result<(Reserved, u64)> {
+async fn reserve(call: &OperationContext, directory: &Directory, size: u64) -> S3Result<(Reserved, u64)> {
     // A signed chunk is buffered in full.
     let chunk = if payload(call).starts_with("STREAMING-AWS4") { size.min(SIGNED_BYTES_MAX) } else { 0 };
     call.budget.for_writer(directory, size, size.min(2 * BATCH_BYTES as u64) + chunk).await.s3()
@@ -149,7 +149,7 @@ async fn reserve(call: &Call, directory: &Directory, size: u64) -> S3Result<(Res
 
 /// Passes the body to the writer, and checks all that the request has claimed about it.
 async fn receive(
-    call: &Call,
+    call: &OperationContext,
     body: Option<StreamingBlob>,
     claims: &Claims,
     mut writer: Option<&mut FileWriter>,

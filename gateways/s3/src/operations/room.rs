@@ -11,7 +11,7 @@ use eggs_s3_core::key::Key;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::S3Result;
 
-use super::uploads::{Upload, no_upload};
+use super::uploads::{OpenMultipartUpload, no_upload};
 use crate::bucket::{Bucket, Object};
 use crate::error::InS3 as _;
 
@@ -20,14 +20,14 @@ const UPLOADS_MAX: u32 = 256;
 const LOOKUPS_IN_FLIGHT: usize = 16;
 
 /// Returns the `.eggs-uploads` that contains this upload.
-fn home(upload: &Upload) -> S3Result<InodeId> {
+fn home(upload: &OpenMultipartUpload) -> S3Result<InodeId> {
     upload.object.metadata.parent.ok_or_else(no_upload)
 }
 
 /// Starts a part, and claims quota for `size` bytes. Parts are never kept in history.
 pub(super) async fn begin_part(
     bucket: &Bucket,
-    upload: &Upload,
+    upload: &OpenMultipartUpload,
     name: &str,
     size: u64,
 ) -> S3Result<FileWriter> {
@@ -42,7 +42,7 @@ pub(super) async fn begin_part(
 
 /// Returns the total size of the objects that this upload and the other uploads in its directory will
 /// replace.
-async fn replaced_bytes(bucket: &Bucket, upload: &Upload) -> S3Result<u64> {
+async fn replaced_bytes(bucket: &Bucket, upload: &OpenMultipartUpload) -> S3Result<u64> {
     let options = ListOptions { attributes: true, page: UPLOADS_MAX, ..Default::default() };
     let others = bucket.caller.client.list_inode(home(upload)?, options).next_page().await.s3()?;
     let mut keys = BTreeSet::from_iter(upload.object.record.key.clone());
@@ -60,6 +60,6 @@ async fn replaced_bytes(bucket: &Bucket, upload: &Upload) -> S3Result<u64> {
 
 /// Checks that the quota allows an upload's object, which is `more_bytes` larger than the object that it
 /// replaces.
-pub(super) async fn check_object(upload: &Upload, more_bytes: u64) -> S3Result<()> {
+pub(super) async fn check_object(upload: &OpenMultipartUpload, more_bytes: u64) -> S3Result<()> {
     upload.directory.check_room_without(home(upload)?, more_bytes).await.s3()
 }

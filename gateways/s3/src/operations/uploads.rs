@@ -17,16 +17,16 @@ use eggs_s3_core::record::{Algorithm, Record, Sum};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-use super::{Call, list, page_size, put};
+use super::{OperationContext, list, page_size, put};
 use crate::bucket::{Bucket, Object, TRIES_MAX};
 use crate::error::{InS3 as _, if_found};
 use crate::sums::{Claims, with_sum};
 
 /// Maximum number of expired uploads that one request removes.
-const ENDED_AT_ONCE: usize = 4;
+const EXPIRED_PER_REQUEST_MAX: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Upload {
+pub(super) struct OpenMultipartUpload {
     pub directory: Directory,
     pub object: Object,
     /// The path of `.eggs-uploads`.
@@ -45,8 +45,8 @@ fn path_of(directories: &[Bytes]) -> Vec<Bytes> {
     [directories, &[UPLOADS.into()]].concat()
 }
 
-impl Upload {
-    pub async fn find(bucket: &Bucket, key: &str, id: &str) -> S3Result<Option<Upload>> {
+impl OpenMultipartUpload {
+    pub async fn find(bucket: &Bucket, key: &str, id: &str) -> S3Result<Option<OpenMultipartUpload>> {
         let parsed = UploadId::parse(id).filter(|id| !id.has_ended(bucket.caller.client.now().0));
         let path = parsed
             .zip(Key::parse(key).ok())
@@ -54,7 +54,7 @@ impl Upload {
         let Some(path) = path else { return bucket.reach(&[], false).await.map(|_| None) };
         let found = bucket.directory(&[&path[..], &[id.to_owned().into()]].concat()).await?;
         let Some(Reached { directory, metadata: Some(metadata), .. }) = found else { return Ok(None) };
-        let upload = Upload { directory, object: Object::new(metadata), path, id: id.to_owned() };
+        let upload = OpenMultipartUpload { directory, object: Object::new(metadata), path, id: id.to_owned() };
         Ok(Some(upload).filter(|upload| upload.object.record.key.as_deref() == Some(key)))
     }
 
@@ -103,7 +103,7 @@ pub(super) async fn end_while(
     uploads: &Directory,
     mut should_end: impl FnMut(&[u8]) -> bool + Send,
 ) -> S3Result<()> {
-    let mut listing = uploads.list(ListOptions { page: ENDED_AT_ONCE as u32, ..Default::default() });
+    let mut listing = uploads.list(ListOptions { page: EXPIRED_PER_REQUEST_MAX as u32, ..Default::default() });
     while let Some(entry) = listing.next().await.s3()?.filter(|entry| should_end(&entry.name)) {
         if let Some(upload) = if_found(uploads.directory(&entry.name).await)? {
             end(uploads, &upload, &entry.name).await?;
@@ -113,9 +113,9 @@ pub(super) async fn end_while(
 }
 
 /// Removes a few expired uploads. If this fails, a later request tries again.
-async fn end_old(call: &Call, uploads: &Directory) {
+async fn end_old(call: &OperationContext, uploads: &Directory) {
     let now = call.caller.client.now().0;
-    let mut turns = 0..ENDED_AT_ONCE;
+    let mut turns = 0..EXPIRED_PER_REQUEST_MAX;
     let is_old =
         |name: &[u8]| UploadId::parse(&String::from_utf8_lossy(name)).is_some_and(|id| id.has_ended(now));
     if call.caller.key.may_write() {
@@ -124,7 +124,7 @@ async fn end_old(call: &Call, uploads: &Directory) {
 }
 
 /// Returns the checksum that an upload requests, with its type in place of a value.
-fn wanted_sum(call: &Call) -> S3Result<Option<Sum>> {
+fn wanted_sum(call: &OperationContext) -> S3Result<Option<Sum>> {
     let Some(algorithm) = Claims::of(&call.headers)?.algorithm else { return Ok(None) };
     let kind = match (call.header("x-amz-checksum-type"), algorithm) {
         (None | Some("FULL_OBJECT"), Algorithm::Crc64nvme)
@@ -161,7 +161,7 @@ async fn home(bucket: &Bucket, key: &Key) -> S3Result<Reached> {
 }
 
 pub async fn create(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: CreateMultipartUploadInput,
 ) -> S3Result<CreateMultipartUploadOutput> {
     let bucket = call.bucket(&input.bucket).await?;
@@ -203,22 +203,22 @@ pub async fn create(
 }
 
 pub async fn abort(
-    call: &mut Call,
+    call: &mut OperationContext,
     input: AbortMultipartUploadInput,
 ) -> S3Result<AbortMultipartUploadOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     upload.end(&bucket).await.map(|()| Default::default())
 }
 
-fn initiator(call: &Call) -> Option<Initiator> {
+fn initiator(call: &OperationContext) -> Option<Initiator> {
     call.owner().map(|Owner { display_name, id }| Initiator { display_name, id })
 }
 
-pub async fn list_parts(call: &mut Call, input: ListPartsInput) -> S3Result<ListPartsOutput> {
+pub async fn list_parts(call: &mut OperationContext, input: ListPartsInput) -> S3Result<ListPartsOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let count_max = page_size(input.max_parts, ITEMS_MAX)?;
-    let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    let upload = OpenMultipartUpload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     let found = upload.parts(input.part_number_marker.unwrap_or(0), count_max + 1).await?;
     let parts = found
         .iter()
@@ -280,7 +280,7 @@ async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
     Ok(found)
 }
 
-pub async fn list(call: &mut Call, input: ListMultipartUploadsInput) -> S3Result<ListMultipartUploadsOutput> {
+pub async fn list(call: &mut OperationContext, input: ListMultipartUploadsInput) -> S3Result<ListMultipartUploadsOutput> {
     let query = list::query(
         [&input.prefix, &input.delimiter, &input.key_marker],
         input.max_uploads,

@@ -6,12 +6,12 @@ use eggs_client::{ClientError, LifetimeChange, Refusal, UserRole, VersioningChan
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, lock};
+use super::{OperationContext, lock};
 use crate::bucket::{Bucket, Found, VERSION_ID};
 use crate::callers::VERY_FRESH;
 use crate::error::InS3 as _;
 
-pub async fn get(call: &mut Call, input: GetBucketVersioningInput) -> S3Result<GetBucketVersioningOutput> {
+pub async fn get(call: &mut OperationContext, input: GetBucketVersioningInput) -> S3Result<GetBucketVersioningOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let status = bucket.versioned(&bucket.top().await?).map(|versioned| {
         if versioned.versioning.is_on() {
@@ -23,7 +23,7 @@ pub async fn get(call: &mut Call, input: GetBucketVersioningInput) -> S3Result<G
     Ok(GetBucketVersioningOutput { status, mfa_delete: None })
 }
 
-pub async fn put(call: &mut Call, input: PutBucketVersioningInput) -> S3Result<PutBucketVersioningOutput> {
+pub async fn put(call: &mut OperationContext, input: PutBucketVersioningInput) -> S3Result<PutBucketVersioningOutput> {
     let change = asked_change(&input.versioning_configuration)?;
     let bucket = call.bucket_of_admin(&input.bucket).await?;
     let top = bucket.top().await?;
@@ -84,7 +84,7 @@ pub(super) fn id_of_upload(id: VersionId) -> Option<String> {
     (id != VersionId::Null).then(|| id.to_string())
 }
 
-impl Call {
+impl OperationContext {
     /// Returns a bucket whose policies are about to change. A new grant takes effect immediately, because the
     /// error message tells the user to add one. An open cluster ignores passes, so the gateway itself rejects
     /// a key that is not an admin anywhere.

@@ -17,7 +17,7 @@ const ENTRY_NS: u64 = 100_000_000;
 const DIRECTORIES_MAX: usize = 4096;
 
 #[derive(Debug)]
-struct Rest {
+struct VisitCooldown {
     /// The retention rule, without its snapshots.
     rule: Rule,
     until: Time,
@@ -26,9 +26,9 @@ struct Rest {
 
 /// The directories that are in a cooldown.
 #[derive(Debug, Default)]
-pub struct Rests(BTreeMap<InodeId, Rest>);
+pub struct VisitCooldowns(BTreeMap<InodeId, VisitCooldown>);
 
-impl Rests {
+impl VisitCooldowns {
     /// Records a finished visit to a large directory.
     pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
         self.0.retain(|&other, rest| other != directory && visit.now < rest.until);
@@ -37,13 +37,13 @@ impl Rests {
         }
         let rest_ns = visit.staying.saturating_mul(ENTRY_NS).min(VISIT_MAX);
         let until = Time(visit.now.0.saturating_add(rest_ns)).min(visit.changes_at);
-        self.0.insert(directory, Rest { rule: visit.rule.without_pins(), until, pinned: visit.pinned });
+        self.0.insert(directory, VisitCooldown { rule: visit.rule.without_pins(), until, pinned: visit.pinned });
     }
 
     /// Defers a new visit until the cooldown is over, unless a policy has changed. Returns whether it was
     /// deferred.
     pub fn put_off(&self, directory: InodeId, visit: &mut Visit) -> bool {
-        let holds = |rest: &&Rest| visit.now < rest.until && rest.rule == visit.rule.without_pins();
+        let holds = |rest: &&VisitCooldown| visit.now < rest.until && rest.rule == visit.rule.without_pins();
         let Some(rest) = self.0.get(&directory).filter(holds) else { return false };
         visit.next = rest.until;
         visit.pinned = rest.pinned;
@@ -58,9 +58,9 @@ mod tests {
     use eggs_proto::retention::{ALL_TIME, ALL_VERSIONS};
     use eggs_proto::{InodeType, ShardId};
 
-    use super::super::{HOUR, LastLooks};
+    use super::super::{HOUR, PreviousVisits};
     use super::*;
-    use crate::settled::{Settled, Stamp};
+    use crate::settled::{SettledDirectories, DirectoryChangeStamp};
 
     const DIRECTORY: InodeId = InodeId(1);
     const NOW: u64 = 1000 * HOUR;
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_busy_directory_rests_in_proportion_to_its_versions() {
-        let mut rests = Rests::default();
+        let mut rests = VisitCooldowns::default();
         rests.remember(DIRECTORY, &looked());
         let mut soon = visit(ALL_TIME, ALL_VERSIONS, NOW + HOUR / 2);
         assert!(rests.put_off(DIRECTORY, &mut soon));
@@ -106,10 +106,10 @@ mod tests {
     #[test]
     fn an_idle_directory_with_versions_is_not_read_again() {
         let own = Some(eggs_proto::pb::Totals { changed_at: HOUR, ..Default::default() });
-        let stamp = Stamp::of(&eggs_proto::pb::TotalsReport { own, ..Default::default() });
+        let stamp = DirectoryChangeStamp::of(&eggs_proto::pb::TotalsReport { own, ..Default::default() });
         let mut first = looked();
         first.filled(&Entry::default());
-        let mut settled = Settled::default();
+        let mut settled = SettledDirectories::default();
         settled.remember(DIRECTORY, stamp.unwrap(), &first);
         assert!(settled.resume(DIRECTORY, stamp, &[], &mut visit(ALL_TIME, ALL_VERSIONS, NOW + 500 * HOUR)));
     }
@@ -117,7 +117,7 @@ mod tests {
     /// A resumed visit would miss a version that is dropped later.
     #[test]
     fn no_look_goes_on_from_one_that_has_left_versions() {
-        let mut looks = LastLooks::default();
+        let mut looks = PreviousVisits::default();
         looks.remember(DIRECTORY, &visit(ALL_TIME, ALL_VERSIONS, NOW - 1));
         assert!(looks.begin(DIRECTORY, &[]).is_some());
         looks.remember(DIRECTORY, &looked());

@@ -20,7 +20,7 @@ const DIRECTORIES_MAX: usize = 1024;
 
 /// The state left by a complete visit.
 #[derive(Debug, Clone)]
-pub struct LastLook {
+pub struct PreviousVisit {
     /// The retention rule, without its snapshots.
     rule: Rule,
     at: Time,
@@ -43,7 +43,7 @@ pub struct Window {
     kept_ns: Option<u64>,
 }
 
-impl LastLook {
+impl PreviousVisit {
     /// Returns the windows of death times whose names must be read, or `None` if all names must be read.
     /// `pins` are all snapshots.
     pub fn windows(&self, visit: &Visit, pins: &[Pin]) -> Option<Vec<Window>> {
@@ -78,9 +78,9 @@ impl LastLook {
 }
 
 impl Visit {
-    /// Prepares a visit to only the names in [`LastLook::windows`]. Each window comes with the first death
+    /// Prepares a visit to only the names in [`PreviousVisit::windows`]. Each window comes with the first death
     /// time after it.
-    pub fn go_on(&mut self, last: &LastLook, pins: &[Pin], windows: &[Window], next_deaths: &[Option<Time>]) {
+    pub fn go_on(&mut self, last: &PreviousVisit, pins: &[Pin], windows: &[Window], next_deaths: &[Option<Time>]) {
         for (window, next_death) in windows.iter().zip(next_deaths) {
             if let (Some(kept), Some(death)) = (window.kept_ns, next_death) {
                 self.next = self.next.min(Time(death.0.saturating_add(kept)));
@@ -113,12 +113,12 @@ impl Visit {
 
 /// The last complete visit to each directory that has an index.
 #[derive(Debug, Default)]
-pub struct LastLooks(BTreeMap<InodeId, LastLook>);
+pub struct PreviousVisits(BTreeMap<InodeId, PreviousVisit>);
 
-impl LastLooks {
+impl PreviousVisits {
     /// Returns the previous visit for a visit that is starting. If a snapshot is gone, the new visit removes
     /// entries that are in the previous sum, so no later visit may resume from that state.
-    pub fn begin(&mut self, directory: InodeId, pins: &[Pin]) -> Option<LastLook> {
+    pub fn begin(&mut self, directory: InodeId, pins: &[Pin]) -> Option<PreviousVisit> {
         let last = self.0.get(&directory)?;
         if last.holders.iter().all(|holder| pins.contains(holder)) {
             return Some(last.clone());
@@ -141,7 +141,7 @@ impl LastLooks {
             return;
         }
         let ends_at = visit.follows.as_ref().map(|last| last.ends_at);
-        let last = LastLook {
+        let last = PreviousVisit {
             rule: visit.rule.without_pins(),
             at: visit.now,
             holders: visit.holders.clone(),
@@ -169,7 +169,7 @@ mod tests {
     #[derive(Default)]
     struct Collector {
         dead: Vec<Entry>,
-        looks: LastLooks,
+        looks: PreviousVisits,
         read: usize,
     }
 

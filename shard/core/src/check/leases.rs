@@ -53,7 +53,7 @@ impl Checker<'_> {
             "LE-4",
             format_args!("{what} counts {files} files as {}", row.files),
         );
-        let key = self.look::<pb::KeyRow>(&schema::named_key(InodeId(row.directory), &row.name))?;
+        let key = self.try_get_row::<pb::KeyRow>(&schema::named_key(InodeId(row.directory), &row.name))?;
         let has_key = key.is_some_and(|key| (key.number, key.lifetime_ms) == (id, row.lifetime_ms));
         self.require(row.directory == 0 || has_key, "LE-4", format_args!("{what} has lost its key"));
         Ok(())
@@ -62,7 +62,7 @@ impl Checker<'_> {
     pub(super) fn claimed(&mut self, lease: u64, file: LockedFile, value: Bytes) -> Result<(), TableError> {
         let what = format!("file {} of lease {lease}", InodeId(file.identity));
         self.decode::<pb::ChangedRow>(&what, value);
-        let row = self.look::<pb::LocksRow>(&schema::locks_key(file))?.unwrap_or_default();
+        let row = self.try_get_row::<pb::LocksRow>(&schema::locks_key(file))?.unwrap_or_default();
         let is_claimed = row.held.iter().chain(&row.queue).any(|claim| claim.lease == lease);
         self.require(is_claimed, "LE-4", format_args!("{what} has no lock of it"));
         Ok(())
@@ -90,7 +90,7 @@ impl Checker<'_> {
     pub(super) fn named(&mut self, directory: InodeId, name: &[u8], value: Bytes) -> Result<(), TableError> {
         let what = format!("key {} of directory {directory}", name.escape_ascii());
         let Some(row) = self.decode::<pb::KeyRow>(&what, value) else { return Ok(()) };
-        let version = self.look::<pb::ChangedRow>(&schema::keys_version_key(directory))?.unwrap_or_default();
+        let version = self.try_get_row::<pb::ChangedRow>(&schema::keys_version_key(directory))?.unwrap_or_default();
         self.require(
             row.number <= version.changed_at,
             "LE-4",

@@ -13,8 +13,8 @@ impl Checker<'_> {
     }
 
     pub(super) fn anchor(&mut self, id: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
-        let edge = self.look::<pb::EdgeRow>(&schema::living_key(id, ANCHORED))?.unwrap_or_default();
-        let version = self.look::<pb::FileRow>(&schema::file_key(InodeId(edge.target)))?;
+        let edge = self.try_get_row::<pb::EdgeRow>(&schema::living_key(id, ANCHORED))?.unwrap_or_default();
+        let version = self.try_get_row::<pb::FileRow>(&schema::file_key(InodeId(edge.target)))?;
         let wrong = match row.links {
             links if links < row.named_links => "has more names than links",
             0 if row.visit == 0 => "has no links, and is not being collected",
@@ -30,7 +30,7 @@ impl Checker<'_> {
             return Ok(());
         }
         let anchor = InodeId(row.anchor);
-        let counts = self.look::<pb::DirectoryRow>(&schema::directory_key(anchor))?.unwrap_or_default();
+        let counts = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(anchor))?.unwrap_or_default();
         let counted =
             if row.named { counts.named_links } else { counts.links.saturating_sub(counts.named_links) };
         if counted == 0 {

@@ -44,7 +44,7 @@ impl Checker<'_> {
             let borrower = InodeId(loans::borrower(file, row));
             self.report_borrowed(borrower.0, &row.lenders, LoanState::Over);
             if borrower != file
-                && let Some(published) = self.look::<pb::FileRow>(&schema::file_key(borrower))?
+                && let Some(published) = self.try_get_row::<pb::FileRow>(&schema::file_key(borrower))?
                 && published.lenders.iter().any(|lender| row.lenders.contains(lender))
             {
                 self.find_ln(2, format_args!("file {borrower} needs a loan that is listed as garbage"));
@@ -125,7 +125,7 @@ impl Checker<'_> {
         if lender.shard() != self.shard {
             return Ok(None);
         }
-        let Some(row) = self.look::<pb::FileRow>(&schema::file_key(lender))? else {
+        let Some(row) = self.try_get_row::<pb::FileRow>(&schema::file_key(lender))? else {
             self.find_ln(1, format_args!("file {file} borrows from {lender}, which does not exist"));
             return Ok(None);
         };
@@ -169,7 +169,7 @@ impl Checker<'_> {
     /// Checks a V row.
     pub(super) fn mark(&mut self, file: InodeId, value: Bytes) -> Result<(), TableError> {
         self.decode::<pb::MarkRow>(format_args!("mark of {file}"), value);
-        if self.look::<pb::FileRow>(&schema::file_key(file))?.is_none_or(|row| row.composition.is_none()) {
+        if self.try_get_row::<pb::FileRow>(&schema::file_key(file))?.is_none_or(|row| row.composition.is_none()) {
             self.find_ln(3, format_args!("mark of {file}: no such file with pieces"));
         }
         Ok(())
@@ -177,10 +177,10 @@ impl Checker<'_> {
 
     /// Returns the sums and lenders from a file's F or E row.
     fn borrowing(&self, file: InodeId) -> Result<(Option<pb::Composition>, Vec<u64>), TableError> {
-        if let Some(row) = self.look::<pb::FileRow>(&schema::file_key(file))? {
+        if let Some(row) = self.try_get_row::<pb::FileRow>(&schema::file_key(file))? {
             return Ok((row.composition, row.lenders));
         }
-        let row = self.look::<pb::EdenRow>(&schema::eden_key(file))?.unwrap_or_default();
+        let row = self.try_get_row::<pb::EdenRow>(&schema::eden_key(file))?.unwrap_or_default();
         Ok((row.composition, row.lenders))
     }
 }

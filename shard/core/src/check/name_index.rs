@@ -8,7 +8,7 @@ use crate::{name_index, schema};
 
 impl Checker<'_> {
     fn index(&self, directory: InodeId) -> Result<Option<pb::NameIndex>, TableError> {
-        let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
+        let row = self.try_get_row::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         Ok(row.as_ref().and_then(name_index::of))
     }
 
@@ -33,7 +33,7 @@ impl Checker<'_> {
     }
 
     pub(super) fn birth(&mut self, directory: InodeId, at: Time, name: &[u8]) -> Result<(), TableError> {
-        let edge = self.look::<pb::EdgeRow>(&schema::living_key(directory, name))?;
+        let edge = self.try_get_row::<pb::EdgeRow>(&schema::living_key(directory, name))?;
         if edge.is_none_or(|edge| edge.created_at != at.0) || self.index(directory)?.is_none() {
             let name = name.escape_ascii();
             self.find(28, format_args!("'{name}' in {directory} has a stray row of a birth at {}", at.0));

@@ -7,15 +7,15 @@ use eggs_proto::{InodeId, Message, pb};
 
 use super::Checker;
 use crate::schema::{self, ShardTable, Subject};
-use crate::shapes::{Tally, is_counted, is_published_or_writing};
+use crate::shapes::{SpanCountDeltas, is_counted, is_published_or_writing};
 
 /// Maximum number of U rows to sum for one N row, because the shard is blocked in the meantime.
 const SUMMED_MAX: u64 = 1 << 16;
 
 impl Checker<'_> {
     /// Returns a file's contribution to the counts.
-    fn tally(&self, file: InodeId) -> Result<Tally, TableError> {
-        let mut tally = Tally::default();
+    fn tally(&self, file: InodeId) -> Result<SpanCountDeltas, TableError> {
+        let mut tally = SpanCountDeltas::default();
         if is_counted(&self.meta, file) {
             self.view.scan_spans(file, |_, value| {
                 tally.add(&pb::Span::decode(value.clone()).unwrap_or_default(), &self.domains, 1);
@@ -29,7 +29,7 @@ impl Checker<'_> {
     pub(super) fn shapes(&mut self, file: InodeId) -> Result<(), TableError> {
         for (subject, spans) in self.tally(file)?.into_changes() {
             let counted = |key: Vec<u8>| -> Result<u64, TableError> {
-                Ok(self.look::<pb::SpanCountRow>(&key)?.map_or(0, |row| row.spans))
+                Ok(self.try_get_row::<pb::SpanCountRow>(&key)?.map_or(0, |row| row.spans))
             };
             let all = counted(schema::count_key(&subject))?;
             let own = counted(schema::listed_key(&subject, file))?;

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, Message, pb};
 
 use super::Checker;
 use crate::schema::{self, ShardTable};
-use crate::tally::{self, Owner};
+use crate::tally::{self, OwningEntry};
 
 /// Maximum number of rows to recount. A recount reads a single state and blocks all shards of the host. For a
 /// larger directory, only the children are checked.
@@ -49,15 +49,15 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn weight(&self, owner: Owner<'_>) -> Result<Totals, TableError> {
-        let Owner { directory, target, is_dead, .. } = owner;
+    fn weight(&self, owner: OwningEntry<'_>) -> Result<Totals, TableError> {
+        let OwningEntry { directory, target, is_dead, .. } = owner;
         let Some(size) = owner.size else { return Ok(Totals::default()) };
         if owner.has_child() {
-            let row = self.look::<pb::ChildRow>(&schema::child_key(directory, target))?;
+            let row = self.try_get_row::<pb::ChildRow>(&schema::child_key(directory, target))?;
             let row = row.filter(|row| row.since <= owner.since && row.dead == is_dead);
             return Ok(row.map(|row| tally::weight(target, &row)).unwrap_or_default());
         }
-        let file = self.look::<pb::FileRow>(&schema::file_key(target))?;
+        let file = self.try_get_row::<pb::FileRow>(&schema::file_key(target))?;
         Ok(Totals::of(target, file.map_or(size, |file| file.size)).as_entry(target, is_dead))
     }
 
@@ -87,7 +87,7 @@ impl Checker<'_> {
     }
 
     pub(super) fn awaited(&mut self, directory: InodeId, child: InodeId) -> Result<(), TableError> {
-        if self.look::<pb::ChildRow>(&schema::child_key(directory, child))?.is_none_or(|row| row.version != 0)
+        if self.try_get_row::<pb::ChildRow>(&schema::child_key(directory, child))?.is_none_or(|row| row.version != 0)
         {
             self.miscounted(format_args!("{child} is listed as awaited in {directory}, and is not"));
         }
@@ -96,11 +96,11 @@ impl Checker<'_> {
 }
 
 /// Decodes an entry of the living or dead map. Also returns whether the entry should be counted.
-fn owner(directory: InodeId, tag: u8, value: Bytes) -> Option<(Owner<'static>, bool)> {
+fn owner(directory: InodeId, tag: u8, value: Bytes) -> Option<(OwningEntry<'static>, bool)> {
     if tag == schema::LIVING {
         let row = pb::EdgeRow::decode(value).ok()?;
-        return Some((Owner::living(directory, &[], &row), row.transaction == 0));
+        return Some((OwningEntry::living(directory, &[], &row), row.transaction == 0));
     }
     let row = pb::DeadEdgeRow::decode(value).ok()?;
-    Some((Owner::dead(directory, &[], &row), row.owned))
+    Some((OwningEntry::dead(directory, &[], &row), row.owned))
 }

@@ -33,7 +33,7 @@ impl Checker<'_> {
         if !state.is_marker {
             return Ok(());
         }
-        let file = self.look::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
+        let file = self.try_get_row::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
         if row.created_at != died_at.0 || file.is_none_or(|file| file.size != 0) {
             self.find(29, format_args!("{what}, is a delete marker, but has lived or has no empty file"));
         }

@@ -10,13 +10,13 @@ use eggs_proto::lease::{KEYS_MAX, VALUE_BYTES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 
 use super::{Effect, bounded};
-use crate::context::{Answer, Context, Stop, check_name, done, local_directory};
+use crate::context::{Answer, ApplyContext, OpError, check_name, done, local_directory};
 use crate::schema::{self, Key, ShardTable};
 
 /// Maximum number of keys in one reply, which is about 2 MiB with the longest values.
 const PAGE_KEYS: usize = 512;
 
-pub(crate) fn put(context: &mut Context<'_, '_>, op: pb::PutKey) -> Answer {
+pub(crate) fn put(context: &mut ApplyContext<'_, '_>, op: pb::PutKey) -> Answer {
     let pb::PutKey { directory, name, value, expected, lifetime_ms } = op;
     if value.len() > VALUE_BYTES_MAX {
         return Err(ShardError::TooLarge.with(format_args!("a value of {} bytes", value.len())).into());
@@ -40,13 +40,13 @@ pub(crate) fn put(context: &mut Context<'_, '_>, op: pb::PutKey) -> Answer {
     Ok(reply)
 }
 
-pub(crate) fn remove(context: &mut Context<'_, '_>, op: &pb::RemoveKey) -> Answer {
+pub(crate) fn remove(context: &mut ApplyContext<'_, '_>, op: &pb::RemoveKey) -> Answer {
     let old = context.expected_key(op.directory, &op.name, op.expected)?.ok_or(ShardError::NotFound)?;
     context.replace_key(InodeId(op.directory), &op.name, Some(old), None)?;
     done()
 }
 
-pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Result<pb::ListKeysReply, Stop> {
+pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Result<pb::ListKeysReply, OpError> {
     let version = version(shard, view, op.directory, &op.name)?;
     let key = |name: &[u8]| schema::named_key(InodeId(op.directory), name);
     let (from, to) = if op.name.is_empty() {
@@ -67,7 +67,7 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Resul
 
 /// Returns when a key last changed, or when any key of the directory did if `name` is empty. Returns 0 if
 /// there is no such key.
-pub(super) fn version(shard: ShardId, view: &dyn Table, directory: u64, name: &[u8]) -> Result<u64, Stop> {
+pub(super) fn version(shard: ShardId, view: &dyn Table, directory: u64, name: &[u8]) -> Result<u64, OpError> {
     let directory = local_directory(shard, directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
     if row.is_none_or(|row| row.owner == 0) {
@@ -82,7 +82,7 @@ pub(super) fn version(shard: ShardId, view: &dyn Table, directory: u64, name: &[
     Ok(row.map_or(0, |row| row.number))
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Removes the keys of a directory that is being permanently deleted.
     pub fn forget_keys(&mut self, directory: InodeId) -> Result<(), TableError> {
         if self.meta().keys == 0 {
@@ -105,7 +105,7 @@ impl Context<'_, '_> {
         directory: u64,
         name: &[u8],
         expected: Option<u64>,
-    ) -> Result<Option<pb::KeyRow>, Stop> {
+    ) -> Result<Option<pb::KeyRow>, OpError> {
         let (directory, _) = self.directory(directory)?;
         check_name(name)?;
         let old: Option<pb::KeyRow> = schema::get(&*self.tx, &schema::named_key(directory, name))?;

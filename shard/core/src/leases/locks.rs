@@ -11,12 +11,12 @@ use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::pb::{LockAction, LockClaim, LocksRow};
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
-use super::queue::{self, Turn, conflict};
+use super::queue::{self, LockDecision, conflict};
 use super::{Effect, bounded, living, named};
-use crate::context::{Answer, Context, Stop};
+use crate::context::{Answer, ApplyContext, OpError};
 use crate::schema::{self, Key, LockedFile, ShardTable};
 
-pub(crate) fn set(context: &mut Context<'_, '_>, op: &pb::SetLock) -> Answer {
+pub(crate) fn set(context: &mut ApplyContext<'_, '_>, op: &pb::SetLock) -> Answer {
     let (file, range) = checked(context.shard, op.lock)?;
     let action =
         LockAction::try_from(op.action).map_err(|_| ShardError::Malformed.with("action on a lock"))?;
@@ -49,31 +49,31 @@ pub(crate) fn set(context: &mut Context<'_, '_>, op: &pb::SetLock) -> Answer {
     bounded(lease.files + u32::from(is_new), LEASE_FILES_MAX, "locked files under one lease")?;
 
     let mut reply = pb::LockReply::default();
-    let mut told = BTreeSet::new();
+    let mut notified = BTreeSet::new();
     match turn {
-        Some(Turn::Granted(granted)) => {
+        Some(LockDecision::Granted(granted)) => {
             (reply.number, reply.first) = (context.time.0, granted.first);
             let is_wanted = lease.lingers && row.queue.iter().any(|asked| conflict(asked, &claim));
-            told.extend(is_wanted.then_some(op.lease));
+            notified.extend(is_wanted.then_some(op.lease));
         }
-        Some(Turn::Waits(blocker)) => {
+        Some(LockDecision::Waits(blocker)) => {
             (reply.queued, reply.blocker) = (true, Some(holder(&*context.tx, blocker)?));
-            told.extend(
+            notified.extend(
                 row.held.iter().filter(|held| held.lingers && conflict(held, &claim)).map(|held| held.lease),
             );
         }
-        Some(Turn::Refused(blocker)) => reply.blocker = Some(holder(&*context.tx, blocker)?),
+        Some(LockDecision::Refused(blocker)) => reply.blocker = Some(holder(&*context.tx, blocker)?),
         None => {}
     }
     context.put(schema::lease_key(op.lease), &pb::LeaseRow { sequence: op.sequence, ..lease })?;
     if matches!(action, LockAction::Try | LockAction::Wait) {
         context.bind_lease(op.lease, file.identity)?;
     }
-    context.store_locks(file, &before, row, told)?;
+    context.store_locks(file, &before, row, notified)?;
     Ok(pb::write_result::Result::Lock(reply))
 }
 
-pub(crate) fn test(shard: ShardId, view: &dyn Table, op: &pb::TestLock) -> Result<pb::TestLockReply, Stop> {
+pub(crate) fn test(shard: ShardId, view: &dyn Table, op: &pb::TestLock) -> Result<pb::TestLockReply, OpError> {
     let (file, range) = checked(shard, op.lock)?;
     let row: LocksRow = schema::get(view, &schema::locks_key(file))?.unwrap_or_default();
     let asked = LockClaim { lease: op.lease, range: Some(range), ..Default::default() };
@@ -84,13 +84,13 @@ pub(crate) fn test(shard: ShardId, view: &dyn Table, op: &pb::TestLock) -> Resul
 }
 
 /// Returns a lease's notifications for the files about which it was notified after `seen`.
-pub(super) fn news(view: &dyn Table, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, Stop> {
+pub(super) fn news(view: &dyn Table, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, OpError> {
     let pb::LeaseRow { noticed_at: version, recalled, .. } = living(view, lease)?;
     let mut reply = pb::AwaitChangeReply { version, recalled, ..Default::default() };
     if reply.version == seen {
         return Ok(reply);
     }
-    for (file, _) in files(view, lease)?.into_iter().filter(|&(_, told_at)| told_at > seen) {
+    for (file, _) in files(view, lease)?.into_iter().filter(|&(_, notified_at)| notified_at > seen) {
         let mut row: LocksRow = named(view, &schema::locks_key(file))?;
         row.held.retain(|held| held.lease == lease);
         for asked in &row.queue {
@@ -147,7 +147,7 @@ fn files(view: &dyn Table, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableEr
     Ok(files)
 }
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Removes all locks that a lease holds or waits for.
     pub(super) fn free_locks(&mut self, lease: u64) -> Result<(), TableError> {
         for (file, _) in files(&*self.tx, lease)? {
@@ -161,26 +161,26 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Writes back the locks of a file. Notifies the leases in `told`, and the leases whose turn has come.
+    /// Writes back the locks of a file. Notifies the leases in `notified`, and the leases whose turn has come.
     fn store_locks(
         &mut self,
         file: LockedFile,
         before: &LocksRow,
         mut row: LocksRow,
-        mut told: BTreeSet<u64>,
+        mut notified: BTreeSet<u64>,
     ) -> Result<(), TableError> {
         for (turn, asked) in queue::turns(&row, self.time).into_iter().zip(&mut row.queue) {
-            let called = !matches!(turn, Turn::Waits(_));
-            told.extend((called && !asked.called).then_some(asked.lease));
+            let called = !matches!(turn, LockDecision::Waits(_));
+            notified.extend((called && !asked.called).then_some(asked.lease));
             asked.called = called;
         }
         let had = leases(before);
         let have = leases(&row);
-        for &id in (&had ^ &have).union(&told) {
+        for &id in (&had ^ &have).union(&notified) {
             let mut lease: pb::LeaseRow = named(&*self.tx, &schema::lease_key(id))?;
             lease.files = lease.files + u32::from(have.contains(&id)) - u32::from(had.contains(&id));
             let mut claimed = pb::ChangedRow::default();
-            if told.contains(&id) {
+            if notified.contains(&id) {
                 (lease.noticed_at, claimed.changed_at) = (self.time.0, self.time.0);
                 self.effects.push(Effect::Changed(schema::lease_key(id)));
             }

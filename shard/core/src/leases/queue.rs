@@ -19,7 +19,7 @@ const YIELD_MAX: Duration = Duration::from_secs(60);
 
 /// The answer that a queued request would get now.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Turn {
+pub(super) enum LockDecision {
     Granted(LockRange),
     /// `Waits` and `Refused` both carry the blocking claim.
     Waits(LockClaim),
@@ -54,7 +54,7 @@ pub(super) fn fit<'a>(
 }
 
 /// Returns the current answer for each queued request.
-pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
+pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<LockDecision> {
     let holders: BTreeSet<u64> = row.held.iter().map(|held| held.lease).collect();
     let mut taken = row.held.clone();
     let mut waiting = Vec::new();
@@ -73,16 +73,16 @@ pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
         match found {
             Ok(reserved) => {
                 insert(&mut taken, reserved);
-                Turn::Granted(range(&reserved))
+                LockDecision::Granted(range(&reserved))
             }
             Err(blocker) if !asked.tries => {
                 waiting.push(*asked);
-                Turn::Waits(blocker)
+                LockDecision::Waits(blocker)
             }
-            Err(blocker) if asked.denied => Turn::Refused(blocker),
+            Err(blocker) if asked.denied => LockDecision::Refused(blocker),
             Err(blocker) => {
                 let in_use = taken.iter().filter(|other| !other.lingers);
-                fit(asked, in_use).map_or_else(Turn::Refused, |_| Turn::Waits(blocker))
+                fit(asked, in_use).map_or_else(LockDecision::Refused, |_| LockDecision::Waits(blocker))
             }
         }
     };
@@ -91,7 +91,7 @@ pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
 
 /// Answers a request. A request that is already queued keeps its position, and stays queued only if it has to
 /// wait.
-pub(super) fn ask(row: &mut LocksRow, claim: LockClaim, tries: bool, now: Time) -> Turn {
+pub(super) fn ask(row: &mut LocksRow, claim: LockClaim, tries: bool, now: Time) -> LockDecision {
     let is_same =
         |asked: &LockClaim| (asked.lease, asked.range, asked.tries) == (claim.lease, claim.range, tries);
     let at = row.queue.iter().position(is_same).unwrap_or_else(|| {
@@ -100,10 +100,10 @@ pub(super) fn ask(row: &mut LocksRow, claim: LockClaim, tries: bool, now: Time) 
     });
     row.queue[at].asked_at = now.0;
     let turn = turns(row, now)[at];
-    if !matches!(turn, Turn::Waits(_)) {
+    if !matches!(turn, LockDecision::Waits(_)) {
         row.queue.remove(at);
     }
-    if let Turn::Granted(granted) = turn {
+    if let LockDecision::Granted(granted) = turn {
         hold(row, claim, granted);
     }
     turn

@@ -9,10 +9,10 @@ use eggs_proto::lease::{HOLDER_BYTES_MAX, READER_LEASES_MAX};
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::{Effect, bounded};
-use crate::context::{Answer, Context, Stop, done};
+use crate::context::{Answer, ApplyContext, OpError, done};
 use crate::schema;
 
-pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeReaderLease) -> Answer {
+pub(crate) fn take(context: &mut ApplyContext<'_, '_>, op: pb::TakeReaderLease) -> Answer {
     let pb::TakeReaderLease { token, holder } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
@@ -30,7 +30,7 @@ pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeReaderLease) -> An
     Ok(pb::write_result::Result::Lease(pb::LeaseReply { lease, ends_at: 0 }))
 }
 
-pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndReaderLease) -> Answer {
+pub(crate) fn end(context: &mut ApplyContext<'_, '_>, op: &pb::EndReaderLease) -> Answer {
     let pb::Reader { lease, token } = op.reader.unwrap_or_default();
     if token_of(&*context.tx, lease)? != token {
         return Err(ShardError::LeaseEnded.into());
@@ -38,7 +38,7 @@ pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndReaderLease) -> Ans
     expire(context, &pb::ExpireReaderLease { lease })
 }
 
-pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireReaderLease) -> Answer {
+pub(crate) fn expire(context: &mut ApplyContext<'_, '_>, op: &pb::ExpireReaderLease) -> Answer {
     token_of(&*context.tx, op.lease)?;
     context.change_meta().reader_leases -= 1;
     context.effects.push(Effect::ReaderEnded { lease: op.lease });
@@ -47,7 +47,7 @@ pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireReaderLease) 
 }
 
 /// Returns the token of a reader lease. Fails if the lease has ended or is not a reader lease.
-fn token_of(view: &dyn Table, lease: u64) -> Result<u64, Stop> {
+fn token_of(view: &dyn Table, lease: u64) -> Result<u64, OpError> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     let token = row.map(|row| row.reader_token).filter(|&token| token != 0);
     token.ok_or_else(|| ShardError::LeaseEnded.into())

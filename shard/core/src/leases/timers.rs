@@ -24,12 +24,12 @@ const STALL: Duration = Duration::from_secs(2);
 /// The timers of all shards that a store leads.
 #[derive(Debug, Default)]
 pub struct Timers {
-    running: BTreeMap<(ShardId, u64), Timer>,
+    running: BTreeMap<(ShardId, u64), LeaseTimer>,
     order: BTreeSet<(Duration, ShardId, u64)>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Timer {
+struct LeaseTimer {
     at: Duration,
     renewals: u64,
     /// The lifetime to restart with after a stall. Cleared when the timer first runs out.
@@ -76,7 +76,7 @@ impl Timers {
     pub fn apply(&mut self, shard: ShardId, effect: &Effect, now: Duration) {
         match *effect {
             Effect::Renewed { lease, renewals, lifetime } => {
-                self.start(shard, lease, Timer { at: now + lifetime, renewals, after_stall: Some(lifetime) });
+                self.start(shard, lease, LeaseTimer { at: now + lifetime, renewals, after_stall: Some(lifetime) });
             }
             Effect::Ended { lease } => self.stop(shard, lease),
             Effect::Changed(_) | Effect::ReaderBegan { .. } | Effect::ReaderEnded { .. } => {}
@@ -92,9 +92,9 @@ impl Timers {
     pub fn due(&mut self, now: Duration) -> Vec<(ShardId, pb::ShardCommand)> {
         let mut ends = BTreeMap::<ShardId, Vec<pb::ChosenOp>>::new();
         while let Some(&(at, shard, lease)) = self.order.first().filter(|(at, ..)| *at <= now) {
-            let Timer { renewals, after_stall, .. } = self.running[&(shard, lease)];
+            let LeaseTimer { renewals, after_stall, .. } = self.running[&(shard, lease)];
             let again = after_stall.filter(|_| now - at > STALL);
-            self.start(shard, lease, Timer { at: now + again.unwrap_or(RETRY), renewals, after_stall: None });
+            self.start(shard, lease, LeaseTimer { at: now + again.unwrap_or(RETRY), renewals, after_stall: None });
             if again.is_none() {
                 let op = Some(pb::write_op::Op::ExpireLease(pb::ExpireLease { lease, renewals }));
                 let chosen = pb::ChosenOp { op: Some(pb::WriteOp { op }), ..Default::default() };
@@ -110,7 +110,7 @@ impl Timers {
             .collect()
     }
 
-    fn start(&mut self, shard: ShardId, lease: u64, timer: Timer) {
+    fn start(&mut self, shard: ShardId, lease: u64, timer: LeaseTimer) {
         self.stop(shard, lease);
         self.running.insert((shard, lease), timer);
         self.order.insert((timer.at, shard, lease));

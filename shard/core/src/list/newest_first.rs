@@ -10,18 +10,18 @@ use bytes::Bytes;
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{InodeId, Time};
 
-use super::{Page, ROWS_AT_ONCE, Rows, SEEK_ROWS, dead_parts};
+use super::{ListPageBuilder, BATCH_ROWS_MAX, RowCursor, SEEK_ROWS, dead_parts};
 use crate::schema;
 
 /// A time range with more deaths than this is split in half.
 const STRETCH_ROWS_MAX: usize = 32;
 
-impl Page<'_> {
+impl ListPageBuilder<'_> {
     pub(super) fn dead_newest_first(&mut self, directory: InodeId) -> Result<(), TableError> {
-        let mut rows = self.dead_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
+        let mut rows = self.dead_rows(directory, BATCH_ROWS_MAX.min(self.limit + 1));
         while let Some((key, _)) = rows.peek()? {
             let name = key.slice_ref(dead_parts(key)?.0);
-            let mut deaths = Deaths::new(&mut rows, directory, &name, self.wanted_times(&name))?;
+            let mut deaths = NewestFirstDeaths::new(&mut rows, directory, &name, self.wanted_times(&name))?;
             while let Some((key, value)) = deaths.next()? {
                 let (_, died_at) = dead_parts(&key)?;
                 if !self.add_dead(directory, name.clone(), died_at, value)? {
@@ -50,7 +50,7 @@ impl Page<'_> {
 }
 
 /// The rows of one name, newest first.
-struct Deaths<'a> {
+struct NewestFirstDeaths<'a> {
     view: &'a dyn Table,
     directory: InodeId,
     name: Bytes,
@@ -59,14 +59,14 @@ struct Deaths<'a> {
     /// The time ranges before the rows in `read`, oldest first. Each is about half as long as the previous
     /// one, so there are at most 64.
     unread: Vec<Range<u64>>,
-    /// Read cost, counted as in [`Rows`] but excluding the rows that the cursor has read.
+    /// Read cost, counted as in [`RowCursor`] but excluding the rows that the cursor has read.
     looked_at: usize,
 }
 
-impl<'a> Deaths<'a> {
+impl<'a> NewestFirstDeaths<'a> {
     /// Starts reading the deaths of a name. `rows` must be positioned at the name, and is advanced past it.
     fn new(
-        rows: &mut Rows<'a>,
+        rows: &mut RowCursor<'a>,
         directory: InodeId,
         name: &Bytes,
         times: Range<u64>,
@@ -74,13 +74,13 @@ impl<'a> Deaths<'a> {
         rows.skip_to(schema::dead_key(directory, name, Time(times.start)));
         let end = schema::dead_key(directory, name, Time(times.end));
         let mut oldest = Vec::new();
-        while oldest.len() <= ROWS_AT_ONCE
+        while oldest.len() <= BATCH_ROWS_MAX
             && let Some(row) = rows.next_before(&end)?
         {
             oldest.push(row);
         }
         rows.skip_to(schema::dead_name_end(directory, name));
-        let mut deaths = Deaths {
+        let mut deaths = NewestFirstDeaths {
             view: rows.view,
             directory,
             name: name.clone(),
@@ -88,7 +88,7 @@ impl<'a> Deaths<'a> {
             unread: Vec::new(),
             looked_at: 0,
         };
-        deaths.keep_or_halve(oldest, times.end, ROWS_AT_ONCE)?;
+        deaths.keep_or_halve(oldest, times.end, BATCH_ROWS_MAX)?;
         Ok(deaths)
     }
 

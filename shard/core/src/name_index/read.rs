@@ -72,16 +72,16 @@ fn page(
     limit: usize,
 ) -> Result<pb::ChangedNames, TableError> {
     let mut changed = pb::ChangedNames::default();
-    let mut room = limit;
+    let mut remaining = limit;
     for (from, to) in ranges {
         let from = after(cursor).max(from.clone());
         if from >= *to {
             continue;
         }
-        for row in view.page(&from, to, room)? {
+        for row in view.page(&from, to, remaining)? {
             changed.names.extend(name(&row)?);
-            room -= 1;
-            if room == 0 {
+            remaining -= 1;
+            if remaining == 0 {
                 changed.cursor = row.0;
                 return Ok(changed);
             }

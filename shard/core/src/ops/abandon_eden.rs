@@ -2,9 +2,9 @@
 
 use eggs_proto::pb;
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::AbandonEden) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::AbandonEden) -> Answer {
     let (file, row) = context.eden(op.file, op.cookie)?;
     context.expire(file, row)?;
     done()

@@ -7,11 +7,11 @@
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeType, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, linked};
+use crate::context::{Answer, ApplyContext, linked};
 use crate::edges::{not_locked, quoted};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::AddMarker) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::AddMarker) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     if let Some(taken) = context.edge(directory, &op.name)? {
         not_locked(&taken, &op.name, TransactionId(0))?;

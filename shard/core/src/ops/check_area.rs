@@ -7,14 +7,14 @@ use eggs_machine::{Row, TableError};
 use eggs_proto::{InodeId, pb};
 
 use super::unmark;
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::departed;
 use crate::schema::{self, Key};
 
 /// Makes a file accessible in the area if all its lenders are in the area, and reports the file otherwise.
 /// `place` is the file's directory and name, if known.
 pub(super) fn file(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     (file, row): (InodeId, &pb::FileRow),
     place: Option<(InodeId, &[u8])>,
     op: &pb::MarkArea,
@@ -37,7 +37,7 @@ pub(super) fn file(
 
 /// Records the areas of a target on another shard in its dead entry, or asks the janitor for them.
 pub(super) fn entry(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     directory: &pb::DirectoryRow,
     (key, value): &Row,
     op: &pb::MarkArea,

@@ -8,13 +8,13 @@ use eggs_machine::TableError;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop, local_directory};
-use crate::dead_edges::Death;
+use crate::context::{Answer, ApplyContext, OpError, local_directory};
+use crate::dead_edges::DeadEdgeRef;
 use crate::ops::purge_file;
 use crate::removal;
 use crate::schema::{self, ShardTable};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Collect) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Collect) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let order = removal::order(op.removal.as_ref())?;
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
@@ -29,16 +29,16 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Collect) -> Answer {
     let mut absent = Vec::new();
     for (index, death) in (0..).zip(&op.deaths) {
         match collect(context, directory, death, &order)? {
-            Fate::Left => left.push(index),
+            CollectOutcome::Left => left.push(index),
             // Sessions store the reply, so all replicas must produce the same one.
-            Fate::Absent if context.meta().level >= LEVEL_NEEDS => absent.push(index),
-            Fate::Absent | Fate::Removed => {}
+            CollectOutcome::Absent if context.meta().level >= LEVEL_NEEDS => absent.push(index),
+            CollectOutcome::Absent | CollectOutcome::Removed => {}
         }
     }
     Ok(pb::write_result::Result::Collect(pb::CollectReply { left, absent, ..context.purged }))
 }
 
-enum Fate {
+enum CollectOutcome {
     Removed,
     Left,
     /// An earlier command has removed the entry.
@@ -46,38 +46,38 @@ enum Fate {
 }
 
 fn collect(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     directory: InodeId,
     named: &pb::CollectedDeath,
     order: &pb::Removal,
-) -> Result<Fate, Stop> {
-    let death = Death { directory, name: &named.name, died_at: Time(named.died_at) };
+) -> Result<CollectOutcome, OpError> {
+    let death = DeadEdgeRef { directory, name: &named.name, died_at: Time(named.died_at) };
     let row = match context.dead_edge(death, named.target, TransactionId(0)) {
         Ok(row) => row,
-        Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(Fate::Absent),
-        Err(Stop::Refused(_)) => return Ok(Fate::Left),
+        Err(OpError::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(CollectOutcome::Absent),
+        Err(OpError::Refused(_)) => return Ok(CollectOutcome::Left),
         Err(error) => return Err(error),
     };
     let target = InodeId(row.target);
     if (row.owned && target.shard() != context.shard) || !context.may_collect(&row, death.died_at, order)? {
-        return Ok(Fate::Left);
+        return Ok(CollectOutcome::Left);
     }
     if row.owned && target.is_directory() {
         if !may_collect_directory(context, target)? {
-            return Ok(Fate::Left);
+            return Ok(CollectOutcome::Left);
         }
         context.delete_directory(target)?;
     } else if row.owned {
         purge_file::purge(context, target)?;
     }
     context.purge_edge(death, &row, order)?;
-    Ok(Fate::Removed)
+    Ok(CollectOutcome::Removed)
 }
 
 /// Returns whether the shard may collect a directory by itself (SH-26). A transaction that removes, undeletes
 /// or purges the directory locks it in its first step, and fails there if the directory is gone. A removed
 /// directory has no living entries (SH-4).
-fn may_collect_directory(context: &Context<'_, '_>, directory: InodeId) -> Result<bool, TableError> {
+fn may_collect_directory(context: &ApplyContext<'_, '_>, directory: InodeId) -> Result<bool, TableError> {
     if context.meta().level < LEVEL_PLACEHOLDERS {
         return Ok(false);
     }

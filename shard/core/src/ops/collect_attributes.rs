@@ -5,14 +5,14 @@
 
 use eggs_proto::{Time, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 use crate::past::archive;
 use crate::removal;
 
 /// Maximum number of rows per step. A step blocks all shards of the host.
 const STEP_ROWS: usize = 256;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CollectAttributes) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::CollectAttributes) -> Answer {
     let order = removal::order(op.removal.as_ref())?;
     let until = order.pins_read_at.min(context.time.0).saturating_sub(order.grace_ns);
     let due = archive::due(&*context.tx, Time(until), STEP_ROWS + 1)?;

@@ -10,14 +10,14 @@ use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{InodeId, pb};
 
 use super::propagate_totals::answer;
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::schema::{self, Key};
-use crate::tally::Owner;
+use crate::tally::OwningEntry;
 
 /// Maximum number of rows per step. A step blocks all shards of the host.
 const ROWS: usize = 256;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CountEntries) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::CountEntries) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     if context.tx.get(&schema::directory_key(directory))?.is_none() {
         return done();
@@ -35,7 +35,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CountEntries) -> Ans
 
 /// Returns where the next step continues, if there is one.
 fn count_after(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     directory: InodeId,
     cursor: &[u8],
 ) -> Result<Option<Bytes>, TableError> {
@@ -52,19 +52,19 @@ fn count_after(
     Ok(None)
 }
 
-fn count(context: &mut Context<'_, '_>, (key, value): &Row) -> Result<(), TableError> {
+fn count(context: &mut ApplyContext<'_, '_>, (key, value): &Row) -> Result<(), TableError> {
     match Key::parse(key) {
         Some(Key::Living(directory, name)) => {
             let row: pb::EdgeRow = schema::decode(value.clone())?;
             if row.size.is_none() && row.transaction == 0 {
-                let size = context.count_entry(Owner::living(directory, name, &row))?;
+                let size = context.count_entry(OwningEntry::living(directory, name, &row))?;
                 context.put(key.to_vec(), &pb::EdgeRow { size, ..row })?;
             }
         }
         Some(Key::Dead(directory, name, died_at)) => {
             let row: pb::DeadEdgeRow = schema::decode(value.clone())?;
             if row.size.is_none() && row.owned {
-                let size = context.count_entry(Owner::dead(directory, name, &row))?;
+                let size = context.count_entry(OwningEntry::dead(directory, name, &row))?;
                 let own = context.tally(directory)?.own.get_or_insert_default();
                 own.deleted_at = own.deleted_at.max(died_at.0);
                 context.put(key.to_vec(), &pb::DeadEdgeRow { size, ..row })?;

@@ -9,7 +9,7 @@ use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema::{self, Key};
 use crate::shapes::{ALL, is_published_or_writing};
 
@@ -17,7 +17,7 @@ use crate::shapes::{ALL, is_published_or_writing};
 /// counted completely.
 const ROWS: usize = 256;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::CountSpans) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, _: &pb::CountSpans) -> Answer {
     context.change_meta().counted_until = match context.meta().counted_until {
         None => clear(context)?.then_some(0),
         Some(ALL) => return done(),
@@ -28,7 +28,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::CountSpans) -> Answer
 }
 
 /// Starts counting when the group reaches level 3. A new group needs no further steps.
-pub(super) fn begin(context: &mut Context<'_, '_>) -> Result<(), TableError> {
+pub(super) fn begin(context: &mut ApplyContext<'_, '_>) -> Result<(), TableError> {
     let until = directories_after(context, 0)?;
     let is_done = until == before_files() && context.meta().next_block == 1;
     context.change_meta().counted_until = Some(if is_done { ALL } else { until });
@@ -41,7 +41,7 @@ fn before_files() -> u64 {
 }
 
 /// Indexes the policies of the next directories. Returns the id up to which this is done.
-fn directories_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, TableError> {
+fn directories_after(context: &mut ApplyContext<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = after(&schema::directory_key(InodeId(until)));
     let rows = context.tx.page(&from, &prefix_end(&[schema::DIRECTORY]), ROWS)?;
     let mut last = until;
@@ -56,7 +56,7 @@ fn directories_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, T
 }
 
 /// Deletes old counts. Returns true once all are deleted.
-fn clear(context: &mut Context<'_, '_>) -> Result<bool, TableError> {
+fn clear(context: &mut ApplyContext<'_, '_>) -> Result<bool, TableError> {
     let mut is_clear = true;
     for tag in [schema::COUNT, schema::LISTED] {
         let rows = context.tx.page(&[tag], &prefix_end(&[tag]), ROWS)?;
@@ -67,7 +67,7 @@ fn clear(context: &mut Context<'_, '_>) -> Result<bool, TableError> {
 }
 
 /// Counts the next files. Returns the id up to which all files are counted.
-fn count_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, TableError> {
+fn count_after(context: &mut ApplyContext<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = prefix_end(&schema::id_key(schema::SPAN, until));
     let rows = context.tx.page(&from, &prefix_end(&[schema::SPAN]), ROWS)?;
     let mut last = until;

@@ -9,23 +9,23 @@ use eggs_proto::limits::MKDIR_NAMES_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use super::create_directory::make;
-use crate::context::{Answer, Context, Stop, check_name, done, linked, local_directory};
+use crate::context::{Answer, ApplyContext, OpError, check_name, done, linked, local_directory};
 use crate::schema::{self, ShardTable, Step};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CreateDirectories) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::CreateDirectories) -> Answer {
     if !InodeId(op.owner).is_directory() {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());
     }
     if op.names.len() >= MKDIR_NAMES_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} names", op.names.len())).into());
     }
-    let last = Last { attributes: op.attributes, more: pb::MoreAttributes::default() };
+    let last = LastDirectoryAttributes { attributes: op.attributes, more: pb::MoreAttributes::default() };
     let first = make_all(context, (op.owner, &op.areas), &op.names, op.on_the_way, last)?;
     linked(first.0, 0, context.time.0)
 }
 
 /// The attributes of the last of several new directories.
-pub(crate) struct Last {
+pub(crate) struct LastDirectoryAttributes {
     pub attributes: Option<pb::NewAttributes>,
     pub more: pb::MoreAttributes,
 }
@@ -33,12 +33,12 @@ pub(crate) struct Last {
 /// Creates a directory, and inside it a chain of nested directories called `names`. Returns the outermost
 /// directory, which has no name yet.
 pub(crate) fn make_all(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     (owner, areas): (u64, &[u64]),
     names: &[Bytes],
     on_the_way: Option<pb::NewAttributes>,
-    last: Last,
-) -> Result<InodeId, Stop> {
+    last: LastDirectoryAttributes,
+) -> Result<InodeId, OpError> {
     for name in names {
         check_name(name)?;
     }
@@ -58,7 +58,7 @@ pub(crate) fn make_all(
     Ok(first)
 }
 
-pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectories) -> Answer {
+pub(crate) fn undo(context: &mut ApplyContext<'_, '_>, op: &pb::DiscardDirectories) -> Answer {
     let first = local_directory(context.shard, op.directory)?;
     let made = context.made_by(op.transaction, Step::CreateDirectories)?;
     if made != first.0 || op.names.len() >= MKDIR_NAMES_MAX {
@@ -81,10 +81,10 @@ pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectories) -
 
 /// Checks that the directory has never contained anything except the entry it was created with.
 fn only_holds(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     directory: InodeId,
     entry: Option<(&[u8], InodeId)>,
-) -> Result<(), Stop> {
+) -> Result<(), OpError> {
     let not_empty = || ShardError::NotEmpty.with(format_args!("directory {directory}"));
     let page = |tag: u8| context.tx.first_rows(tag, directory.0, 2);
     if !page(schema::DEAD)?.is_empty() || page(schema::LIVING)?.len() != usize::from(entry.is_some()) {

@@ -5,11 +5,11 @@
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done, linked, local_directory, permissions};
+use crate::context::{Answer, ApplyContext, done, linked, local_directory, permissions};
 use crate::schema::{self, ShardTable, Step};
 use crate::xattrs;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CreateDirectory) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::CreateDirectory) -> Answer {
     if !InodeId(op.owner).is_directory() {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());
     }
@@ -21,7 +21,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CreateDirectory) -> 
 
 /// Writes the row of a new directory.
 pub(crate) fn make(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     directory: InodeId,
     (owner, areas): (u64, &[u64]),
     attributes: Option<pb::NewAttributes>,
@@ -56,7 +56,7 @@ fn keeping_nothing() -> pb::Policies {
     pb::Policies { retention: Some(pb::Retention { kept, ..Default::default() }), ..Default::default() }
 }
 
-pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectory) -> Answer {
+pub(crate) fn undo(context: &mut ApplyContext<'_, '_>, op: &pb::DiscardDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let made = context.made_by(op.transaction, Step::CreateDirectory)?;
     if made != directory.0 {

@@ -10,18 +10,18 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::names::BESIDE;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop, done};
-use crate::dead_edges::Death;
+use crate::context::{Answer, ApplyContext, OpError, done};
+use crate::dead_edges::DeadEdgeRef;
 use crate::edges::{not_locked, quoted};
 use crate::ops::undelete;
-use crate::versions::{self, Version, is_same_key};
+use crate::versions::{self, VersionEdgeRow, is_same_key};
 use crate::{departed, key_states, schema};
 
 /// Number of a name's deaths that are read to find one that the writer has missed. Only deaths that may be
 /// hidden from the writer are skipped.
 const DEATHS_READ: usize = 64;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::DropVersion) -> Answer {
     let key = check_request(op)?;
     if op.part.is_some_and(|part| !part.lasts() && part.until > context.time.0) {
         return Err(ShardError::Malformed.with("a version of the future").into());
@@ -34,7 +34,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
     };
     let mut dropped = op.dropped.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
     let is_implied_marker = op.part.is_some_and(pb::Interval::is_empty);
-    context.check_unlocked(dropped.as_ref().map(Version::state).filter(|_| !is_implied_marker))?;
+    context.check_unlocked(dropped.as_ref().map(VersionEdgeRow::state).filter(|_| !is_implied_marker))?;
     if let Some((version, part)) = dropped.as_mut().zip(op.part) {
         *version.dropped() = key_states::with_dropped(version.dropped(), part)?;
     }
@@ -92,11 +92,11 @@ fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
 
 /// Returns whether an object has one of the key's names, ignoring the name in `freed`.
 fn keeps_object(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     directory: InodeId,
     key: &[u8],
     freed: Option<&[u8]>,
-) -> Result<bool, Stop> {
+) -> Result<bool, OpError> {
     for name in versions::names_of_key(key) {
         if freed != Some(&name[..]) && context.has_object(directory, &name)? {
             return Ok(true);
@@ -108,16 +108,16 @@ fn keeps_object(
 /// Refuses a writer that has missed a death. Entries that left the directory before a grant are hidden from
 /// some writers (AR-6) and do not count.
 fn check_seen(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     (directory, row): (InodeId, &pb::DirectoryRow),
     key: &[u8],
     op: &pb::DropVersion,
-) -> Result<(), Stop> {
+) -> Result<(), OpError> {
     for name in versions::names_of_key(key) {
         let seen_until = Time(if name.ends_with(BESIDE) { op.second_seen_until } else { op.seen_until });
         let hidden_until = Some(Time(row.marked_at)).filter(|&marked_at| marked_at > seen_until);
         for died_at in std::iter::once(seen_until).chain(hidden_until) {
-            if has_later_death(&*context.tx, Death { directory, name: &name, died_at }, row)? {
+            if has_later_death(&*context.tx, DeadEdgeRef { directory, name: &name, died_at }, row)? {
                 return Err(ShardError::Changed.with(quoted(&name)).into());
             }
         }
@@ -127,7 +127,7 @@ fn check_seen(
 
 fn has_later_death(
     view: &dyn Table,
-    death: Death<'_>,
+    death: DeadEdgeRef<'_>,
     directory: &pb::DirectoryRow,
 ) -> Result<bool, TableError> {
     let end = schema::dead_name_end(death.directory, death.name);
@@ -142,13 +142,13 @@ fn has_later_death(
 
 /// Returns the entry to revive. `newest` is `None` if the key has gained an object in the meantime.
 fn revivable<'a>(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     op: &pb::DropVersion,
-    newest: Option<Version<'a>>,
+    newest: Option<VersionEdgeRow<'a>>,
     freed: Option<&[u8]>,
-) -> Result<(Death<'a>, pb::DeadEdgeRow), Stop> {
-    let changed = || Stop::from(ShardError::Changed.with(quoted(&op.revive_as)));
-    let Some(Version::Dead(death, row)) = newest else { return Err(changed()) };
+) -> Result<(DeadEdgeRef<'a>, pb::DeadEdgeRow), OpError> {
+    let changed = || OpError::from(ShardError::Changed.with(quoted(&op.revive_as)));
+    let Some(VersionEdgeRow::Dead(death, row)) = newest else { return Err(changed()) };
     if !row.owned {
         return Err(changed());
     }
@@ -165,14 +165,14 @@ fn revivable<'a>(
 }
 
 fn mark_dropped(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     op: &pb::DropVersion,
-    version: Version<'_>,
+    version: VersionEdgeRow<'_>,
 ) -> Result<(), TableError> {
     let directory = InodeId(op.directory);
     let state = pb::VersionState { is_dropped: op.part.is_none(), ..version.state() };
     match version {
-        Version::Living(name, row) if op.unlinked().is_some() => {
+        VersionEdgeRow::Living(name, row) if op.unlinked().is_some() => {
             let row = pb::EdgeRow { version: state.if_set(), ..row };
             context.unlink(directory, name, &row, true, context.time, None)
         }

@@ -2,10 +2,10 @@
 
 use eggs_proto::{InodeId, TransactionId, pb};
 
-use crate::context::{Answer, Context, linked};
+use crate::context::{Answer, ApplyContext, linked};
 use crate::publish::expect;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Exchange) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Exchange) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let one = context.free_edge(directory, &op.name, TransactionId(0))?;
     let other = context.free_edge(directory, &op.other_name, TransactionId(0))?;

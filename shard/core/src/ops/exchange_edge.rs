@@ -5,10 +5,10 @@ use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use super::link_edge::target;
 use crate::areas;
-use crate::context::{Answer, Context, linked};
+use crate::context::{Answer, ApplyContext, linked};
 use crate::edges::quoted;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ExchangeEdge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ExchangeEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     areas::check_same(&op.areas, &row.areas)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;

@@ -5,7 +5,7 @@ use eggs_machine::table::after;
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{InodeId, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::eden::overdue;
 use crate::horizon::first_deferred_key;
 use crate::schema::{self, Key};
@@ -20,7 +20,7 @@ pub(crate) fn next_rows(view: &dyn Table, last: u64) -> Result<Vec<Row>, TableEr
     view.page(&from, &first_deferred_key(), ROWS_MAX)
 }
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ExpireEden) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ExpireEden) -> Answer {
     let last = context.meta().expire_after;
     let rows = next_rows(&*context.tx, last)?;
     let mut looked_at = (rows.len() == ROWS_MAX).then(|| rows[rows.len() - 1].0.clone());

@@ -6,12 +6,12 @@
 
 use eggs_proto::{InodeType, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_place, garbage, sums};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::ExtendEden, choices: &pb::ChosenOp) -> Answer {
     if op.is_aside {
-        return place_aside(context, op, choices);
+        return place_staged(context, op, choices);
     }
     if let Some(joined) = op.joins {
         return join(context, &op, joined, choices);
@@ -19,8 +19,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: 
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let size = row.size + certified.as_ref().map_or(0, |span| u64::from(span.size));
-    if let Some(given_up) = row.pending.take_if(|_| op.instead && op.span.is_some()) {
-        row.garbage.extend(given_up.all_blocks().map(garbage));
+    if let Some(abandoned) = row.pending.take_if(|_| op.instead && op.span.is_some()) {
+        row.garbage.extend(abandoned.all_blocks().map(garbage));
         row.moved.clear();
         if row.garbage.len() > GARBAGE_BLOCKS_MAX {
             return Err(ShardError::NoBlockServices.with("too many blocks were replaced").into());
@@ -42,7 +42,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: 
     Ok(context.keep_eden(file, &mut row, blocks, choices)?)
 }
 
-fn place_aside(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: &pb::ChosenOp) -> Answer {
+fn place_staged(context: &mut ApplyContext<'_, '_>, op: pb::ExtendEden, choices: &pb::ChosenOp) -> Answer {
     if op.certify.is_some() || op.joins.is_some() || op.instead || borrows(&op) {
         return Err(ShardError::Malformed.with("a span is placed aside in an operation of its own").into());
     }
@@ -57,7 +57,7 @@ fn place_aside(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: &pb::
 }
 
 fn join(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     op: &pb::ExtendEden,
     joined: pb::JoinedFile,
     choices: &pb::ChosenOp,
@@ -87,7 +87,7 @@ fn borrows(op: &pb::ExtendEden) -> bool {
 }
 
 pub(crate) fn certify_early(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     pb::CertifyEarly { file, cookie, certify }: pb::CertifyEarly,
     choices: &pb::ChosenOp,
 ) -> Answer {

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done};
-use crate::garbage::{Cleared, SPANS_MAX};
+use crate::context::{Answer, ApplyContext, done};
+use crate::garbage::{ClearedGarbage, SPANS_MAX};
 use crate::horizon::NO_SERVICE;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ForgetGarbage) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ForgetGarbage) -> Answer {
     if op.blocks.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} blocks at once", op.blocks.len())).into());
     }
-    let mut cleared: BTreeMap<InodeId, Cleared> = BTreeMap::new();
+    let mut cleared: BTreeMap<InodeId, ClearedGarbage> = BTreeMap::new();
     for block in &op.blocks {
         let file = context.local(block.file)?;
         cleared.entry(file).or_default().erased.insert((block.block_service, block.block));

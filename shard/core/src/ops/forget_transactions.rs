@@ -4,7 +4,7 @@
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema::{self, ShardTable};
 
 /// A transaction has at most one outcome for each kind of step.
@@ -12,7 +12,7 @@ const OUTCOMES_MAX: usize = 256;
 /// Maximum number of transactions that one operation forgets, which bounds its work.
 const TRANSACTIONS_MAX: usize = 16_384;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ForgetTransactions) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ForgetTransactions) -> Answer {
     if op.transactions.len() > TRANSACTIONS_MAX {
         return Err(ShardError::Malformed.with("too many transactions to forget").into());
     }

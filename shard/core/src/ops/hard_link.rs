@@ -10,12 +10,12 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::names::{ANCHORED, stub};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop, check_name, done};
+use crate::context::{Answer, ApplyContext, OpError, check_name, done};
 use crate::edges::quoted;
 use crate::publish::expect;
 use crate::{areas, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HardLink) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::HardLink) -> Answer {
     let file = context.local(op.file)?;
     let to = InodeId(op.new_directory);
     if file.is_directory() {
@@ -62,10 +62,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HardLink) -> Answer 
 /// Moves a file to a new anchor, and points its existing name at a link. The caller must write the anchor's
 /// row.
 fn first_link(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     file: InodeId,
     op: &pb::HardLink,
-) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+) -> Result<(InodeId, pb::DirectoryRow), OpError> {
     let (directory, mut directory_row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     expect(file.0, Some(&edge), &op.name)?;
@@ -99,12 +99,12 @@ fn first_link(
 /// Creates a link, and counts it as named in its anchor's row. The link has the type of `file`, so that a
 /// walk stops at a symlink.
 fn new_link(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     file: InodeId,
     directory: InodeId,
     anchor: InodeId,
     row: &mut pb::DirectoryRow,
-) -> Result<InodeId, Stop> {
+) -> Result<InodeId, OpError> {
     let links = row.links.checked_add(1).ok_or_else(|| ShardError::TooLarge.with("too many links"))?;
     let link = context.new_inode(file.kind().unwrap_or(InodeType::File))?.for_links();
     let now = context.time.0;
@@ -127,7 +127,7 @@ fn new_link(
     Ok(link)
 }
 
-pub(crate) fn mark(context: &mut Context<'_, '_>, op: &pb::MarkLink) -> Answer {
+pub(crate) fn mark(context: &mut ApplyContext<'_, '_>, op: &pb::MarkLink) -> Answer {
     let link = context.local(op.link)?;
     let Some(row) = context.anchored(link)? else { return done() };
     context.mark_link(link, op.named, Time(op.at).min(context.time))?;

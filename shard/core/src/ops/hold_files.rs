@@ -7,13 +7,13 @@
 use eggs_proto::limits::{BATCH_OPS_MAX, HOLD, IN_USE};
 use eggs_proto::{ServiceError, ShardError, Time, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
 /// Maximum number of holders that a row tracks individually. Thousands of hosts may read one file.
 const HOLDERS_MAX: usize = 32;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HoldFiles) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::HoldFiles) -> Answer {
     if op.files.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }

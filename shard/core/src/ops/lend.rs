@@ -3,10 +3,10 @@
 
 use eggs_proto::{InodeId, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 use crate::{loans, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Lend) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Lend) -> Answer {
     for loan in loans::bounded(&op.loans)? {
         loans::regular_file(context.local(loan.lender)?.0)?;
         loans::regular_file(loan.borrower)?;

@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop, local_directory};
+use crate::context::{Answer, ApplyContext, OpError, local_directory};
 use crate::eden::sums;
 use crate::publish::expect;
 use crate::{areas, reserved, schema, versions, xattrs};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEden, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LinkEden, choices: &pb::ChosenOp) -> Answer {
     context.check_fence(op.not_after)?;
     let (file, row) = match &op.contents {
         None => context.writing(op.file, op.cookie)?,
@@ -30,7 +30,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEden, choices: &
     expect(op.expected, old.as_ref(), &name)?;
     let placeholder = context.is_scratch(row.more.as_ref(), old.as_ref());
     let edge = versions::new_edge(op.new_version, directory, file.is_file() && !placeholder)?;
-    let place = Place { directory, name: &name, areas: &directory_row.areas, replaced: old.as_ref() };
+    let place = PublishTarget { directory, name: &name, areas: &directory_row.areas, replaced: old.as_ref() };
     let mut published = finish(context, (file, row), op, choices, &place)?;
     published.lock = edge.version;
     if op.appends {
@@ -44,7 +44,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEden, choices: &
 }
 
 fn park(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     (file, row): (InodeId, pb::EdenRow),
     op: &pb::LinkEden,
     choices: &pb::ChosenOp,
@@ -61,7 +61,7 @@ fn park(
     };
     let directory = local_directory(context.shard, op.directory)?;
     let areas = areas::of(&*context.tx, directory)?.unwrap_or_else(|| row.areas.clone());
-    let place = Place { directory, name: &Bytes::new(), areas: &areas, replaced: None };
+    let place = PublishTarget { directory, name: &Bytes::new(), areas: &areas, replaced: None };
     let parked = finish(context, (file, row), op, choices, &place)?;
     context.put(schema::file_key(file), &pb::FileRow { nameless: true, xattrs: Vec::new(), ..parked })?;
 
@@ -74,7 +74,7 @@ fn park(
 }
 
 /// Where a file is published.
-struct Place<'a> {
+struct PublishTarget<'a> {
     directory: InodeId,
     name: &'a Bytes,
     areas: &'a [u64],
@@ -84,12 +84,12 @@ struct Place<'a> {
 /// Finishes an eden file, and returns the file row for the caller to store. Any refusal happens before the
 /// first change.
 fn finish(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     (file, mut row): (InodeId, pb::EdenRow),
     op: &pb::LinkEden,
     choices: &pb::ChosenOp,
-    &Place { directory, name, areas, replaced }: &Place<'_>,
-) -> Result<pb::FileRow, Stop> {
+    &PublishTarget { directory, name, areas, replaced }: &PublishTarget<'_>,
+) -> Result<pb::FileRow, OpError> {
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let own = sums(&row, certified.as_ref())?;
     let pieces = context.accept_pieces(file, &mut row, own.0, op.pieces.as_ref())?;
@@ -121,7 +121,7 @@ fn finish(
 
 /// Lists the blocks that were replaced during writing under a separate, already expired eden file, because
 /// they may contain data. Loans that no piece uses are listed there too.
-fn keep_garbage(context: &mut Context<'_, '_>, file: InodeId, row: &mut pb::EdenRow) -> Result<(), Stop> {
+fn keep_garbage(context: &mut ApplyContext<'_, '_>, file: InodeId, row: &mut pb::EdenRow) -> Result<(), OpError> {
     if row.garbage.is_empty() && row.unused_lenders.is_empty() {
         return Ok(());
     }

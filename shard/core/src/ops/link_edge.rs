@@ -3,11 +3,11 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop};
+use crate::context::{Answer, ApplyContext, OpError};
 use crate::publish::expect;
 use crate::{areas, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEdge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LinkEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     areas::check_same(&op.areas, &row.areas)?;
     let transaction = TransactionId(op.transaction);
@@ -27,10 +27,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEdge) -> Answer 
 
 /// Returns the edge of the empty directory that a moved directory replaces.
 fn replaced_directory(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     directory: InodeId,
     op: &pb::LinkEdge,
-) -> Result<pb::EdgeRow, Stop> {
+) -> Result<pb::EdgeRow, OpError> {
     if !InodeId(op.target).is_directory() || !InodeId(op.replaced_directory).is_directory() {
         return Err(ShardError::NotDirectory.into());
     }
@@ -42,10 +42,10 @@ fn replaced_directory(
 /// Validates the target of an edge. A target on this shard must exist (SH-3). A directory may be locked by
 /// `transaction`, if that transaction revived it.
 pub(crate) fn target(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     id: u64,
     transaction: TransactionId,
-) -> Result<InodeId, Stop> {
+) -> Result<InodeId, OpError> {
     let target = InodeId(id);
     if target.is_null() || target.kind().is_none() || target == InodeId::ROOT {
         return Err(ShardError::Malformed.with(format_args!("target {target}")).into());

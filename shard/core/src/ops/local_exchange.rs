@@ -5,10 +5,10 @@ use eggs_proto::{TransactionId, pb};
 
 use super::local_move::{different, movable};
 use crate::areas;
-use crate::context::{Answer, Context, linked};
+use crate::context::{Answer, ApplyContext, linked};
 use crate::publish::expect;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalExchange) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LocalExchange) -> Answer {
     let target = movable(op.target)?;
     let other_target = movable(op.other_target)?;
     different(op.directory, op.other_directory)?;

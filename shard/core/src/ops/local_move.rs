@@ -3,10 +3,10 @@
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use crate::areas;
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 use crate::publish::expect;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalMove) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LocalMove) -> Answer {
     let target = movable(op.target)?;
     different(op.old_directory, op.new_directory)?;
     let (from, from_row) = context.directory(op.old_directory)?;

@@ -11,14 +11,14 @@
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use super::set_owner::leave;
-use crate::context::{Answer, Context, Stop, done, local_directory};
+use crate::context::{Answer, ApplyContext, OpError, done, local_directory};
 use crate::publish::expect;
 use crate::schema::{self, ShardTable};
 
 /// Number of entries that are read to find an unlocked one.
 const ENTRIES_READ: usize = 64;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalRmdir) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LocalRmdir) -> Answer {
     let target = local_directory(context.shard, op.target)?;
     let (parent, parent_row) = context.directory(op.parent)?;
     let edge = context.free_edge(parent, &op.name, TransactionId(0))?;
@@ -36,7 +36,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalRmdir) -> Answe
     done()
 }
 
-fn check_empty(context: &Context<'_, '_>, directory: InodeId) -> Result<(), Stop> {
+fn check_empty(context: &ApplyContext<'_, '_>, directory: InodeId) -> Result<(), OpError> {
     let page = context.tx.first_rows(schema::LIVING, directory.0, ENTRIES_READ)?;
     if page.is_empty() {
         return Ok(());

@@ -6,14 +6,14 @@
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, check_name, done, local_directory};
-use crate::dead_edges::Death;
+use crate::context::{Answer, ApplyContext, check_name, done, local_directory};
+use crate::dead_edges::DeadEdgeRef;
 use crate::schema::{self, Step};
 use crate::{areas, versions};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDeadEdge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
-    let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
+    let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     let transaction = TransactionId(op.transaction);
     let row = context.owning_edge(death, op.target, transaction)?;
     versions::check_no_marker(&row, &op.name)?;
@@ -26,10 +26,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDeadEdge) -> Ans
     done()
 }
 
-pub(crate) fn free(context: &mut Context<'_, '_>, op: &pb::FreeDeadEdge) -> Answer {
+pub(crate) fn free(context: &mut ApplyContext<'_, '_>, op: &pb::FreeDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     check_name(&op.name)?;
-    let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
+    let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     context.forbid_if_late(op.transaction, Step::LockDeadEdge)?;
     let row: Option<pb::DeadEdgeRow> = schema::get(&*context.tx, &death.key())?;
     match row.filter(|row| row.transaction == op.transaction) {

@@ -6,10 +6,10 @@
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, Stop, done, local_directory};
+use crate::context::{Answer, ApplyContext, OpError, done, local_directory};
 use crate::schema::{self, ShardTable, Step};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDirectory) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockDirectory) -> Answer {
     if InodeId(op.directory) == InodeId::ROOT {
         return Err(ShardError::IsRoot.into());
     }
@@ -30,7 +30,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDirectory) -> An
 }
 
 /// Loads a directory that is removed and not locked by any transaction.
-pub(crate) fn removed(context: &Context<'_, '_>, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+pub(crate) fn removed(context: &ApplyContext<'_, '_>, id: u64) -> Result<(InodeId, pb::DirectoryRow), OpError> {
     let id = local_directory(context.shard, id)?;
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(id))?;
     let row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {id}")))?;
@@ -43,7 +43,7 @@ pub(crate) fn removed(context: &Context<'_, '_>, id: u64) -> Result<(InodeId, pb
     Ok((id, row))
 }
 
-pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::UnlockDirectory) -> Answer {
+pub(crate) fn undo(context: &mut ApplyContext<'_, '_>, op: &pb::UnlockDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     if context.outcome(op.transaction, Step::ReviveDirectory)?.is_none() {
         context.forbid_if_late(op.transaction, Step::LockDirectory)?;

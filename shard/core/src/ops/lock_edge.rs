@@ -6,11 +6,11 @@
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use crate::areas;
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::edges::quoted;
 use crate::schema::Step;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockEdge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     areas::check_same(&op.areas, &row.areas)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
@@ -23,7 +23,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockEdge) -> Answer 
     done()
 }
 
-pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::UnlockEdge) -> Answer {
+pub(crate) fn undo(context: &mut ApplyContext<'_, '_>, op: &pb::UnlockEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let edge = context.edge(directory, &op.name)?;
     context.forbid_if_late(op.transaction, Step::LockEdge)?;

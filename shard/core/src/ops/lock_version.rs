@@ -4,11 +4,11 @@
 use eggs_proto::text::utc_minute;
 use eggs_proto::{Date, InodeId, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
-use crate::versions::Version;
+use crate::versions::VersionEdgeRow;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::LockVersion) -> Answer {
     let entry = op.entry.as_ref().ok_or_else(|| ShardError::Malformed.with("a lock without its entry"))?;
     // A lock on one name would not stop a write through another one.
     if InodeId(entry.target).is_link() || InodeId(op.directory).is_anchor() {
@@ -20,14 +20,14 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answ
     let state = changed(before, op, context.lock_date())?;
     let is_stronger =
         state.locked_until > before.locked_until || (state.has_legal_hold && !before.has_legal_hold);
-    let is_owner = !matches!(&version, Version::Dead(_, row) if !row.owned);
+    let is_owner = !matches!(&version, VersionEdgeRow::Dead(_, row) if !row.owned);
     if is_stronger && !is_owner {
         return Err(ShardError::Malformed
             .with("the file of this version was moved or undeleted, so lock it there")
             .into());
     }
     // The collector has not planned for the end of a legal hold, which has no date.
-    let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, Version::Dead(..));
+    let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, VersionEdgeRow::Dead(..));
     context.set_version_state(directory, version, state)?;
     if is_owner {
         context.note_lock(InodeId(entry.target), state)?;

@@ -14,14 +14,14 @@ use eggs_proto::limits::MARK_ITSELF;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use super::{check_area, unmark};
-use crate::context::{Answer, Context, Stop};
+use crate::context::{Answer, ApplyContext, OpError};
 use crate::holds;
 use crate::schema::{self, Key};
 
 /// Maximum number of entries per step. A step blocks all shards of the host.
 const ROWS: usize = 256;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::MarkArea) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::MarkArea) -> Answer {
     let inode = context.local(op.inode)?;
     let mut reply = pb::MarkAreaReply::default();
     if op.area == 0 {
@@ -50,7 +50,7 @@ fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
 
 /// Marks or clears a file. `place` is the file's directory and name, if the step found it through an entry.
 fn mark_file(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     file: InodeId,
     place: Option<(InodeId, &[u8])>,
     op: &pb::MarkArea,
@@ -81,11 +81,11 @@ fn mark_file(
 }
 
 fn mark_directory(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     directory: InodeId,
     op: &pb::MarkArea,
     reply: &mut pb::MarkAreaReply,
-) -> Result<(), Stop> {
+) -> Result<(), OpError> {
     let key = schema::directory_key(directory);
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
     let is_new = mark(&mut row.areas, op);

@@ -7,12 +7,12 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, ShardId, pb};
 
-use crate::context::{Answer, Context, Stop, local};
+use crate::context::{Answer, ApplyContext, OpError, local};
 use crate::eden::{check_services, placed_blocks};
 use crate::{read, schema};
 
 /// The blocks of an existing span that a request replaces.
-pub(crate) struct Meant {
+pub(crate) struct BlocksToReplace {
     pub file: InodeId,
     pub span: pb::Span,
     pub blocks: pb::Blocks,
@@ -21,7 +21,7 @@ pub(crate) struct Meant {
     pub writing: Option<pb::EdenRow>,
 }
 
-impl Meant {
+impl BlocksToReplace {
     /// Returns the services of the span's other blocks.
     pub fn kept(&self) -> Vec<u64> {
         let kept = |index: &usize| !self.indexes.contains(index);
@@ -38,19 +38,19 @@ impl Meant {
 }
 
 /// Loads the span, and checks that the blocks at the given indexes are the ones that the request names.
-pub(crate) fn meant(shard: ShardId, view: &dyn Table, op: &pb::PlaceReplacements) -> Result<Meant, Stop> {
+pub(crate) fn blocks_to_replace(shard: ShardId, view: &dyn Table, op: &pb::PlaceReplacements) -> Result<BlocksToReplace, OpError> {
     let file = local(shard, op.file)?;
     blocks_of(view, file, op.offset, &op.indexes, &op.blocks)
 }
 
-/// Like [`meant`], for a file that is known to be on this shard.
+/// Like [`blocks_to_replace`], for a file that is known to be on this shard.
 pub(crate) fn blocks_of(
     view: &dyn Table,
     file: InodeId,
     offset: u64,
     indexes: &[u32],
     blocks: &[u64],
-) -> Result<Meant, Stop> {
+) -> Result<BlocksToReplace, OpError> {
     let mut checked: Vec<usize> = indexes.iter().map(|&index| index as usize).collect();
     checked.sort_unstable();
     checked.dedup();
@@ -76,17 +76,17 @@ pub(crate) fn blocks_of(
     if !indexes.iter().zip(blocks).all(same) {
         return Err(changed().into());
     }
-    Ok(Meant { file, span, blocks: there, indexes, writing })
+    Ok(BlocksToReplace { file, span, blocks: there, indexes, writing })
 }
 
 pub(crate) fn apply(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     op: &pb::PlaceReplacements,
     choices: &pb::ChosenOp,
 ) -> Answer {
-    let meant = meant(context.shard, &*context.tx, op)?;
-    check_services(meant.indexes.len(), &choices.block_services)?;
-    let kept = meant.kept();
+    let blocks_to_replace = blocks_to_replace(context.shard, &*context.tx, op)?;
+    check_services(blocks_to_replace.indexes.len(), &choices.block_services)?;
+    let kept = blocks_to_replace.kept();
     if choices.block_services.iter().any(|service| kept.contains(service)) {
         // The span has changed since the leader chose.
         return Err(ShardError::Changed.with("other blocks of the span").into());
@@ -95,7 +95,7 @@ pub(crate) fn apply(
         return Err(ShardError::Internal.with("no cookie was chosen").into());
     }
     let eden = context.new_inode(InodeType::File)?;
-    let Meant { file, span, mut blocks, indexes, .. } = meant;
+    let BlocksToReplace { file, span, mut blocks, indexes, .. } = blocks_to_replace;
     let old = std::mem::take(&mut blocks.blocks);
     // The copy in the bucket stays with the span. If the eden file listed it too, it would be erased with
     // that file (TI-2).

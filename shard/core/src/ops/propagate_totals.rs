@@ -10,10 +10,10 @@ use eggs_machine::Table;
 use eggs_proto::pb::write_result::Result as Reply;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::{schema, totals};
 
-pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answer {
+pub(crate) fn count_in(context: &mut ApplyContext<'_, '_>, op: &pb::CountIn) -> Answer {
     let inode = context.local(op.inode)?;
     let counted_in = op.directory;
     let counted_since = op.since;
@@ -47,7 +47,7 @@ pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answe
     answer(context, inode)
 }
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::TellTotals) -> Answer {
     let report = op.report.unwrap_or_default();
     let directory = local_directory(context.shard, report.counted_in)?;
     let child = InodeId(report.inode);
@@ -76,7 +76,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer
     answer(context, directory)
 }
 
-pub(crate) fn propagated(context: &mut Context<'_, '_>, op: &pb::Told) -> Answer {
+pub(crate) fn propagated(context: &mut ApplyContext<'_, '_>, op: &pb::Told) -> Answer {
     let inode = context.local(op.inode)?;
     let key = schema::unpropagated_key(inode);
     let Some(mark) = schema::get::<pb::ChangedRow, _>(&*context.tx, &key)? else { return done() };
@@ -90,7 +90,7 @@ pub(crate) fn propagated(context: &mut Context<'_, '_>, op: &pb::Told) -> Answer
 }
 
 /// Replies with the current totals report of an inode.
-pub(super) fn answer(context: &mut Context<'_, '_>, inode: InodeId) -> Answer {
+pub(super) fn answer(context: &mut ApplyContext<'_, '_>, inode: InodeId) -> Answer {
     context.store_tallies()?;
     totals::read::report(&*context.tx, inode)?.map_or_else(done, |report| Ok(Reply::Totals(report)))
 }

@@ -8,15 +8,15 @@
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop, done, local_directory};
-use crate::dead_edges::Death;
+use crate::context::{Answer, ApplyContext, OpError, done, local_directory};
+use crate::dead_edges::DeadEdgeRef;
 use crate::edges::quoted;
 use crate::ops::{hold_files, purge_file};
 use crate::{removal, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Purge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
-    let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
+    let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     // Unlike the collector, a purge requested by a user has no waiting period.
     let removal = pb::Removal { pins_read_at: 0, ..removal::order(op.removal.as_ref())? };
     // A caller that saw the edge own its target intends to delete that target. If it has been undeleted
@@ -45,7 +45,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
 
 /// Refuses to purge a file that is open (GC-12). The client has already checked this, but a program may have
 /// opened the file since, and clients up to 0.3.0 do not check.
-fn check_unused(context: &Context<'_, '_>, file: InodeId) -> Result<(), Stop> {
+fn check_unused(context: &ApplyContext<'_, '_>, file: InodeId) -> Result<(), OpError> {
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
     if row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {
         Err(removal::still_needed("a program has it open").into())
@@ -54,9 +54,9 @@ fn check_unused(context: &Context<'_, '_>, file: InodeId) -> Result<(), Stop> {
     }
 }
 
-pub(crate) fn step(context: &mut Context<'_, '_>, op: &pb::PurgeDeadEdge) -> Answer {
+pub(crate) fn step(context: &mut ApplyContext<'_, '_>, op: &pb::PurgeDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
-    let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
+    let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     let row = context.owning_edge(death, op.target, TransactionId(op.transaction))?;
     let removal = removal::order(op.removal.as_ref())?;
     if !context.may_collect(&row, death.died_at, &removal)? {

@@ -3,10 +3,10 @@
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::PurgeDirectory) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::PurgeDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(directory))?;
     if !row.is_some_and(|row| row.owner == 0 && row.transaction == op.transaction) {

@@ -8,17 +8,17 @@ use bytes::Bytes;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema::{self, ShardTable};
 use crate::{garbage, pieces};
 
 /// Maximum number of spans without blocks that are deleted immediately. A file with more is left for the
 /// eraser.
-const SPANS_AT_ONCE: usize = 64;
+const IMMEDIATE_DELETE_SPANS_MAX: usize = 64;
 /// A cookie that is never issued, for eden files that have no writer.
 pub(crate) const NO_WRITER: u64 = 1;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::PurgeFile) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::PurgeFile) -> Answer {
     let file = context.local(op.file)?;
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(format_args!("inode {file}")).into());
@@ -28,7 +28,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::PurgeFile) -> Answer
 }
 
 /// Purges a file. A file that does not exist counts as already purged.
-pub(crate) fn purge(context: &mut Context<'_, '_>, file: InodeId) -> Result<(), TableError> {
+pub(crate) fn purge(context: &mut ApplyContext<'_, '_>, file: InodeId) -> Result<(), TableError> {
     if file.is_link() {
         return context.purge_link(file);
     }
@@ -54,7 +54,7 @@ pub(crate) fn purge(context: &mut Context<'_, '_>, file: InodeId) -> Result<(), 
 }
 
 /// Purges all `files` that are nameless and have no loans, and then does the same for their lenders.
-pub(crate) fn purge_unlent(context: &mut Context<'_, '_>, mut files: Vec<InodeId>) -> Result<(), TableError> {
+pub(crate) fn purge_unlent(context: &mut ApplyContext<'_, '_>, mut files: Vec<InodeId>) -> Result<(), TableError> {
     while let Some(file) = files.pop() {
         if let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &schema::file_key(file))?
             && row.nameless
@@ -68,12 +68,12 @@ pub(crate) fn purge_unlent(context: &mut Context<'_, '_>, mut files: Vec<InodeId
 
 /// Turns a published file into garbage. Returns the lenders whose loan ended as a result.
 fn remove(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     file: InodeId,
     row: pb::FileRow,
 ) -> Result<Vec<InodeId>, TableError> {
-    let spans = context.tx.first_rows(schema::SPAN, file.0, SPANS_AT_ONCE + 1)?;
-    let mut left = spans.len() > SPANS_AT_ONCE;
+    let spans = context.tx.first_rows(schema::SPAN, file.0, IMMEDIATE_DELETE_SPANS_MAX + 1)?;
+    let mut left = spans.len() > IMMEDIATE_DELETE_SPANS_MAX;
     for (_, span) in &spans {
         left |= schema::decode::<pb::Span>(span.clone())?.blocks.is_some();
     }

@@ -4,11 +4,11 @@
 use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, SpecialFile, TransactionId, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 use crate::publish::expect;
 use crate::{schema, span, versions, xattrs};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::PutSmall) -> Answer {
     context.check_fence(op.not_after)?;
     let kind = check_contents(&op)?;
     let (directory, directory_row, name) =

@@ -4,10 +4,10 @@
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::RecordScrub) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::RecordScrub) -> Answer {
     if op.files.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }

@@ -4,10 +4,10 @@
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::set_owner::leave;
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::schema::{self, Step};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::RemoveDirectory) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::RemoveDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let key = schema::directory_key(directory);
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &key)?;

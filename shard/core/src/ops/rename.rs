@@ -2,11 +2,11 @@
 
 use eggs_proto::{InodeId, TransactionId, pb};
 
-use crate::context::{Answer, Context, linked};
-use crate::dead_edges::Death;
+use crate::context::{Answer, ApplyContext, linked};
+use crate::dead_edges::DeadEdgeRef;
 use crate::versions::is_same_key;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Rename) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.old_name, TransactionId(0))?;
     if op.old_name == op.new_name {
@@ -27,7 +27,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
     let reply = context.link_as(directory, &op.new_name, new, old.as_ref())?;
     if version.is_some_and(|state| state.since != 0) {
         context
-            .continue_version(Death { directory, name: &op.old_name, died_at: context.time }, &op.new_name)?;
+            .continue_version(DeadEdgeRef { directory, name: &op.old_name, died_at: context.time }, &op.new_name)?;
     }
     context.touch(directory, row)?;
     Ok(reply)

@@ -2,16 +2,16 @@
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_services, garbage, placed_blocks};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReplaceBlocks, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ReplaceBlocks, choices: &pb::ChosenOp) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
-    let room = GARBAGE_BLOCKS_MAX.saturating_sub(row.garbage.len());
+    let garbage_capacity = GARBAGE_BLOCKS_MAX.saturating_sub(row.garbage.len());
     let blocks = pending_blocks(&mut row)?;
     let indexes = check_indexes(&op.indexes, blocks.blocks.len())?;
     check_services(indexes.len(), &choices.block_services)?;
-    if indexes.len() > room {
+    if indexes.len() > garbage_capacity {
         return Err(ShardError::NoBlockServices.with("too many blocks were replaced").into());
     }
     // The span may have changed since the leader chose.

@@ -4,10 +4,10 @@
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use super::purge_file;
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::{loans, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReturnLoans) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ReturnLoans) -> Answer {
     let lenders = loans::bounded(&op.loans)?.iter().map(|loan| context.local(loan.lender));
     let lenders = lenders.collect::<Result<Vec<_>, _>>()?;
     for loan in &op.loans {
@@ -21,7 +21,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReturnLoans) -> Answ
     Ok(pb::write_result::Result::Collect(context.purged.clone()))
 }
 
-pub(crate) fn trust(context: &mut Context<'_, '_>, op: &pb::TrustLoans) -> Answer {
+pub(crate) fn trust(context: &mut ApplyContext<'_, '_>, op: &pb::TrustLoans) -> Answer {
     if ![0, op.unsure_since].contains(&context.meta().loans_unsure_since) {
         return Err(ShardError::Changed.with("the shard was recovered again").into());
     }

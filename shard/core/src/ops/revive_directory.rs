@@ -7,10 +7,10 @@
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use super::lock_directory::removed;
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReviveDirectory) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::ReviveDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     if !InodeId(op.owner).is_directory() || op.owner == op.directory {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());

@@ -6,15 +6,15 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::properties::{NOTED, RECORD};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
 
-use crate::context::{Answer, Context, done, permissions};
+use crate::context::{Answer, ApplyContext, done, permissions};
 use crate::inherit::{pairs, stored};
 use crate::{holds, schema, xattrs};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetAttributes) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetAttributes) -> Answer {
     let inode = context.behind_link(context.local(op.inode)?)?;
     if inode.is_directory() {
         let (_, mut row) = context.directory(op.inode)?;
-        let fields = Fields {
+        let fields = AttributeFields {
             mode: &mut row.mode,
             uid: &mut row.uid,
             gid: &mut row.gid,
@@ -42,7 +42,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetAttributes) -> Ans
             context.check_locked_metadata(&row, &op)?;
             settle_record(&mut row, &op);
         }
-        let fields = Fields {
+        let fields = AttributeFields {
             mode: &mut row.mode,
             uid: &mut row.uid,
             gid: &mut row.gid,
@@ -80,7 +80,7 @@ fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
 }
 
 /// The attribute fields that directory rows and file rows have in common.
-struct Fields<'a> {
+struct AttributeFields<'a> {
     mode: &'a mut u32,
     uid: &'a mut u32,
     gid: &'a mut u32,
@@ -89,7 +89,7 @@ struct Fields<'a> {
     xattrs: &'a mut Vec<pb::ExtendedAttribute>,
 }
 
-impl Fields<'_> {
+impl AttributeFields<'_> {
     /// Applies `op`, and returns the previous values of the fields that changed.
     fn change(self, op: &pb::SetAttributes) -> Result<pb::PastAttributesRow, pb::Error> {
         xattrs::check(self.xattrs, &op.with_xattrs, &op.without_xattrs)?;
@@ -115,7 +115,7 @@ fn set<V: Copy + PartialEq>(field: &mut V, value: Option<V>) -> Option<V> {
 }
 
 fn keep(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     inode: InodeId,
     replaced: pb::PastAttributesRow,
     changed_at: u64,

@@ -6,10 +6,10 @@ use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDER
 use eggs_proto::{InodeId, pb, policy, retention};
 
 use super::count_spans;
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::{level, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetLevel) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetLevel) -> Answer {
     level::known(op.level)?;
     let before = context.meta().level;
     if op.level > before {
@@ -30,7 +30,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetLevel) -> Answer 
 }
 
 /// Sets the initial policies of a new cluster, unless a user has already set some.
-fn keep(context: &mut Context<'_, '_>, keep_ns: u64) -> Result<(), TableError> {
+fn keep(context: &mut ApplyContext<'_, '_>, keep_ns: u64) -> Result<(), TableError> {
     let key = schema::directory_key(InodeId::ROOT);
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
     let mut policies = row.policies.take().unwrap_or_default();

@@ -3,10 +3,10 @@
 use eggs_proto::limits::FORMER_PARENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, Stop, done};
+use crate::context::{Answer, ApplyContext, OpError, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwner) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetOwner) -> Answer {
     let (directory, row) = owned(context, op.directory, op.owner)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
@@ -14,10 +14,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwner) -> Answer 
 
 /// Returns the directory's row with its new owner.
 pub(crate) fn owned(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     directory: u64,
     owner: u64,
-) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+) -> Result<(InodeId, pb::DirectoryRow), OpError> {
     if InodeId(directory) == InodeId::ROOT {
         return Err(ShardError::IsRoot.into());
     }
@@ -31,7 +31,7 @@ pub(crate) fn owned(
 
 /// Records the directory's current parent as a former parent. The directory's history from that time is
 /// retained according to that parent's policies.
-pub(crate) fn leave(context: &Context<'_, '_>, row: &mut pb::DirectoryRow) {
+pub(crate) fn leave(context: &ApplyContext<'_, '_>, row: &mut pb::DirectoryRow) {
     if !context.has_past() {
         return;
     }

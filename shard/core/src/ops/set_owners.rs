@@ -4,13 +4,13 @@
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::set_owner::owned;
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
 /// An exchange involves two directories.
 const DIRECTORIES_MAX: usize = 2;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwners) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetOwners) -> Answer {
     if op.owners.is_empty() || op.owners.len() > DIRECTORIES_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} owners", op.owners.len())).into());
     }

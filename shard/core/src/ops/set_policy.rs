@@ -4,10 +4,10 @@
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{ServiceError, ShardError, pb, policy};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetPolicy) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::SetPolicy) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let mut policies = row.policies.take().unwrap_or_default();
     let kind = op.kind();

@@ -3,10 +3,10 @@
 
 use eggs_proto::{pb, totals};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::{schema, tally};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetQuota) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetQuota) -> Answer {
     let mut quota = op.quota.unwrap_or_default();
     let (directory, mut row) = context.directory(quota.directory)?;
     if !op.sets_all {

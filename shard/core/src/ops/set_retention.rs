@@ -6,10 +6,10 @@ use eggs_proto::retention::{self, LOCKED, Lifetime, Word};
 use eggs_proto::versions::LOCK_NEEDS_VERSIONING;
 use eggs_proto::{ServiceError, ShardError, Time, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetRetention) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetRetention) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let malformed = |what: String| ShardError::Malformed.with(what);
     let set = op.set.unwrap_or_default();

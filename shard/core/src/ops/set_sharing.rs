@@ -3,10 +3,10 @@
 
 use eggs_proto::{pb, policy};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetSharing) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetSharing) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let mut policies = row.policies.take().unwrap_or_default();
     policy::set_share(&mut policies, op.share);

@@ -6,10 +6,10 @@
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb, retention};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetSuccessor) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetSuccessor) -> Answer {
     let successor = InodeId(op.successor);
     if op.successor == op.directory || !(successor.is_null() || successor.is_directory()) {
         return Err(ShardError::Malformed.with(format_args!("successor {successor}")).into());

@@ -3,10 +3,10 @@
 
 use eggs_proto::{pb, tiers};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetTiers) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SetTiers) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let mut policies = row.policies.take().unwrap_or_default();
     tiers::change(&mut policies, op.set.unwrap_or_default(), op.unset.unwrap_or_default());

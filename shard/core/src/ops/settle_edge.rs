@@ -4,10 +4,10 @@
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
 use super::link_edge::target;
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::edges::quoted;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SettleEdge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SettleEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;

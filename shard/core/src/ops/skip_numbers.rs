@@ -11,9 +11,9 @@ use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END
 use eggs_proto::{BlockId, ShardId, pb};
 
 use super::take_numbers::GIVES_NUMBERS;
-use crate::context::{Answer, Context, done, read_meta};
+use crate::context::{Answer, ApplyContext, done, read_meta};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SkipNumbers) -> Answer {
     let gives_numbers = context.has_past() && context.shard == GIVES_NUMBERS;
     let now = context.time;
     let meta = context.change_meta();

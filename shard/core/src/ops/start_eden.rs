@@ -7,11 +7,11 @@ use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, Stop};
-use crate::eden::{check_place, cut_note};
+use crate::context::{Answer, ApplyContext, OpError};
+use crate::eden::{check_place, truncate_note};
 use crate::{areas, reserved, schema, xattrs};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: pb::StartEden, choices: &pb::ChosenOp) -> Answer {
     if choices.cookie == 0 {
         return Err(ShardError::Internal.with("no cookie was chosen").into());
     }
@@ -32,7 +32,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &
     let more = op.more.map(xattrs::of_new).transpose()?;
     let mut row = pb::EdenRow {
         cookie: choices.cookie,
-        note: cut_note(op.note),
+        note: truncate_note(op.note),
         attributes: Some(op.attributes.unwrap_or_default()),
         created_at: context.time.0,
         more,
@@ -48,7 +48,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &
 }
 
 /// Checks that `id` is a directory or a published file on this shard.
-fn beside(context: &Context<'_, '_>, id: u64) -> Result<(), Stop> {
+fn beside(context: &ApplyContext<'_, '_>, id: u64) -> Result<(), OpError> {
     // Compare the kind, because 0.1.0 replicas treat a pipe as a file too (SH-21).
     if InodeId(id).kind() != Some(InodeType::File) {
         return context.directory_or_anchor(id).map(drop);

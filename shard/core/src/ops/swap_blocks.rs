@@ -6,12 +6,12 @@
 
 use eggs_proto::{ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::eden::{check_proven, garbage};
-use crate::ops::place_replacements::{Meant, blocks_of};
+use crate::ops::place_replacements::{BlocksToReplace, blocks_of};
 use crate::{block_index, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapBlocks, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SwapBlocks, choices: &pb::ChosenOp) -> Answer {
     let (eden, mut row) = context.eden(op.eden, op.cookie)?;
     let (Some(replacement), Some(pending)) = (row.replacement.take(), row.pending.take()) else {
         return Err(ShardError::BadSpan.with(format_args!("{eden} holds no copies of blocks")).into());
@@ -28,7 +28,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapBlocks, choices:
             .with(format_args!("places of the span at {offset} of {file}"))
             .into());
     }
-    let Meant { span, mut blocks, indexes, writing, .. } = meant;
+    let BlocksToReplace { span, mut blocks, indexes, writing, .. } = meant;
     let before = pb::Span { blocks: Some(blocks.clone()), ..span.clone() };
     let mut old = Vec::with_capacity(indexes.len());
     for (&index, copy) in indexes.iter().zip(copies) {

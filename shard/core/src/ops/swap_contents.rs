@@ -6,14 +6,14 @@ use eggs_machine::{Row, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, Stop, done};
+use crate::context::{Answer, ApplyContext, OpError, done};
 use crate::eden::sums;
 use crate::ops::purge_file::purge_unlent;
 use crate::pieces;
 use crate::read::file_row;
 use crate::schema::{self, Key, ShardTable};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapContents, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SwapContents, choices: &pb::ChosenOp) -> Answer {
     let file = context.local(op.file)?;
     // Compare the kind, because 0.1.0 replicas treat a pipe as a file too (SH-21).
     if file.kind() != Some(InodeType::File) {
@@ -62,7 +62,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapContents, choice
 
 /// Returns the rows of a file's spans. Fails if they and `more` further spans are too many to swap in one
 /// step.
-fn spans(context: &Context<'_, '_>, file: InodeId, more: usize) -> Result<Vec<Row>, Stop> {
+fn spans(context: &ApplyContext<'_, '_>, file: InodeId, more: usize) -> Result<Vec<Row>, OpError> {
     let limit = if context.meta().level < LEVEL_LOANS { SWAP_SPANS_BEFORE_LOANS } else { SWAP_SPANS_MAX };
     let rows = context.tx.first_rows(schema::SPAN, file.0, limit + 1)?;
     if rows.len() + more > limit {
@@ -74,7 +74,7 @@ fn spans(context: &Context<'_, '_>, file: InodeId, more: usize) -> Result<Vec<Ro
 
 /// Each file gets the other's spans.
 fn exchange(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     one: InodeId,
     ones: &[Row],
     other: InodeId,
@@ -90,7 +90,7 @@ fn exchange(
 }
 
 /// Stores the spans under another file, and returns their blocks.
-fn put(context: &mut Context<'_, '_>, file: InodeId, rows: &[Row]) -> Result<Vec<pb::Block>, TableError> {
+fn put(context: &mut ApplyContext<'_, '_>, file: InodeId, rows: &[Row]) -> Result<Vec<pb::Block>, TableError> {
     let mut blocks = Vec::new();
     for (key, value) in rows {
         let Some(Key::Span(_, last)) = Key::parse(key) else {

@@ -10,11 +10,11 @@ use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, Stop, done};
+use crate::context::{Answer, ApplyContext, OpError, done};
 use crate::eden::garbage;
 use crate::{block_index, read, schema};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapSpan, choices: &pb::ChosenOp) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::SwapSpan, choices: &pb::ChosenOp) -> Answer {
     let file = context.local(op.file)?;
     read::file_row(&*context.tx, file)?;
     let changed = || ShardError::Changed.with(format_args!("span at {} of {file}", op.offset));
@@ -84,12 +84,12 @@ fn is_on_disks(span: &pb::Span) -> bool {
 /// Takes the only span of an eden file. `what` describes the spans that `fits` accepts, for the error
 /// message.
 fn proven_span(
-    context: &Context<'_, '_>,
+    context: &ApplyContext<'_, '_>,
     add: &pb::AddCopy,
     choices: &pb::ChosenOp,
     fits: fn(&pb::Span) -> bool,
     what: &str,
-) -> Result<(InodeId, pb::EdenRow, pb::Span), Stop> {
+) -> Result<(InodeId, pb::EdenRow, pb::Span), OpError> {
     let (eden, mut row) = context.writing(add.eden, add.cookie)?;
     let copy = context.certified(eden, &mut row, add.certify.as_ref(), &choices.proven_blocks)?;
     match copy.filter(|copy| fits(copy) && row.size == 0) {
@@ -99,7 +99,7 @@ fn proven_span(
 }
 
 fn replace(
-    context: &mut Context<'_, '_>,
+    context: &mut ApplyContext<'_, '_>,
     file: InodeId,
     old: &pb::Span,
     new: &pb::Span,
@@ -109,7 +109,7 @@ fn replace(
     context.put(schema::span_key(file, new.offset + u64::from(new.size).saturating_sub(1)), new)
 }
 
-fn discard(context: &mut Context<'_, '_>, blocks: &[pb::Block]) -> Result<(), Stop> {
+fn discard(context: &mut ApplyContext<'_, '_>, blocks: &[pb::Block]) -> Result<(), OpError> {
     let eden = context.new_inode(InodeType::File)?;
     let garbage = blocks.iter().map(garbage).collect();
     let row = pb::EdenRow {

@@ -4,12 +4,12 @@
 use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN};
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, ApplyContext};
 
 /// The shard that issues the numbers.
 pub(crate) const GIVES_NUMBERS: ShardId = ShardId(0);
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::TakeNumbers) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, _: &pb::TakeNumbers) -> Answer {
     if context.shard != GIVES_NUMBERS {
         return Err(ShardError::Malformed.with("shard 0 alone gives numbers").into());
     }

@@ -7,31 +7,31 @@
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, local_directory};
-use crate::dead_edges::Death;
+use crate::context::{Answer, ApplyContext, local_directory};
+use crate::dead_edges::DeadEdgeRef;
 use crate::edges::quoted;
 use crate::ops::link_edge;
 use crate::versions;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Undelete) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Undelete) -> Answer {
     if InodeId(op.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }
     let new_name = if op.new_name.is_empty() { &op.name } else { &op.new_name };
     let directory = local_directory(context.shard, op.directory)?;
-    let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
+    let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     undelete(context, death, op.target, new_name, TransactionId(0))
 }
 
-pub(crate) fn step(context: &mut Context<'_, '_>, op: &pb::UndeleteEdge) -> Answer {
+pub(crate) fn step(context: &mut ApplyContext<'_, '_>, op: &pb::UndeleteEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
-    let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
+    let death = DeadEdgeRef { directory, name: &op.name, died_at: Time(op.died_at) };
     undelete(context, death, op.target, &op.new_name, TransactionId(op.transaction))
 }
 
 fn undelete(
-    context: &mut Context<'_, '_>,
-    death: Death<'_>,
+    context: &mut ApplyContext<'_, '_>,
+    death: DeadEdgeRef<'_>,
     target: u64,
     new_name: &[u8],
     transaction: TransactionId,
@@ -56,8 +56,8 @@ fn undelete(
 
 /// Gives the target of `dead` a free name in the same directory. The caller writes the directory's row.
 pub(crate) fn revive(
-    context: &mut Context<'_, '_>,
-    death: Death<'_>,
+    context: &mut ApplyContext<'_, '_>,
+    death: DeadEdgeRef<'_>,
     dead: &pb::DeadEdgeRow,
     new_name: &[u8],
     version: Option<pb::VersionState>,

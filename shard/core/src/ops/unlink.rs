@@ -3,11 +3,11 @@
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, done, linked};
+use crate::context::{Answer, ApplyContext, done, linked};
 use crate::edges::quoted;
 use crate::publish::expect;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unlink) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Unlink) -> Answer {
     // Writers keep unfinished contents under other names of an anchor.
     let (directory, row) = if op.name == ANCHORED {
         context.directory(op.directory)?

@@ -3,10 +3,10 @@
 
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::edges::quoted;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::UnlinkEdge) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::UnlinkEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
     if edge.target != op.target {

@@ -5,10 +5,10 @@ use eggs_machine::TableError;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, ApplyContext, done};
 use crate::schema;
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unmark) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Unmark) -> Answer {
     if op.files.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }
@@ -22,7 +22,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unmark) -> Answer {
 }
 
 /// Makes the contents of a file accessible to an area.
-pub(crate) fn open(context: &mut Context<'_, '_>, file: InodeId, area: u64) -> Result<(), TableError> {
+pub(crate) fn open(context: &mut ApplyContext<'_, '_>, file: InodeId, area: u64) -> Result<(), TableError> {
     let key = schema::file_key(file);
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;
     let Some(mut row) = row.filter(|row| row.unchecked_areas.contains(&area)) else { return Ok(()) };

@@ -4,10 +4,10 @@
 
 use eggs_proto::{Time, pb};
 
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, ApplyContext, done, local_directory};
 use crate::schema::{self, ShardTable};
 
-pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Visited) -> Answer {
+pub(crate) fn apply(context: &mut ApplyContext<'_, '_>, op: &pb::Visited) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let key = schema::directory_key(directory);
     // A purged directory needs no visits.

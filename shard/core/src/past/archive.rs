@@ -15,13 +15,13 @@ use eggs_proto::limits::PAST_ATTRIBUTES_MAX;
 use eggs_proto::{InodeId, Time, pb};
 
 use super::before_changes;
-use crate::context::Context;
+use crate::context::ApplyContext;
 use crate::schema::{self, Key, ShardTable};
 
 /// A row that a snapshot needs is revisited after this many grace periods, which is about once a day.
 const GRACES_BETWEEN_VISITS: u64 = 24;
 
-impl Context<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Archives the attributes that an inode had until `change`.
     pub(super) fn archive_attributes(
         &mut self,

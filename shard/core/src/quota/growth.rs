@@ -14,7 +14,7 @@ use eggs_proto::pb::Amount;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
-use super::{Above, Charge, Lack, Purse, refuse, too_little_parity};
+use super::{Above, Charge, MissingQuotaInput, Purse, refuse, too_little_parity};
 use crate::schema::{self, Key, ShardTable};
 use crate::{read, tally};
 
@@ -26,7 +26,7 @@ const LINKS_MAX: usize = 64;
 
 /// Quota information about a living directory on this shard.
 #[derive(Debug, Clone)]
-struct Place {
+struct DirectoryQuotaInfo {
     /// The quotas at and above the directory.
     quotas: Vec<pb::Quota>,
     /// Whether the caller may write here. A caller without rights is not charged, because it could otherwise
@@ -38,7 +38,7 @@ struct Place {
 
 /// A name that an operation creates.
 #[derive(Clone, Copy)]
-struct Name<'a> {
+struct NewEntryName<'a> {
     directory: u64,
     name: &'a Bytes,
     replace: i32,
@@ -46,7 +46,7 @@ struct Name<'a> {
 
 /// The result of examining one operation.
 #[derive(Default)]
-struct Found {
+struct OpGrowth {
     charge: Charge,
     assumed: Option<pb::Assumed>,
     parity_min: u32,
@@ -55,13 +55,13 @@ struct Found {
     published: Option<Amount>,
 }
 
-pub(super) struct Survey<'a> {
+pub(super) struct GrowthCalculator<'a> {
     shard: ShardId,
     view: &'a dyn Table,
     above: Above<'a>,
     purse: &'a Purse,
     grants: Option<&'a [pb::Grant]>,
-    places: BTreeMap<InodeId, Option<Place>>,
+    places: BTreeMap<InodeId, Option<DirectoryQuotaInfo>>,
     /// The files that earlier operations of a queue create. A queue stops at its first failure, so later
     /// operations can rely on them.
     made: BTreeMap<InodeId, Amount>,
@@ -72,7 +72,7 @@ pub(super) struct Survey<'a> {
     unknown_sizes: BTreeSet<InodeId>,
 }
 
-impl Found {
+impl OpGrowth {
     fn add(&mut self, quotas: &[pb::Quota], amount: Amount) {
         let limited = quotas.iter().map(|quota| (*quota, quota.limited(amount)));
         self.charge.growth.extend(limited.filter(|(_, amount)| *amount != Amount::ZERO));
@@ -135,14 +135,14 @@ fn changed_names(op: &Op) -> Vec<(u64, &Bytes)> {
     }
 }
 
-impl<'a> Survey<'a> {
+impl<'a> GrowthCalculator<'a> {
     pub fn new(
         (shard, view): (ShardId, &'a dyn Table),
         above: Above<'a>,
         purse: &'a Purse,
         grants: Option<&'a [pb::Grant]>,
     ) -> Self {
-        Survey {
+        GrowthCalculator {
             shard,
             view,
             above,
@@ -156,11 +156,11 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Returns one charge per operation. The charges are valid only if [`Survey::lack`] reports nothing.
+    /// Returns one charge per operation. The charges are valid only if [`GrowthCalculator::lack`] reports nothing.
     pub fn charges(&mut self, ops: &mut [pb::ChosenOp]) -> Result<Vec<Charge>, TableError> {
         let mut charges = Vec::with_capacity(ops.len());
         for index in 0..ops.len() {
-            let mut found = Found::default();
+            let mut found = OpGrowth::default();
             let chosen = &ops[index];
             if let Some(op) =
                 op_of(chosen).filter(|_| !ops.get(index + 1).is_some_and(|next| is_buried(chosen, next)))
@@ -180,19 +180,19 @@ impl<'a> Survey<'a> {
         Ok(charges)
     }
 
-    pub fn lack(self) -> Option<Lack> {
+    pub fn lack(self) -> Option<MissingQuotaInput> {
         if !self.unknown_places.is_empty() {
-            return Some(Lack::Places(Vec::from_iter(self.unknown_places)));
+            return Some(MissingQuotaInput::Places(Vec::from_iter(self.unknown_places)));
         }
-        (!self.unknown_sizes.is_empty()).then(|| Lack::Sizes(Vec::from_iter(self.unknown_sizes)))
+        (!self.unknown_sizes.is_empty()).then(|| MissingQuotaInput::Sizes(Vec::from_iter(self.unknown_sizes)))
     }
 
-    fn look_at(&mut self, op: &Op, found: &mut Found) -> Result<(), TableError> {
+    fn look_at(&mut self, op: &Op, found: &mut OpGrowth) -> Result<(), TableError> {
         let refuses = pb::Replace::Refuse.into();
         match op {
             Op::PutSmall(op) => {
                 found.charge.is_of_upload = op.is_of_upload;
-                let name = Name { directory: op.directory, name: &op.name, replace: op.replace };
+                let name = NewEntryName { directory: op.directory, name: &op.name, replace: op.replace };
                 self.publish(name, op.expected, amount_put(op), found)?;
             }
             Op::LinkEden(op) if op.parks => {
@@ -201,7 +201,7 @@ impl<'a> Survey<'a> {
             }
             Op::LinkEden(op) => {
                 found.charge.is_of_upload = op.is_of_upload;
-                let name = Name { directory: op.directory, name: &op.name, replace: op.replace };
+                let name = NewEntryName { directory: op.directory, name: &op.name, replace: op.replace };
                 found.parity_min =
                     self.publish(name, op.expected, Amount { bytes: op.size, entries: 1 }, found)?;
             }
@@ -211,25 +211,25 @@ impl<'a> Survey<'a> {
                 let amount = Amount { bytes: 0, entries: op.names.len() as u64 };
                 self.add(
                     &quotas,
-                    Name { directory: op.parent, name: first, replace: refuses },
+                    NewEntryName { directory: op.parent, name: first, replace: refuses },
                     amount,
                     found,
                 )?;
             }
             Op::HardLink(op) => {
-                let name = Name { directory: op.new_directory, name: &op.new_name, replace: op.replace };
+                let name = NewEntryName { directory: op.new_directory, name: &op.new_name, replace: op.replace };
                 let quotas = self.written(op.new_directory, found)?;
                 self.add_inode(&quotas, name, (op.directory, op.file), found)?;
             }
             Op::Undelete(op) => {
                 let name = if op.new_name.is_empty() { &op.name } else { &op.new_name };
-                let name = Name { directory: op.directory, name, replace: refuses };
+                let name = NewEntryName { directory: op.directory, name, replace: refuses };
                 let quotas = self.written(op.directory, found)?;
                 self.add_inode(&quotas, name, (op.directory, op.target), found)?;
             }
             Op::DropVersion(op) => self.revive(op, found)?,
             Op::LocalMove(op) => {
-                let name = Name { directory: op.new_directory, name: &op.new_name, replace: op.replace };
+                let name = NewEntryName { directory: op.new_directory, name: &op.new_name, replace: op.replace };
                 let quotas = self.entered(op.old_directory, op.new_directory, found)?;
                 self.add_inode(&quotas, name, (op.old_directory, op.target), found)?;
             }
@@ -279,10 +279,10 @@ impl<'a> Survey<'a> {
     /// minimum parity that the file must have.
     fn publish(
         &mut self,
-        name: Name<'_>,
+        name: NewEntryName<'_>,
         expected: u64,
         amount: Amount,
-        found: &mut Found,
+        found: &mut OpGrowth,
     ) -> Result<u32, TableError> {
         let mut anchor = InodeId(name.directory);
         let mut is_version = *name.name == ANCHORED;
@@ -301,20 +301,20 @@ impl<'a> Survey<'a> {
         }
         let quotas = self.above_links(anchor)?;
         if is_version {
-            let name = Name { directory: anchor.0, name: &Bytes::from_static(ANCHORED), ..name };
+            let name = NewEntryName { directory: anchor.0, name: &Bytes::from_static(ANCHORED), ..name };
             self.add(&quotas, name, Amount { entries: 0, ..amount }, found)?;
         }
         Ok(parity_min(&quotas))
     }
 
     /// Charges the amount by which a revived version exceeds the living version that is dropped.
-    fn revive(&mut self, op: &pb::DropVersion, found: &mut Found) -> Result<(), TableError> {
+    fn revive(&mut self, op: &pb::DropVersion, found: &mut OpGrowth) -> Result<(), TableError> {
         let Some(newest) = op.newest.as_ref().filter(|_| !op.revive_as.is_empty()) else { return Ok(()) };
         let (name, replace) = match dropped_name(op) {
             Some(name) => (name, pb::Replace::File),
             None => (&op.revive_as, pb::Replace::Refuse),
         };
-        let name = Name { directory: op.directory, name, replace: replace.into() };
+        let name = NewEntryName { directory: op.directory, name, replace: replace.into() };
         let quotas = self.written(op.directory, found)?;
         self.add_inode(&quotas, name, (op.directory, newest.target), found)
     }
@@ -337,14 +337,14 @@ impl<'a> Survey<'a> {
     fn add(
         &mut self,
         quotas: &[pb::Quota],
-        name: Name<'_>,
+        name: NewEntryName<'_>,
         amount: Amount,
-        found: &mut Found,
+        found: &mut OpGrowth,
     ) -> Result<(), TableError> {
         if quotas.iter().all(|quota| quota.limited(amount) == Amount::ZERO) {
             return Ok(());
         }
-        let Name { directory, name, replace } = name;
+        let NewEntryName { directory, name, replace } = name;
         if let Some(replaced) = self.touched.get(&(directory, name.clone())) {
             found.add(quotas, amount.minus(replaced.unwrap_or_default()));
             return Ok(());
@@ -371,9 +371,9 @@ impl<'a> Survey<'a> {
     fn add_inode(
         &mut self,
         quotas: &[pb::Quota],
-        name: Name<'_>,
+        name: NewEntryName<'_>,
         (from, inode): (u64, u64),
-        found: &mut Found,
+        found: &mut OpGrowth,
     ) -> Result<(), TableError> {
         if !quotas.iter().any(pb::Quota::limits_growth) {
             return Ok(());
@@ -388,7 +388,7 @@ impl<'a> Survey<'a> {
 
     /// Charges the directory of `to` for one half of an exchange. Each pair is a directory and the file that
     /// leaves it.
-    fn exchange(&mut self, from: (u64, u64), to: (u64, u64), found: &mut Found) -> Result<(), TableError> {
+    fn exchange(&mut self, from: (u64, u64), to: (u64, u64), found: &mut OpGrowth) -> Result<(), TableError> {
         let quotas = self.entered(from.0, to.0, found)?;
         if !quotas.iter().any(pb::Quota::limits_growth) || from.1 == 0 {
             return Ok(());
@@ -429,7 +429,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the quotas that a file newly comes under when it moves.
-    fn entered(&mut self, from: u64, to: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
+    fn entered(&mut self, from: u64, to: u64, found: &mut OpGrowth) -> Result<Vec<pb::Quota>, TableError> {
         let mut quotas = self.written(to, found)?;
         if !quotas.is_empty() {
             let left = self.place(InodeId(from))?.map(|place| place.quotas).unwrap_or_default();
@@ -439,7 +439,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the quotas of the directory that an operation changes, or none if the operation will fail.
-    fn written(&mut self, directory: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
+    fn written(&mut self, directory: u64, found: &mut OpGrowth) -> Result<Vec<pb::Quota>, TableError> {
         let directory = InodeId(directory);
         if !self.is_local(directory) {
             return Ok(Vec::new());
@@ -457,7 +457,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the quota information of a directory, or `None` if it is not a living directory on this shard.
-    fn place(&mut self, directory: InodeId) -> Result<Option<Place>, TableError> {
+    fn place(&mut self, directory: InodeId) -> Result<Option<DirectoryQuotaInfo>, TableError> {
         if let Some(place) = self.places.get(&directory) {
             return Ok(place.clone());
         }
@@ -475,7 +475,7 @@ impl<'a> Survey<'a> {
             held_by = if is_short { row.held_by } else { 0 };
         }
         let is_writable = self.grants.is_none_or(|grants| granted(grants, &row.areas) >= Role::Writer);
-        let place = Some(Place { quotas, is_writable, held_by });
+        let place = Some(DirectoryQuotaInfo { quotas, is_writable, held_by });
         self.places.insert(directory, place.clone());
         Ok(place)
     }

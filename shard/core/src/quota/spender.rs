@@ -38,18 +38,18 @@ pub struct Charge {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Verdict {
+pub enum QuotaVerdict {
     Admitted,
     Refused(pb::Error),
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Credit {
+struct ExpiringCredit {
     left: Amount,
     until: Time,
 }
 
-impl Credit {
+impl ExpiringCredit {
     fn covers(&self, amount: Amount, now: Time) -> bool {
         now < self.until && amount.fits(self.left)
     }
@@ -59,7 +59,7 @@ impl Credit {
 /// by small ones.
 #[derive(Debug, Default)]
 pub struct Purse {
-    credit: BTreeMap<u64, Credit>,
+    credit: BTreeMap<u64, ExpiringCredit>,
     full: BTreeMap<u64, pb::FullQuota>,
     sizes: BTreeMap<InodeId, Amount>,
     has_asked_for_reserves: bool,
@@ -77,26 +77,26 @@ impl Purse {
 }
 
 #[derive(Debug, Default)]
-struct Spare {
-    credit: Credit,
+struct SpareCredit {
+    credit: ExpiringCredit,
     asked_at: Time,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Holder {
-    reserves: BTreeMap<u64, (pb::Quota, Credit)>,
+struct HolderReserves {
+    reserves: BTreeMap<u64, (pb::Quota, ExpiringCredit)>,
     is_ending: bool,
     seen_at: Time,
 }
 
-impl Holder {
+impl HolderReserves {
     /// Takes the growth of a queued operation from the reserves, if they cover all of it.
     fn draw(&mut self, charge: &Charge, now: Time) -> bool {
         let mut reserves = self.reserves.clone();
         for (quota, amount) in &charge.growth {
             // Create a missing reserve. The delegation predates the quota or this leader.
             if charge.is_held {
-                let credit = Credit { left: RESERVE, until: now.saturating_add(RESERVE_LIFETIME) };
+                let credit = ExpiringCredit { left: RESERVE, until: now.saturating_add(RESERVE_LIFETIME) };
                 reserves.entry(quota.directory).or_insert((*quota, credit));
             }
             match reserves.get_mut(&quota.directory) {
@@ -104,19 +104,19 @@ impl Holder {
                 _ => return false,
             }
         }
-        *self = Holder { reserves, is_ending: true, seen_at: now };
+        *self = HolderReserves { reserves, is_ending: true, seen_at: now };
         true
     }
 }
 
 /// The total credit that a write needs, keyed by quota directory.
-type Needs = BTreeMap<u64, pb::WantedCredit>;
+type CreditNeeds = BTreeMap<u64, pb::WantedCredit>;
 
 /// The credit that a host has. All times come from the hybrid clock.
 #[derive(Debug, Default)]
 pub struct Spender {
-    spare: BTreeMap<u64, Spare>,
-    holders: BTreeMap<u64, Holder>,
+    spare: BTreeMap<u64, SpareCredit>,
+    holders: BTreeMap<u64, HolderReserves>,
 }
 
 impl Spender {
@@ -130,9 +130,9 @@ impl Spender {
         charges: &[Charge],
         purse: &Purse,
         now: Time,
-    ) -> Result<Vec<Verdict>, Vec<pb::WantedCredit>> {
-        let mut needs = Needs::new();
-        let mut drawn: BTreeMap<u64, Holder> = BTreeMap::new();
+    ) -> Result<Vec<QuotaVerdict>, Vec<pb::WantedCredit>> {
+        let mut needs = CreditNeeds::new();
+        let mut drawn: BTreeMap<u64, HolderReserves> = BTreeMap::new();
         let mut verdicts = Vec::with_capacity(charges.len());
         for charge in charges {
             if !charge.holds_under.is_empty() {
@@ -146,7 +146,7 @@ impl Spender {
                     drawn.get(&charge.lease).or(self.holders.get(&charge.lease)).cloned().unwrap_or_default();
                 if holder.draw(charge, now) {
                     drawn.insert(charge.lease, holder);
-                    verdicts.push(Verdict::Admitted);
+                    verdicts.push(QuotaVerdict::Admitted);
                     continue;
                 }
             }
@@ -159,7 +159,7 @@ impl Spender {
         Ok(verdicts)
     }
 
-    fn pay(&mut self, mut needs: Needs, purse: &Purse, now: Time) -> Result<(), Vec<pb::WantedCredit>> {
+    fn pay(&mut self, mut needs: CreditNeeds, purse: &Purse, now: Time) -> Result<(), Vec<pb::WantedCredit>> {
         let amount = |need: &pb::WantedCredit| need.amount.unwrap_or_default();
         needs.retain(|quota, need| !purse.credit.get(quota).is_some_and(|own| own.covers(amount(need), now)));
         if self.spare.len() > REMEMBERED_MAX {
@@ -184,7 +184,7 @@ impl Spender {
         Ok(())
     }
 
-    fn hold(&self, charge: &Charge, purse: &Purse, now: Time) -> Result<Verdict, Vec<pb::WantedCredit>> {
+    fn hold(&self, charge: &Charge, purse: &Purse, now: Time) -> Result<QuotaVerdict, Vec<pb::WantedCredit>> {
         let holder = self.holders.get(&charge.lease);
         let has_reserve = |quota: &&pb::Quota| {
             let reserve = holder.and_then(|holder| holder.reserves.get(&quota.directory));
@@ -193,18 +193,18 @@ impl Spender {
         let lacking = charge.holds_under.iter().filter(|quota| !has_reserve(quota)).collect::<Vec<_>>();
         let is_ending = holder.is_some_and(|holder| holder.is_ending);
         if lacking.is_empty() && !is_ending {
-            return Ok(Verdict::Admitted);
+            return Ok(QuotaVerdict::Admitted);
         }
         if is_ending
             || purse.has_asked_for_reserves
             || lacking.iter().any(|quota| !RESERVE.fits(quota.limit()))
         {
-            return Ok(Verdict::Refused(ShardError::Changed.with("a quota has no room for a queue")));
+            return Ok(QuotaVerdict::Refused(ShardError::Changed.with("a quota has no room for a queue")));
         }
         Err(lacking.into_iter().map(|quota| reserve(charge.lease, *quota)).collect())
     }
 
-    fn holder(&mut self, lease: u64, now: Time) -> &mut Holder {
+    fn holder(&mut self, lease: u64, now: Time) -> &mut HolderReserves {
         if self.holders.len() > REMEMBERED_MAX {
             self.holders.retain(|_, holder| now.since(holder.seen_at) < SILENT_MAX);
         }
@@ -234,9 +234,9 @@ impl Spender {
         }
         for (wanted, &left) in wanted.iter().zip(&answer.spare) {
             let quota = wanted.quota.unwrap_or_default().directory;
-            purse.credit.insert(quota, Credit { left: wanted.amount.unwrap_or_default(), until });
+            purse.credit.insert(quota, ExpiringCredit { left: wanted.amount.unwrap_or_default(), until });
             if wanted.wants_spare {
-                self.spare.entry(quota).or_default().credit = Credit { left, until };
+                self.spare.entry(quota).or_default().credit = ExpiringCredit { left, until };
             }
         }
     }
@@ -246,7 +246,7 @@ impl Spender {
             let quota = wanted.quota.unwrap_or_default();
             let holder = self.holder(wanted.lease, now);
             if !holder.is_ending {
-                holder.reserves.insert(quota.directory, (quota, Credit { left: RESERVE, until }));
+                holder.reserves.insert(quota.directory, (quota, ExpiringCredit { left: RESERVE, until }));
             }
         }
     }
@@ -281,8 +281,8 @@ fn reserve(lease: u64, quota: pb::Quota) -> pb::WantedCredit {
 }
 
 /// Adds a charge to the needs of its write, unless the registry has said that the sum does not fit.
-fn add_unless_full(needs: &mut Needs, charge: &Charge, purse: &Purse) -> Verdict {
-    let mut changed = Needs::new();
+fn add_unless_full(needs: &mut CreditNeeds, charge: &Charge, purse: &Purse) -> QuotaVerdict {
+    let mut changed = CreditNeeds::new();
     for &(quota, more) in &charge.growth {
         let before = changed.get(&quota.directory).or(needs.get(&quota.directory));
         let amount = before.and_then(|before| before.amount).unwrap_or_default().plus(more);
@@ -290,12 +290,12 @@ fn add_unless_full(needs: &mut Needs, charge: &Charge, purse: &Purse) -> Verdict
         if let Some(full) = purse.full.get(&quota.directory)
             && !full.quota.unwrap_or(quota).limited(amount).fits(full.room.unwrap_or_default())
         {
-            return Verdict::Refused(full.refusal(ShardError::NoSpace, amount));
+            return QuotaVerdict::Refused(full.refusal(ShardError::NoSpace, amount));
         }
         let need =
             pb::WantedCredit { quota: Some(quota), amount: Some(amount), is_of_upload, ..Default::default() };
         changed.insert(quota.directory, need);
     }
     needs.append(&mut changed);
-    Verdict::Admitted
+    QuotaVerdict::Admitted
 }

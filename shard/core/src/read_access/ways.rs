@@ -11,8 +11,8 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LISTED_NAMES_MAX;
 use eggs_proto::{InodeId, ShardId, pb};
 
-use super::Sight;
-use crate::context::{Stop, local_directory};
+use super::ReadAccessFilter;
+use crate::context::{OpError, local_directory};
 use crate::list::list;
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
@@ -27,7 +27,7 @@ pub(super) fn asks_for_predecessors(op: &pb::List) -> bool {
     op.newest_first && op.changes.is_none() && op.only.as_ref().is_some_and(|only| only.names.len() == 1)
 }
 
-impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
+impl<'a, T: Table + ?Sized + 'a> ReadAccessFilter<'a, '_, T> {
     pub(super) fn has_ways(&self) -> bool {
         !self.rights.reach.ways.is_empty()
     }
@@ -80,7 +80,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
 
     /// Returns the single requested name, if a directory on the ways once had it. A pass issued before a
     /// `publish` does not include the directory that has the name now.
-    fn former_name(&self, shard: ShardId, op: &pb::List) -> Result<Option<Bytes>, Stop> {
+    fn former_name(&self, shard: ShardId, op: &pb::List) -> Result<Option<Bytes>, OpError> {
         let Some([name]) = op.only.as_ref().map(|only| &only.names[..]) else { return Ok(None) };
         let deaths = pb::List {
             directory: op.directory,
@@ -94,7 +94,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     }
 
     /// Lists the entries of a foreign directory that lead towards the caller's areas, now or at an instant.
-    pub(super) fn list_way(&self, shard: ShardId, op: &pb::List) -> Result<pb::ListReply, Stop> {
+    pub(super) fn list_way(&self, shard: ShardId, op: &pb::List) -> Result<pb::ListReply, OpError> {
         let directory = local_directory(shard, op.directory)?;
         let is_wanted = |name: &Bytes| {
             *name > op.after_name

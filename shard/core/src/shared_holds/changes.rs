@@ -19,7 +19,7 @@ use crate::schema;
 
 /// The things that a command may change, based on the state on which it is prepared.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub struct CommandChanges {
     /// The affected directories, all of which are on the command's shard.
     pub directories: BTreeSet<InodeId>,
     /// The subset of `directories` that a lookup depends on: the homes of files, and `searched`.
@@ -38,7 +38,7 @@ pub struct Changes {
 
 /// One thing that an operation changes. Subjects on other shards are ignored.
 #[derive(Debug, Clone, Copy)]
-enum Subject<'a> {
+enum ChangeTarget<'a> {
     /// The names or the attributes of a directory.
     Directory(u64),
     /// The attributes of an inode, or its home.
@@ -60,8 +60,8 @@ enum Subject<'a> {
 ///
 /// # Errors
 /// Fails if the state cannot be read.
-pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> Result<Changes, TableError> {
-    let mut search = Search { shard, view, changes: Changes::default(), made: BTreeSet::new() };
+pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> Result<CommandChanges, TableError> {
+    let mut search = ChangeCollector { shard, view, changes: CommandChanges::default(), made: BTreeSet::new() };
     let mut found = Vec::new();
     let mut refusals = Vec::new();
     for (index, chosen) in command.ops.iter().enumerate().filter(|(_, chosen)| chosen.refused.is_none()) {
@@ -84,16 +84,16 @@ pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> R
     Ok(search.changes)
 }
 
-fn names_foreign(view: &dyn Table, rights: Rights<'_>, subjects: &[Subject<'_>]) -> Result<bool, TableError> {
+fn names_foreign(view: &dyn Table, rights: Rights<'_>, subjects: &[ChangeTarget<'_>]) -> Result<bool, TableError> {
     for &subject in subjects {
         let id = match subject {
-            Subject::Directory(id)
-            | Subject::Inode(id)
-            | Subject::Name(id, _)
-            | Subject::Death(id, ..)
-            | Subject::Mark(id, _)
-            | Subject::Count(id, _) => id,
-            Subject::Version(id) => match homes::file_row(view, InodeId(id))? {
+            ChangeTarget::Directory(id)
+            | ChangeTarget::Inode(id)
+            | ChangeTarget::Name(id, _)
+            | ChangeTarget::Death(id, ..)
+            | ChangeTarget::Mark(id, _)
+            | ChangeTarget::Count(id, _) => id,
+            ChangeTarget::Version(id) => match homes::file_row(view, InodeId(id))? {
                 Some(row) if row.anchor != 0 => row.anchor,
                 _ => continue,
             },
@@ -107,8 +107,8 @@ fn names_foreign(view: &dyn Table, rights: Rights<'_>, subjects: &[Subject<'_>])
 
 /// Collects the subjects of an operation. The match has no wildcard, so a new operation does not compile
 /// until it is listed here.
-fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
-    use Subject::{Count, Death, Directory, Inode, Mark, Name, Version};
+fn subjects<'a>(op: &'a Op, found: &mut Vec<ChangeTarget<'a>>) {
+    use ChangeTarget::{Count, Death, Directory, Inode, Mark, Name, Version};
     match op {
         Op::LinkEden(op) if op.parks => {}
         Op::LinkEden(pb::LinkEden { directory, expected, .. })
@@ -228,37 +228,37 @@ fn is_living(entry: Option<&pb::VersionEntry>) -> bool {
     entry.is_some_and(|entry| entry.died_at == 0)
 }
 
-struct Search<'a> {
+struct ChangeCollector<'a> {
     shard: ShardId,
     view: &'a dyn Table,
-    changes: Changes,
+    changes: CommandChanges,
     /// The reserved inodes that earlier operations create. Their homes are already among the directories.
     made: BTreeSet<u64>,
 }
 
-impl Search<'_> {
-    fn add(&mut self, subject: Subject<'_>) -> Result<(), TableError> {
+impl ChangeCollector<'_> {
+    fn add(&mut self, subject: ChangeTarget<'_>) -> Result<(), TableError> {
         let target = match subject {
-            Subject::Directory(id) => local_directory(self.shard, id).ok().map(|directory| directory.0),
-            Subject::Inode(id) => Some(id),
-            Subject::Name(id, name) => {
+            ChangeTarget::Directory(id) => local_directory(self.shard, id).ok().map(|directory| directory.0),
+            ChangeTarget::Inode(id) => Some(id),
+            ChangeTarget::Name(id, name) => {
                 let Some(directory) = self.search(id, name) else { return Ok(()) };
                 let edge: Option<pb::EdgeRow> = schema::get(self.view, &schema::living_key(directory, name))?;
                 // Skip links: if the file has a link here and has a home, that home is this directory.
                 edge.map(|edge| edge.target).filter(|&target| !InodeId(target).is_link())
             }
-            Subject::Death(id, name, died_at) => {
+            ChangeTarget::Death(id, name, died_at) => {
                 let Some(directory) = self.search(id, name) else { return Ok(()) };
                 let key = schema::dead_key(directory, name, Time(died_at));
                 let edge: Option<pb::DeadEdgeRow> = schema::get(self.view, &key)?;
                 edge.map(|edge| edge.target)
             }
-            Subject::Version(id) => return self.add_version(InodeId(id)),
+            ChangeTarget::Version(id) => return self.add_version(InodeId(id)),
             // The collector repeats marks, which changes nothing.
-            Subject::Mark(id, at) => {
+            ChangeTarget::Mark(id, at) => {
                 homes::file_row(self.view, InodeId(id))?.filter(|row| row.changed_at < at).map(|_| id)
             }
-            Subject::Count(id, directory) => return self.add_count(InodeId(id), InodeId(directory)),
+            ChangeTarget::Count(id, directory) => return self.add_count(InodeId(id), InodeId(directory)),
         };
         target.map_or(Ok(()), |target| self.add_home(target))
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use eggs_proto::InodeId;
 
-use super::changes::Changes;
+use super::changes::CommandChanges;
 
 /// Maximum number of in-flight commands tracked separately. Beyond this, the oldest ones are merged.
 const FLIGHTS_MAX: usize = 4096;
@@ -18,12 +18,12 @@ const INHERITED_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Flights {
     /// The in-flight commands with their numbers, oldest first.
-    flying: VecDeque<(u64, Changes)>,
+    flying: VecDeque<(u64, CommandChanges)>,
     /// The latest in-flight command that may change each directory.
     changing: BTreeMap<InodeId, u64>,
-    /// The latest in-flight command for each directory in `Changes::searched`.
+    /// The latest in-flight command for each directory in `CommandChanges::searched`.
     searched: BTreeMap<InodeId, u64>,
-    /// The latest in-flight command for each file in `Changes::files`.
+    /// The latest in-flight command for each file in `CommandChanges::files`.
     files: BTreeMap<InodeId, u64>,
     admitted: u64,
 }
@@ -32,7 +32,7 @@ impl Flights {
     /// Extends `changes` to account for earlier in-flight commands, which the command's lookups did not see.
     /// If such a command changes a directory where a lookup was made, the inode that was found may be moving
     /// to any of that command's directories, so those are added too. Returns `None` if there are too many.
-    pub fn widen(&self, mut changes: Changes) -> Option<Changes> {
+    pub fn widen(&self, mut changes: CommandChanges) -> Option<CommandChanges> {
         let is_sure =
             !changes.has_homeless && changes.looked_at.iter().all(|id| !self.changing.contains_key(id));
         if is_sure {
@@ -52,7 +52,7 @@ impl Flights {
     }
 
     /// Registers an in-flight command, and returns its number.
-    pub fn begin(&mut self, changes: Changes) -> u64 {
+    pub fn begin(&mut self, changes: CommandChanges) -> u64 {
         self.admitted += 1;
         let number = self.admitted;
         if changes.directories.is_empty() && changes.files.is_empty() {

@@ -15,13 +15,13 @@ const PAUSE_FACTOR: u32 = 60;
 const PAUSES_MAX: usize = 16_384;
 
 #[derive(Debug)]
-pub(super) struct Readers {
+pub(super) struct ShardReaders {
     shard: ShardId,
     session: u64,
-    readers: BTreeMap<u64, Reader>,
+    readers: BTreeMap<u64, ReaderLeaseState>,
     /// The holds, keyed by directory and lease so that a write examines only the readers of its own
     /// directories.
-    holds: BTreeMap<(InodeId, u64), Hold>,
+    holds: BTreeMap<(InodeId, u64), ReadDelegation>,
     /// The total size of `held` and `recalled` across all readers.
     hold_count: usize,
     /// Leases of earlier leaders whose readers have not acknowledged the session. They may hold any
@@ -33,7 +33,7 @@ pub(super) struct Readers {
 }
 
 #[derive(Debug)]
-struct Reader {
+struct ReaderLeaseState {
     token: u64,
     user: u64,
     /// The reader does not trust its holds after this time, unless it gets another reply.
@@ -47,7 +47,7 @@ struct Reader {
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-struct Hold {
+struct ReadDelegation {
     /// Set at the recall, to the reader's `until` at that moment. Every later reply includes the recall, so
     /// no renewal extends this time.
     ends_at: Option<Duration>,
@@ -63,7 +63,7 @@ struct Pauses {
     pruned_at: Duration,
 }
 
-impl Reader {
+impl ReaderLeaseState {
     fn recall(&mut self, directory: InodeId) -> Duration {
         self.held.remove(&directory);
         self.latest_recall += 1;
@@ -87,7 +87,7 @@ impl Pauses {
     }
 
     /// Pauses a directory after a hold has ended, if a write had to wait for that hold.
-    fn after(&mut self, directory: InodeId, hold: Hold, now: Duration) {
+    fn after(&mut self, directory: InodeId, hold: ReadDelegation, now: Duration) {
         if let Some((since, ends_at)) = hold.awaited_since.zip(hold.ends_at) {
             let delay = now.min(ends_at).saturating_sub(since);
             self.extend(directory, delay * PAUSE_FACTOR, now);
@@ -99,9 +99,9 @@ impl Pauses {
     }
 }
 
-impl Readers {
-    pub fn new(shard: ShardId, session: u64, now: Duration) -> Readers {
-        Readers {
+impl ShardReaders {
+    pub fn new(shard: ShardId, session: u64, now: Duration) -> ShardReaders {
+        ShardReaders {
             shard,
             session,
             readers: BTreeMap::new(),
@@ -131,7 +131,7 @@ impl Readers {
 
     /// Adds a lease that was taken under this leader.
     pub fn begin(&mut self, reader: pb::Reader, user: u64, now: Duration) {
-        self.readers.entry(reader.lease).or_insert_with(|| Reader {
+        self.readers.entry(reader.lease).or_insert_with(|| ReaderLeaseState {
             token: reader.token,
             user,
             until: now + READER_LEASE,
@@ -159,13 +159,13 @@ impl Readers {
     }
 
     /// Returns the lease that a request names, if the request has its token.
-    fn shown(&self, reader: pb::Reader) -> Option<&Reader> {
+    fn authenticated(&self, reader: pb::Reader) -> Option<&ReaderLeaseState> {
         self.readers.get(&reader.lease).filter(|known| known.token == reader.token && !known.is_ending)
     }
 
     /// Returns whether a reader is eligible for holds at all.
     pub fn may_ask(&self, reader: pb::Reader, user: u64) -> bool {
-        self.shown(reader).is_some_and(|known| known.user == user) && !self.inherited.contains(&reader.lease)
+        self.authenticated(reader).is_some_and(|known| known.user == user) && !self.inherited.contains(&reader.lease)
     }
 
     pub fn holds(&self, lease: u64, directory: InodeId) -> bool {
@@ -182,7 +182,7 @@ impl Readers {
 
     pub fn hold(&mut self, lease: u64, directory: InodeId) {
         if self.readers.get_mut(&lease).is_some_and(|reader| reader.held.insert(directory)) {
-            self.holds.insert((directory, lease), Hold::default());
+            self.holds.insert((directory, lease), ReadDelegation::default());
             self.hold_count += 1;
         }
     }
@@ -198,7 +198,7 @@ impl Readers {
     ) -> Result<bool, ShardError> {
         let pb::Reader { lease, token } = op.reader.unwrap_or_default();
         let is_valid =
-            |reader: &&mut Reader| reader.token == token && reader.user == user && !reader.is_ending;
+            |reader: &&mut ReaderLeaseState| reader.token == token && reader.user == user && !reader.is_ending;
         let reader = self.readers.get_mut(&lease).filter(is_valid).ok_or(ShardError::LeaseEnded)?;
         reader.until = now + READER_LEASE;
         if op.session != self.session {
@@ -221,7 +221,7 @@ impl Readers {
     }
 
     pub fn recalls(&self, reader: pb::Reader) -> Result<pb::AwaitRecallReply, ShardError> {
-        let reader = self.shown(reader).ok_or(ShardError::LeaseEnded)?;
+        let reader = self.authenticated(reader).ok_or(ShardError::LeaseEnded)?;
         let recalled = reader.recalled.keys().map(|directory| directory.0).collect();
         Ok(pb::AwaitRecallReply { session: self.session, latest: reader.latest_recall, recalled })
     }
@@ -238,7 +238,7 @@ impl Readers {
         if directories.is_empty() || self.readers.is_empty() {
             return None;
         }
-        let own = writer.filter(|&writer| self.shown(writer).is_some()).map(|writer| writer.lease);
+        let own = writer.filter(|&writer| self.authenticated(writer).is_some()).map(|writer| writer.lease);
         let has_inherited =
             now < self.inherited_until && self.inherited.iter().any(|&lease| Some(lease) != own);
         let mut until = has_inherited.then_some(self.inherited_until);
@@ -281,7 +281,7 @@ impl Readers {
         let Some(hold) = self.holds.remove(&(directory, lease)) else { return };
         self.pauses.after(directory, hold, now);
         let mut others = self.holds.range((directory, 0)..=(directory, u64::MAX));
-        let is_awaited = |other: &Hold| other.awaited_since.is_some() && other.ends_at > Some(now);
+        let is_awaited = |other: &ReadDelegation| other.awaited_since.is_some() && other.ends_at > Some(now);
         if hold.awaited_since.is_some() && !others.any(|(_, other)| is_awaited(other)) {
             wakes.push(Wake::Writers(self.shard));
         }
@@ -299,10 +299,10 @@ impl Readers {
         self.readers.values().any(|reader| reader.until <= now)
     }
 
-    /// Returns up to `most` expired leases, and refuses them from now on.
-    pub fn give_up(&mut self, most: usize, now: Duration) -> Vec<u64> {
+    /// Returns up to `max` expired leases, and refuses them from now on.
+    pub fn expire_lapsed(&mut self, max: usize, now: Duration) -> Vec<u64> {
         let mut leases = Vec::new();
-        for (&lease, reader) in self.readers.iter_mut().filter(|(_, reader)| reader.until <= now).take(most) {
+        for (&lease, reader) in self.readers.iter_mut().filter(|(_, reader)| reader.until <= now).take(max) {
             reader.is_ending = true;
             leases.push(lease);
         }

@@ -6,7 +6,7 @@ use eggs_proto::limits::{LEVEL_TOTALS, PAGE_ENTRIES_MAX};
 use eggs_proto::pb::{Totals, TotalsReport};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
-use crate::context::{Stop, local, local_directory, read_meta};
+use crate::context::{OpError, local, local_directory, read_meta};
 use crate::schema::{self, Key, ShardTable};
 use crate::{read, tally};
 
@@ -68,7 +68,7 @@ fn of_link(view: &dyn Table, link: InodeId, anchor: InodeId) -> Result<Totals, T
     Ok(Totals { past_files, past_bytes, pinned_bytes, deleted_at, ..living })
 }
 
-pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetTotals) -> Result<pb::GetTotalsReply, Stop> {
+pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetTotals) -> Result<pb::GetTotalsReply, OpError> {
     if op.inodes.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} inodes", op.inodes.len())).into());
     }
@@ -83,7 +83,7 @@ pub(crate) fn list_children(
     shard: ShardId,
     view: &dyn Table,
     op: &pb::ListChildren,
-) -> Result<pb::ListChildrenReply, Stop> {
+) -> Result<pb::ListChildrenReply, OpError> {
     let directory = local_directory(shard, op.directory)?;
     let report = report(view, directory)?;
     let report = report.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {directory}")))?;

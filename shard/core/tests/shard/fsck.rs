@@ -9,7 +9,7 @@ use eggs_shard_core::schema::{self, Step};
 
 use crate::support::*;
 
-struct Ruin {
+struct DamageFixture {
     shard: Shard,
     directory: InodeId,
     removed: InodeId,
@@ -19,7 +19,7 @@ struct Ruin {
 }
 
 /// Builds a healthy shard with one of everything.
-fn healthy() -> Ruin {
+fn healthy() -> DamageFixture {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
     let removed = shard.mkdir(2, ROOT, "gone");
@@ -55,7 +55,7 @@ fn healthy() -> Ruin {
     }));
     let eden = eden(shard.ok(start(directory, Some(blocks_span(0, 1000, 1, 4, 2)))));
     shard.verify();
-    Ruin {
+    DamageFixture {
         shard,
         directory: InodeId(directory),
         removed: InodeId(removed),
@@ -65,7 +65,7 @@ fn healthy() -> Ruin {
     }
 }
 
-impl Ruin {
+impl DamageFixture {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         let mut tx = Tx::new(&self.shard.table, self.shard.hash);
         tx.put(key, value).unwrap();
@@ -92,113 +92,113 @@ impl Ruin {
 }
 
 /// Damages a healthy shard, and checks that fsck reports `invariant`.
-fn expect(invariant: &str, damage: impl FnOnce(&mut Ruin)) {
-    let mut ruin = healthy();
-    damage(&mut ruin);
-    let findings = ruin.shard.findings();
+fn expect(invariant: &str, damage: impl FnOnce(&mut DamageFixture)) {
+    let mut fixture = healthy();
+    damage(&mut fixture);
+    let findings = fixture.shard.findings();
     let named = findings.iter().any(|finding| finding.starts_with(&format!("{invariant}: ")));
     assert!(named, "{invariant} is not among {findings:#?}");
 }
 
 #[test]
 fn sh_1_rows_that_do_not_decode() {
-    expect("SH-1", |ruin| ruin.put(b"Q".to_vec(), vec![]));
-    expect("SH-1", |ruin| ruin.put(b"D123".to_vec(), vec![]));
+    expect("SH-1", |fixture| fixture.put(b"Q".to_vec(), vec![]));
+    expect("SH-1", |fixture| fixture.put(b"D123".to_vec(), vec![]));
     for tag in [b'D', b'L', b'X', b'F', b'S', b'E', b'B', b'T', b'M'] {
-        expect("SH-1", |ruin| {
-            let key = ruin.first(tag);
-            ruin.put(key, vec![0xff; 5]);
+        expect("SH-1", |fixture| {
+            let key = fixture.first(tag);
+            fixture.put(key, vec![0xff; 5]);
         });
     }
-    expect("SH-1", |ruin| {
-        let row = pb::EdgeRow { target: ruin.file.0, ..Default::default() };
-        ruin.put(schema::living_key(ruin.directory, b"a/b"), row.encode_to_vec());
+    expect("SH-1", |fixture| {
+        let row = pb::EdgeRow { target: fixture.file.0, ..Default::default() };
+        fixture.put(schema::living_key(fixture.directory, b"a/b"), row.encode_to_vec());
     });
-    expect("SH-1", |ruin| {
-        ruin.put(schema::transaction_key(TransactionId(1), Step::SetOwner), vec![]);
+    expect("SH-1", |fixture| {
+        fixture.put(schema::transaction_key(TransactionId(1), Step::SetOwner), vec![]);
     });
-    expect("SH-1", |ruin| ruin.put(schema::directory_key(ruin.file), vec![]));
+    expect("SH-1", |fixture| fixture.put(schema::directory_key(fixture.file), vec![]));
 }
 
 #[test]
 fn sh_2_edges_without_a_directory() {
-    expect("SH-2", |ruin| ruin.delete(schema::directory_key(ruin.directory)));
-    expect("SH-2", |ruin| {
-        ruin.delete(schema::living_key(ruin.directory, b"f"));
-        ruin.delete(schema::living_key(ruin.directory, b"b"));
-        ruin.delete(schema::directory_key(ruin.directory));
+    expect("SH-2", |fixture| fixture.delete(schema::directory_key(fixture.directory)));
+    expect("SH-2", |fixture| {
+        fixture.delete(schema::living_key(fixture.directory, b"f"));
+        fixture.delete(schema::living_key(fixture.directory, b"b"));
+        fixture.delete(schema::directory_key(fixture.directory));
     });
 }
 
 #[test]
 fn sh_3_edges_without_a_target() {
-    expect("SH-3", |ruin| ruin.delete(schema::file_key(ruin.file)));
-    expect("SH-3", |ruin| ruin.delete(schema::file_key(ruin.blocks)));
-    expect("SH-3", |ruin| {
-        let row = pb::EdgeRow { target: ruin.eden.0, created_at: 1, transaction: 0, ..Default::default() };
-        ruin.put(schema::living_key(ruin.directory, b"e"), row.encode_to_vec());
+    expect("SH-3", |fixture| fixture.delete(schema::file_key(fixture.file)));
+    expect("SH-3", |fixture| fixture.delete(schema::file_key(fixture.blocks)));
+    expect("SH-3", |fixture| {
+        let row = pb::EdgeRow { target: fixture.eden.0, created_at: 1, transaction: 0, ..Default::default() };
+        fixture.put(schema::living_key(fixture.directory, b"e"), row.encode_to_vec());
     });
-    expect("SH-3", |ruin| {
-        ruin.put(schema::living_key(ruin.directory, b"e"), pb::EdgeRow::default().encode_to_vec());
+    expect("SH-3", |fixture| {
+        fixture.put(schema::living_key(fixture.directory, b"e"), pb::EdgeRow::default().encode_to_vec());
     });
 }
 
 #[test]
 fn sh_4_removed_directories_and_owners() {
-    expect("SH-4", |ruin| {
-        let row = pb::EdgeRow { target: ruin.file.0, created_at: 1, transaction: 0, ..Default::default() };
-        ruin.put(schema::living_key(ruin.removed, b"e"), row.encode_to_vec());
+    expect("SH-4", |fixture| {
+        let row = pb::EdgeRow { target: fixture.file.0, created_at: 1, transaction: 0, ..Default::default() };
+        fixture.put(schema::living_key(fixture.removed, b"e"), row.encode_to_vec());
     });
     let owner = |id: InodeId| move |row: &mut pb::DirectoryRow| row.owner = id.0;
-    expect("SH-4", |ruin| ruin.change(schema::directory_key(InodeId::ROOT), owner(InodeId::NULL)));
-    expect("SH-4", |ruin| ruin.change(schema::directory_key(ruin.directory), owner(ruin.directory)));
-    expect("SH-4", |ruin| ruin.change(schema::directory_key(ruin.directory), owner(ruin.file)));
+    expect("SH-4", |fixture| fixture.change(schema::directory_key(InodeId::ROOT), owner(InodeId::NULL)));
+    expect("SH-4", |fixture| fixture.change(schema::directory_key(fixture.directory), owner(fixture.directory)));
+    expect("SH-4", |fixture| fixture.change(schema::directory_key(fixture.directory), owner(fixture.file)));
 }
 
 #[test]
 fn sh_5_intervals() {
-    let died = |ruin: &Ruin| {
-        let list = pb::List { directory: ruin.directory.0, dead: true, ..Default::default() };
-        ruin.shard.list(list)[0].died_at
+    let died = |fixture: &DamageFixture| {
+        let list = pb::List { directory: fixture.directory.0, dead: true, ..Default::default() };
+        fixture.shard.list(list)[0].died_at
     };
-    expect("SH-5", |ruin| {
-        let died_at = died(ruin);
-        let key = schema::dead_key(ruin.directory, b"f", Time(died_at));
-        ruin.change(key, |row: &mut pb::DeadEdgeRow| row.created_at = died_at);
+    expect("SH-5", |fixture| {
+        let died_at = died(fixture);
+        let key = schema::dead_key(fixture.directory, b"f", Time(died_at));
+        fixture.change(key, |row: &mut pb::DeadEdgeRow| row.created_at = died_at);
     });
-    expect("SH-5", |ruin| {
-        let died_at = died(ruin);
-        let key = schema::living_key(ruin.directory, b"f");
-        ruin.change(key, |row: &mut pb::EdgeRow| row.created_at = died_at - 1);
+    expect("SH-5", |fixture| {
+        let died_at = died(fixture);
+        let key = schema::living_key(fixture.directory, b"f");
+        fixture.change(key, |row: &mut pb::EdgeRow| row.created_at = died_at - 1);
     });
-    expect("SH-5", |ruin| {
-        let died_at = died(ruin);
+    expect("SH-5", |fixture| {
+        let died_at = died(fixture);
         let row = pb::DeadEdgeRow {
-            target: ruin.file.0,
+            target: fixture.file.0,
             created_at: died_at - 1,
             owned: true,
             transaction: 0,
             ..Default::default()
         };
-        ruin.put(schema::dead_key(ruin.directory, b"f", Time(died_at + 1)), row.encode_to_vec());
+        fixture.put(schema::dead_key(fixture.directory, b"f", Time(died_at + 1)), row.encode_to_vec());
     });
 }
 
 #[test]
 fn sh_6_published_or_in_writing() {
-    expect("SH-6", |ruin| ruin.put(schema::file_key(ruin.eden), pb::FileRow::default().encode_to_vec()));
-    expect("SH-6", |ruin| {
-        ruin.delete(schema::file_key(ruin.file));
+    expect("SH-6", |fixture| fixture.put(schema::file_key(fixture.eden), pb::FileRow::default().encode_to_vec()));
+    expect("SH-6", |fixture| {
+        fixture.delete(schema::file_key(fixture.file));
     });
-    expect("SH-6", |ruin| {
-        ruin.change(schema::eden_key(ruin.eden), |row: &mut pb::EdenRow| row.cookie = 0);
+    expect("SH-6", |fixture| {
+        fixture.change(schema::eden_key(fixture.eden), |row: &mut pb::EdenRow| row.cookie = 0);
     });
 }
 
 #[test]
 fn sh_7_contents() {
     let spans = |change: fn(&mut pb::Span)| {
-        move |ruin: &mut Ruin| ruin.change(schema::span_key(ruin.blocks, 999), change)
+        move |fixture: &mut DamageFixture| fixture.change(schema::span_key(fixture.blocks, 999), change)
     };
     expect("SH-7", spans(|span| span.size -= 1));
     expect("SH-7", spans(|span| span.offset += 1));
@@ -207,80 +207,80 @@ fn sh_7_contents() {
     expect("SH-7", spans(|span| span.blocks.as_mut().unwrap().data = 0));
     expect("SH-7", spans(|span| drop(span.blocks.as_mut().unwrap().blocks.pop())));
     expect("SH-7", spans(|span| span.blocks.as_mut().unwrap().blocks[2].cell_crcs.clear()));
-    expect("SH-7", |ruin| {
-        ruin.change(schema::span_key(ruin.file, 2), |span: &mut pb::Span| span.inline = "bad".into());
+    expect("SH-7", |fixture| {
+        fixture.change(schema::span_key(fixture.file, 2), |span: &mut pb::Span| span.inline = "bad".into());
     });
-    expect("SH-7", |ruin| ruin.delete(schema::span_key(ruin.file, 2)));
-    expect("SH-7", |ruin| ruin.change(schema::file_key(ruin.file), |row: &mut pb::FileRow| row.size = 4));
-    expect("SH-7", |ruin| ruin.change(schema::file_key(ruin.file), |row: &mut pb::FileRow| row.crc = 4));
-    expect("SH-7", |ruin| {
-        let pipe = ruin.file.of_special_file(SpecialFile::Fifo);
+    expect("SH-7", |fixture| fixture.delete(schema::span_key(fixture.file, 2)));
+    expect("SH-7", |fixture| fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.size = 4));
+    expect("SH-7", |fixture| fixture.change(schema::file_key(fixture.file), |row: &mut pb::FileRow| row.crc = 4));
+    expect("SH-7", |fixture| {
+        let pipe = fixture.file.of_special_file(SpecialFile::Fifo);
         let crc = crc(b"1");
-        ruin.put(schema::file_key(pipe), pb::FileRow { size: 1, crc, ..Default::default() }.encode_to_vec());
+        fixture.put(schema::file_key(pipe), pb::FileRow { size: 1, crc, ..Default::default() }.encode_to_vec());
         let size = 1;
         let storage_class = 1;
         let inline = "1".into();
         let span = pb::Span { offset: 0, size, crc, storage_class, inline, blocks: None };
-        ruin.put(schema::span_key(pipe, 0), span.encode_to_vec());
+        fixture.put(schema::span_key(pipe, 0), span.encode_to_vec());
     });
-    expect("SH-7", |ruin| {
+    expect("SH-7", |fixture| {
         let pending = |row: &mut pb::EdenRow| row.pending.as_mut().unwrap().offset = 7;
-        ruin.change(schema::eden_key(ruin.eden), pending);
+        fixture.change(schema::eden_key(fixture.eden), pending);
     });
 }
 
 #[test]
 fn sh_8_counts_of_blocks() {
-    expect("SH-8", |ruin| ruin.delete(ruin.first(b'B')));
-    expect("SH-8", |ruin| ruin.change(ruin.first(b'B'), |row: &mut pb::BlockCountRow| row.blocks += 1));
-    expect("SH-8", |ruin| {
+    expect("SH-8", |fixture| fixture.delete(fixture.first(b'B')));
+    expect("SH-8", |fixture| fixture.change(fixture.first(b'B'), |row: &mut pb::BlockCountRow| row.blocks += 1));
+    expect("SH-8", |fixture| {
         let row = pb::BlockCountRow { blocks: 1 };
-        ruin.put(schema::blocks_key(BlockServiceId(1), ruin.file), row.encode_to_vec());
+        fixture.put(schema::blocks_key(BlockServiceId(1), fixture.file), row.encode_to_vec());
     });
 }
 
 #[test]
 fn sh_20_attributes_of_what_is_not_there() {
     let row = || pb::PastAttributesRow::default().encode_to_vec();
-    expect("SH-20", |ruin| ruin.put(schema::archived_xattrs_key(ruin.file, Time(1)), row()));
-    expect("SH-20", |ruin| ruin.put(schema::archive_visit_key(Time(1), ruin.file, Time(1)), row()));
-    expect("SH-20", |ruin| {
-        let gone = InodeId(ruin.file.0 + 0x1000);
-        ruin.put(schema::past_attributes_key(gone, Time(1)), row());
+    expect("SH-20", |fixture| fixture.put(schema::archived_xattrs_key(fixture.file, Time(1)), row()));
+    expect("SH-20", |fixture| fixture.put(schema::archive_visit_key(Time(1), fixture.file, Time(1)), row()));
+    expect("SH-20", |fixture| {
+        let gone = InodeId(fixture.file.0 + 0x1000);
+        fixture.put(schema::past_attributes_key(gone, Time(1)), row());
     });
-    expect("SH-20", |ruin| {
+    expect("SH-20", |fixture| {
         for until in 0..=16 {
-            ruin.put(schema::past_attributes_key(ruin.file, Time(until)), row());
+            fixture.put(schema::past_attributes_key(fixture.file, Time(until)), row());
         }
     });
-    expect("SH-9", |ruin| ruin.put(schema::past_attributes_key(ruin.file, Time::MAX), row()));
+    expect("SH-9", |fixture| fixture.put(schema::past_attributes_key(fixture.file, Time::MAX), row()));
 }
 
 #[test]
 fn sh_9_counters_and_clock() {
     let meta = |change: fn(&mut pb::ShardMetaRow)| {
-        move |ruin: &mut Ruin| ruin.change(schema::META_KEY.to_vec(), change)
+        move |fixture: &mut DamageFixture| fixture.change(schema::META_KEY.to_vec(), change)
     };
     expect("SH-9", meta(|row| row.next_directory = 1));
     expect("SH-9", meta(|row| row.next_file = 1));
     expect("SH-9", meta(|row| row.next_block = 1));
     expect("SH-9", meta(|row| row.next_symlink = 0));
-    expect("SH-9", |ruin| ruin.delete(schema::META_KEY.to_vec()));
-    expect("SH-9", |ruin| {
+    expect("SH-9", |fixture| fixture.delete(schema::META_KEY.to_vec()));
+    expect("SH-9", |fixture| {
         let late = |row: &mut pb::EdgeRow| row.created_at = u64::MAX;
-        ruin.change(schema::living_key(ruin.directory, b"f"), late);
+        fixture.change(schema::living_key(fixture.directory, b"f"), late);
     });
-    expect("SH-9", |ruin| {
+    expect("SH-9", |fixture| {
         let id = InodeId::new(InodeType::Directory, ShardId(2), 1);
         let row = pb::DirectoryRow { owner: ROOT, ..Default::default() };
-        ruin.put(schema::directory_key(id), row.encode_to_vec());
+        fixture.put(schema::directory_key(id), row.encode_to_vec());
     });
 }
 
 #[test]
 fn sh_10_locks() {
-    expect("SH-10", |ruin| {
+    expect("SH-10", |fixture| {
         let lock = |row: &mut pb::EdgeRow| row.transaction = 99;
-        ruin.change(schema::living_key(ruin.directory, b"f"), lock);
+        fixture.change(schema::living_key(fixture.directory, b"f"), lock);
     });
 }

@@ -54,9 +54,9 @@ fn purge(shard: &mut Shard, name: &str) {
 }
 
 /// A scenario whose last command creates garbage. It is given a shard with the file "f".
-type Way = fn(&mut Shard, u64);
+type GarbageScenario = fn(&mut Shard, u64);
 
-const WAYS: [(&str, Way); 11] = [
+const SCENARIOS: [(&str, GarbageScenario); 11] = [
     ("a deadline", |shard, _| {
         shard.ok(start(ROOT, Some(span())));
         shard.now += 2 * EDEN_DEADLINE.as_nanos() as u64;
@@ -121,7 +121,7 @@ const WAYS: [(&str, Way); 11] = [
 
 #[test]
 fn all_garbage_waits_until_the_horizon_has_reached_its_command() {
-    for (way, make) in WAYS {
+    for (way, make) in SCENARIOS {
         let (mut shard, file) = with_file(Shard::raised());
         make(&mut shard, file);
         shard.verify();

@@ -289,7 +289,7 @@ pub fn client_ops() -> impl Strategy<Value = Op> {
     .boxed()
 }
 
-/// Generates version operations. The entries include the files and instants of [`peopled`].
+/// Generates version operations. The entries include the files and instants of [`populated_shard`].
 fn version_ops() -> impl Strategy<Value = Op> {
     let entries = || {
         let died_at = prop_oneof![Just(0), times(), (1000u64..1012).prop_map(|seconds| seconds * SECOND)];
@@ -651,7 +651,7 @@ fn reads() -> impl Strategy<Value = Read> {
     ]
 }
 
-fn peopled(raised: bool) -> Shard {
+fn populated_shard(raised: bool) -> Shard {
     let mut shard = if raised { Shard::raised() } else { Shard::default() };
     let directory = shard.mkdir(100, ROOT, "d");
     shard.put(ROOT, "a", b"1");
@@ -672,7 +672,7 @@ proptest! {
         batches in prop::collection::vec(prop::collection::vec(client_ops(), 1..4), 1..12),
         queries in prop::collection::vec(reads(), 0..6),
     ) {
-        let mut shard = peopled(raised);
+        let mut shard = populated_shard(raised);
         for batch in batches {
             let count = batch.len();
             let command = shard.prepare(batch, false).unwrap();
@@ -694,7 +694,7 @@ proptest! {
         ops in prop::collection::vec(prop_oneof![steps(), client_ops(), janitor_ops()], 1..30),
         queries in prop::collection::vec(reads(), 0..6),
     ) {
-        let mut shard = peopled(raised);
+        let mut shard = populated_shard(raised);
         for op in ops {
             let before = shard.rows();
             if shard.one(op.clone()).1.is_err() {
@@ -716,7 +716,7 @@ proptest! {
         raised in any::<bool>(),
         ops in prop::collection::vec((prop_oneof![client_ops(), janitor_ops()], times(), prop::collection::vec(0u64..9, 0..7)), 1..10),
     ) {
-        let mut shard = peopled(raised);
+        let mut shard = populated_shard(raised);
         let ops = ops.into_iter().map(|(op, cookie, block_services)| pb::ChosenOp {
             op: Some(pb::WriteOp { op: Some(op) }),
             cookie,
@@ -733,7 +733,7 @@ proptest! {
 
     #[test]
     fn noise_is_answered(raised in any::<bool>(), noise in prop::collection::vec(any::<u8>(), 0..200)) {
-        let mut shard = peopled(raised);
+        let mut shard = populated_shard(raised);
         shard.apply_bytes(&noise);
         shard.verify();
     }
@@ -741,7 +741,7 @@ proptest! {
 
 #[test]
 fn the_end_of_time_is_survived() {
-    let shard = peopled(true);
+    let shard = populated_shard(true);
     let machine = eggs_shard_core::ShardMachine { shard: shard.shard };
     let op = pb::ChosenOp {
         op: Some(pb::WriteOp { op: Some(put_small(ROOT, "a", b"", pb::Replace::File)) }),
@@ -754,7 +754,7 @@ fn the_end_of_time_is_survived() {
 
 #[test]
 fn more_operations_than_a_batch_holds_are_refused() {
-    let mut shard = peopled(true);
+    let mut shard = populated_shard(true);
     let command = pb::ShardCommand {
         ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1],
         by: String::new(),

@@ -150,7 +150,7 @@ impl Shard {
     }
 
     /// Changes or deletes a row directly, bypassing the commands.
-    fn spoil(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+    fn corrupt_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let mut tx = Tx::new(&self.table, self.hash);
         match value {
             Some(value) => tx.put(key, value).unwrap(),

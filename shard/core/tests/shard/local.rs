@@ -260,7 +260,7 @@ fn count(shard: &mut Shard, change: impl FnOnce(&mut pb::ShardMetaRow)) {
 #[test]
 fn new_directories_leave_a_shard_that_has_enough() {
     /// The weight that a shard may always have, however small the other shards are.
-    const ROOM: u64 = 49_152;
+    const BASE_ALLOWANCE: u64 = 49_152;
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
     let said =
@@ -270,17 +270,17 @@ fn new_directories_leave_a_shard_that_has_enough() {
         other => panic!("{other:?}"),
     };
     assert_eq!((said(&shard, ROOT), said(&shard, d)), (Placing::Spreads, Placing::Stays));
-    count(&mut shard, |meta| meta.next_directory = ROOM);
-    assert_eq!(make(&mut shard, "a"), (ROOM, Placing::Stays));
+    count(&mut shard, |meta| meta.next_directory = BASE_ALLOWANCE);
+    assert_eq!(make(&mut shard, "a"), (BASE_ALLOWANCE, Placing::Stays));
     assert_eq!(said(&shard, d), Placing::Stays);
-    assert_eq!(make(&mut shard, "b"), (ROOM + 1, Placing::Leaves));
+    assert_eq!(make(&mut shard, "b"), (BASE_ALLOWANCE + 1, Placing::Leaves));
     assert_eq!((said(&shard, ROOT), said(&shard, d)), (Placing::Spreads, Placing::Leaves));
     // The other shards now have the same weight.
-    let place = pb::GroupPlace { group: 2, leader: 1, alive: true, weight: ROOM, ..Default::default() };
+    let place = pb::GroupPlace { group: 2, leader: 1, alive: true, weight: BASE_ALLOWANCE, ..Default::default() };
     let map = pb::ClusterMapReply { groups: vec![place], ..Default::default() };
     let alone = std::mem::replace(&mut shard.cluster, Cluster::from_map(&map));
     assert_eq!(said(&shard, d), Placing::Stays);
-    assert_eq!(make(&mut shard, "c"), (ROOM + 2, Placing::Stays));
+    assert_eq!(make(&mut shard, "c"), (BASE_ALLOWANCE + 2, Placing::Stays));
     shard.cluster = alone;
     // Permanently deleted inodes no longer count, and 16 files weigh as much as one directory.
     count(&mut shard, |meta| meta.gone_directories = 2);

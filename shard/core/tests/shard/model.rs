@@ -20,7 +20,7 @@ const NAMES: [&str; 5] = ["a", "a\x01", "a!", "ab", "b"];
 
 /// A random operation. Indexes are taken modulo the number of existing items.
 #[derive(Debug, Clone)]
-enum Do {
+enum ModelOp {
     Put {
         directory: usize,
         name: usize,
@@ -92,28 +92,28 @@ enum Do {
     Forget,
 }
 
-fn todo() -> impl Strategy<Value = Do> {
+fn todo() -> impl Strategy<Value = ModelOp> {
     let d = || 0usize..6;
     let n = || 0..NAMES.len();
     prop_oneof![
         4 => (d(), n(), prop::collection::vec(any::<u8>(), 0..4), any::<bool>())
-            .prop_map(|(directory, name, bytes, replace)| Do::Put { directory, name, bytes, replace }),
-        1 => (d(), n()).prop_map(|(directory, name)| Do::PutTwice { directory, name }),
+            .prop_map(|(directory, name, bytes, replace)| ModelOp::Put { directory, name, bytes, replace }),
+        1 => (d(), n()).prop_map(|(directory, name)| ModelOp::PutTwice { directory, name }),
         2 => (d(), n(), any::<bool>(), prop::collection::vec(0u8..3, 0..4))
-            .prop_map(|(directory, name, replace, spans)| Do::Write { directory, name, replace, spans }),
+            .prop_map(|(directory, name, replace, spans)| ModelOp::Write { directory, name, replace, spans }),
         3 => (d(), n(), n(), any::<bool>())
-            .prop_map(|(directory, old, new, replace)| Do::Rename { directory, old, new, replace }),
-        2 => (d(), n(), n()).prop_map(|(directory, one, other)| Do::Exchange { directory, one, other }),
-        3 => (d(), n()).prop_map(|(directory, name)| Do::Unlink { directory, name }),
-        4 => (d(), n(), any::<bool>()).prop_map(|(directory, name, alone)| Do::Mkdir { directory, name, alone }),
-        3 => (d(), n(), any::<bool>()).prop_map(|(directory, name, alone)| Do::Rmdir { directory, name, alone }),
+            .prop_map(|(directory, old, new, replace)| ModelOp::Rename { directory, old, new, replace }),
+        2 => (d(), n(), n()).prop_map(|(directory, one, other)| ModelOp::Exchange { directory, one, other }),
+        3 => (d(), n()).prop_map(|(directory, name)| ModelOp::Unlink { directory, name }),
+        4 => (d(), n(), any::<bool>()).prop_map(|(directory, name, alone)| ModelOp::Mkdir { directory, name, alone }),
+        3 => (d(), n(), any::<bool>()).prop_map(|(directory, name, alone)| ModelOp::Rmdir { directory, name, alone }),
         4 => (d(), n(), d(), n(), any::<bool>(), any::<bool>())
-            .prop_map(|(from, old, to, new, replace, alone)| Do::Move { from, old, to, new, replace, alone }),
-        2 => (d(), n(), d(), n()).prop_map(|(from, one, to, other)| Do::ExchangeAlone { from, one, to, other }),
+            .prop_map(|(from, old, to, new, replace, alone)| ModelOp::Move { from, old, to, new, replace, alone }),
+        2 => (d(), n(), d(), n()).prop_map(|(from, one, to, other)| ModelOp::ExchangeAlone { from, one, to, other }),
         3 => (d(), 0usize..16, d(), n())
-            .prop_map(|(directory, death, to, name)| Do::Undelete { directory, death, to, name }),
-        2 => (d(), 0usize..16).prop_map(|(directory, death)| Do::Purge { directory, death }),
-        1 => Just(Do::Forget),
+            .prop_map(|(directory, death, to, name)| ModelOp::Undelete { directory, death, to, name }),
+        2 => (d(), 0usize..16).prop_map(|(directory, death)| ModelOp::Purge { directory, death }),
+        1 => Just(ModelOp::Forget),
     ]
 }
 
@@ -145,26 +145,26 @@ impl World {
         self.history.push((time, maps.collect()));
     }
 
-    fn step(&mut self, todo: Do) {
+    fn step(&mut self, todo: ModelOp) {
         match todo {
-            Do::Put { directory, name, bytes, replace } => {
+            ModelOp::Put { directory, name, bytes, replace } => {
                 let directory = self.directory(directory);
                 let name = NAMES[name];
                 let op = put_small(directory, name, &bytes, choice(replace));
                 self.appears(op, directory, name, bytes, replace);
             }
-            Do::PutTwice { directory, name } => self.put_twice(self.directory(directory), NAMES[name]),
-            Do::Write { directory, name, replace, spans } => {
+            ModelOp::PutTwice { directory, name } => self.put_twice(self.directory(directory), NAMES[name]),
+            ModelOp::Write { directory, name, replace, spans } => {
                 self.write(self.directory(directory), NAMES[name], replace, &spans);
             }
-            Do::Rename { directory, old, new, replace } => {
+            ModelOp::Rename { directory, old, new, replace } => {
                 self.rename(self.directory(directory), NAMES[old], NAMES[new], replace);
             }
-            Do::Exchange { directory, one, other } => {
+            ModelOp::Exchange { directory, one, other } => {
                 self.exchange(self.directory(directory), NAMES[one], NAMES[other]);
             }
-            Do::Unlink { directory, name } => self.unlink(self.directory(directory), NAMES[name]),
-            Do::Mkdir { directory, name, alone } => {
+            ModelOp::Unlink { directory, name } => self.unlink(self.directory(directory), NAMES[name]),
+            ModelOp::Mkdir { directory, name, alone } => {
                 let directory = self.directory(directory);
                 if alone && self.raised {
                     self.mkdir_alone(directory, NAMES[name]);
@@ -172,7 +172,7 @@ impl World {
                     self.mkdir(directory, NAMES[name]);
                 }
             }
-            Do::Rmdir { directory, name, alone } => {
+            ModelOp::Rmdir { directory, name, alone } => {
                 let directory = self.directory(directory);
                 if alone && self.raised {
                     self.rmdir_alone(directory, NAMES[name]);
@@ -180,7 +180,7 @@ impl World {
                     self.rmdir(directory, NAMES[name]);
                 }
             }
-            Do::Move { from, old, to, new, replace, alone } => {
+            ModelOp::Move { from, old, to, new, replace, alone } => {
                 let from = self.directory(from);
                 let to = self.directory(to);
                 if alone && self.raised {
@@ -189,27 +189,27 @@ impl World {
                     self.move_edge((from, NAMES[old]), (to, NAMES[new]), replace);
                 }
             }
-            Do::ExchangeAlone { from, one, to, other } => {
+            ModelOp::ExchangeAlone { from, one, to, other } => {
                 let from = self.directory(from);
                 let to = self.directory(to);
                 if self.raised {
                     self.exchange_alone((from, NAMES[one]), (to, NAMES[other]));
                 }
             }
-            Do::Undelete { directory, death, to, name } => {
+            ModelOp::Undelete { directory, death, to, name } => {
                 let from = self.directory(directory);
                 let to = self.directory(to);
                 if let Some(death) = self.death(from, death) {
                     self.undelete(from, death, to, NAMES[name]);
                 }
             }
-            Do::Purge { directory, death } => {
+            ModelOp::Purge { directory, death } => {
                 let directory = self.directory(directory);
                 if let Some(death) = self.death(directory, death) {
                     self.purge(directory, death);
                 }
             }
-            Do::Forget => {
+            ModelOp::Forget => {
                 let transactions = (1..=self.transaction).collect();
                 let floor = self.transaction + 1;
                 self.shard.ok(Op::ForgetTransactions(pb::ForgetTransactions { transactions, floor }));

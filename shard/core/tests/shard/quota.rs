@@ -3,7 +3,7 @@
 use eggs_proto::pb::Amount;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, InodeType, ShardError, Time, pb};
-use eggs_shard_core::quota::{self, Lack, Purse, Spender};
+use eggs_shard_core::quota::{self, MissingQuotaInput, Purse, Spender};
 
 use crate::support::*;
 use crate::versions::wire;
@@ -30,7 +30,7 @@ fn charge(shard: &mut Shard, ops: Vec<Op>) -> (pb::ShardCommand, Amount) {
     let lack = quota::admit((shard.shard, &shard.table), &mut command, &|_| None, credit, Time(shard.now));
     match lack.unwrap() {
         None => (command, Amount::ZERO),
-        Some(Lack::Credit(wanted)) => (command, wanted[0].amount.unwrap()),
+        Some(MissingQuotaInput::Credit(wanted)) => (command, wanted[0].amount.unwrap()),
         Some(other) => panic!("{other:?}"),
     }
 }
@@ -111,7 +111,7 @@ fn versions_in_one_batch_of_a_queue_count_by_their_growth() {
     }
     let credit = (&mut Spender::default(), &Purse::default());
     let lack = quota::admit((shard.shard, &shard.table), &mut command, &|_| None, credit, Time(shard.now));
-    let Some(Lack::Credit(wanted)) = lack.unwrap() else { panic!("no credit is wanted") };
+    let Some(MissingQuotaInput::Credit(wanted)) = lack.unwrap() else { panic!("no credit is wanted") };
     assert_eq!(wanted[0].amount, Some(Amount { bytes: 130, entries: 1 }));
 }
 

@@ -94,7 +94,7 @@ fn listed(shard: &Shard, shape: &pb::Shape) -> Vec<u64> {
 }
 
 /// Checks that the reported counts, if there are any, match the spans of the files.
-fn assert_true(shard: &Shard, files: &[u64], domains: &[u8]) {
+fn assert_counts_match(shard: &Shard, files: &[u64], domains: &[u8]) {
     let Some(counts) = report(shard) else { return };
     let (mut all, mut needed) = (Vec::new(), BTreeMap::<u64, BTreeSet<u64>>::new());
     for &file in files {
@@ -180,12 +180,12 @@ proptest! {
                 }
                 _ => drop(step(&mut shard)),
             }
-            assert_true(&shard, &in_use(&files, &open), &domains);
+            assert_counts_match(&shard, &in_use(&files, &open), &domains);
         }
         shard.verify();
         prop_assert!((0..100).any(|_| !step(&mut shard)), "counting ends");
         prop_assert!(report(&shard).is_some());
-        assert_true(&shard, &in_use(&files, &open), &domains);
+        assert_counts_match(&shard, &in_use(&files, &open), &domains);
         shard.verify();
     }
 }
@@ -228,7 +228,7 @@ fn files_may_change_on_both_sides_of_a_count_that_is_under_way() {
             steps += 1;
         }
         assert!(steps > 3, "{steps}");
-        assert_true(&shard, &files, &domains);
+        assert_counts_match(&shard, &files, &domains);
         shard.verify();
     }
 }

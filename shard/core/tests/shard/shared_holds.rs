@@ -13,7 +13,7 @@ use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
 use eggs_proto::{ShardError, pb};
-use eggs_shard_core::shared_holds::{Admission, Flight, SharedHolds, Wake};
+use eggs_shard_core::shared_holds::{SharedHoldAdmission, AdmittedWrite, SharedHolds, Wake};
 
 use crate::support::*;
 
@@ -27,7 +27,7 @@ struct Leader {
 }
 
 /// A command that is admitted, and not applied yet.
-struct Proposed(pb::ShardCommand, Flight);
+struct Proposed(pb::ShardCommand, AdmittedWrite);
 
 impl Leader {
     /// Creates a leader whose shard has two directories in the root.
@@ -64,8 +64,8 @@ impl Leader {
         writer: Option<pb::Reader>,
     ) -> Result<Proposed, Duration> {
         match self.holds.admit(self.shard.shard, &self.shard.table, &mut command, writer, self.now).unwrap() {
-            Admission::Propose(flight) => Ok(Proposed(command, flight)),
-            Admission::Wait(until) => Err(until),
+            SharedHoldAdmission::Propose(flight) => Ok(Proposed(command, flight)),
+            SharedHoldAdmission::Wait(until) => Err(until),
         }
     }
 
@@ -134,7 +134,7 @@ impl Leader {
     }
 
     /// Receives all recalls and acknowledges them.
-    fn obey(&mut self, reader: pb::Reader) -> Vec<u64> {
+    fn acknowledge_recalls(&mut self, reader: pb::Reader) -> Vec<u64> {
         let heard = self.ask(&self.request(reader, 0)).unwrap();
         self.ask(&self.request(reader, heard.latest)).unwrap();
         heard.recalled
@@ -168,7 +168,7 @@ fn a_write_waits_until_its_recall_is_acknowledged() {
     assert_eq!(leader.holds.take_wakes(), [Wake::Reader(shard, reader.lease)]);
     assert_eq!(leader.ask(&request).unwrap().recalled, [one]);
     assert!(leader.put(one, None).is_err(), "that reply may be lost");
-    assert_eq!(leader.obey(reader), [one]);
+    assert_eq!(leader.acknowledge_recalls(reader), [one]);
     assert_eq!(leader.holds.take_wakes(), [Wake::Writers(shard)]);
     assert_eq!(leader.put(one, None), Ok(()));
 
@@ -188,7 +188,7 @@ fn a_reader_that_only_renews_delays_a_directory_once_for_a_lifetime() {
         assert_eq!(leader.ask(&leader.request(reader, 0)).unwrap().recalled, [one]);
     }
     assert_eq!(leader.put(one, None), Ok(()));
-    assert_eq!(leader.obey(reader), [one]);
+    assert_eq!(leader.acknowledge_recalls(reader), [one]);
     leader.now += 10 * HOLD_PAUSE;
     let again = leader.reader();
     assert!(leader.share(again, &[one]).is_empty(), "HO-12");
@@ -227,7 +227,7 @@ fn a_new_leader_holds_writes_back_until_its_readers_have_dropped_all() {
     assert!(leader.share(living, &[one]).is_empty());
     assert_eq!(leader.put(other, Some(dead)), Err(until));
     assert!(leader.propose(start(other, None), None).is_ok(), "no reader sees this");
-    leader.obey(living);
+    leader.acknowledge_recalls(living);
     assert_eq!(leader.share(living, &[one]), [one]);
     assert_eq!(leader.put(other, Some(dead)), Ok(()));
     assert_eq!(leader.put(other, None), Err(until));
@@ -326,7 +326,7 @@ fn a_user_with_grants_holds_and_recalls_only_in_its_area() {
     let command = pb::ShardCommand { reach: Some(reach.clone()), ..leader.command(chmod(foreign)) };
     let proposed = leader.admit(command, None).unwrap();
     assert_eq!(leader.land(proposed), Err(ShardError::Unauthorized));
-    assert!(leader.obey(operator).is_empty());
+    assert!(leader.acknowledge_recalls(operator).is_empty());
 
     let shard = leader.shard.shard;
     let request = leader.request(ann, 0);
@@ -345,7 +345,7 @@ fn a_directory_is_shared_or_held_exclusively() {
     let mut hold = leader.command(Op::TakeHold(pb::TakeHold { lease: taken.lease, directory }));
     hold.ops[0].token = 9;
     assert!(leader.admit(hold.clone(), None).is_err());
-    leader.obey(reader);
+    leader.acknowledge_recalls(reader);
     let proposed = leader.admit(hold, None).unwrap();
     leader.land(proposed).unwrap();
     leader.now += HOLD_PAUSE;
@@ -363,7 +363,7 @@ fn a_thousand_readers_log_nothing_and_wake_a_writer_once() {
     }
     for _ in 0..10 {
         leader.now += AWAIT_RECALL_MAX;
-        assert!(readers.iter().all(|&reader| leader.obey(reader).is_empty()));
+        assert!(readers.iter().all(|&reader| leader.acknowledge_recalls(reader).is_empty()));
         assert!(leader.holds.due(leader.now).is_empty());
     }
     leader.put(other, None).unwrap();
@@ -372,7 +372,7 @@ fn a_thousand_readers_log_nothing_and_wake_a_writer_once() {
     assert!(leader.put(one, None).is_err());
     assert!(leader.put(one, None).is_err());
     assert_eq!(leader.holds.take_wakes().len(), readers.len());
-    assert!(readers.iter().all(|&reader| leader.obey(reader) == [one]));
+    assert!(readers.iter().all(|&reader| leader.acknowledge_recalls(reader) == [one]));
     assert_eq!(leader.holds.take_wakes(), [Wake::Writers(leader.shard.shard)]);
     assert_eq!(leader.put(one, None), Ok(()));
 }

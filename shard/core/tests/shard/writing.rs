@@ -372,9 +372,9 @@ fn deadlines_pass_unless_pushed_out() {
 }
 
 /// A table that counts the rows that are read.
-struct Counting<'a>(&'a MemoryTable, Cell<usize>);
+struct CountingTable<'a>(&'a MemoryTable, Cell<usize>);
 
-impl Table for Counting<'_> {
+impl Table for CountingTable<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.0.get(key)
     }
@@ -405,7 +405,7 @@ fn a_writer_that_is_gone_is_found_among_many_purged_files_in_small_steps() {
     shard.table.apply(batch);
     shard.hash = hash;
     for step in 1.. {
-        let table = Counting(&shard.table, Cell::new(0));
+        let table = CountingTable(&shard.table, Cell::new(0));
         assert!(eggs_shard_core::expiry(&table, Time(shard.now)).unwrap().is_some(), "step {step}");
         assert!(table.1.get() <= 1024, "{} rows were read at once", table.1.get());
         shard.ok(Op::ExpireEden(pb::ExpireEden { limit: 256 }));

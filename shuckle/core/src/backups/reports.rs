@@ -9,19 +9,19 @@ use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{Time, pb};
 use pb::registry_reply::Result as Reply;
 
-use super::Backups;
+use super::BackupSummary;
 use crate::health::{Health, Step};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::schema;
 use crate::validate::PROBLEM_BYTES_MAX;
 
 /// Maximum number of janitors remembered as knowing the settings. Beyond this, all of them are notified
 /// again.
-const TOLD_MAX: usize = 4096;
+const NOTIFIED_MAX: usize = 4096;
 
 /// The leader's in-memory view of backup progress.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct BackupWatch {
     /// Boot id of the chosen janitor.
     boot: u64,
     /// The latest backup instant that the chosen janitor has reported for any disk.
@@ -31,7 +31,7 @@ pub(crate) struct Watch {
     advanced_at: Time,
     settings: pb::BackupSettings,
     /// The janitors that have been notified of `settings`.
-    told: BTreeSet<u64>,
+    notified: BTreeSet<u64>,
     /// The number of backups that janitors had requested when the chosen janitor was last notified.
     wanted: u64,
 }
@@ -81,16 +81,16 @@ impl Health {
         view: &dyn Table,
         boot: u64,
         mut step: Step,
-    ) -> Result<Step, Stop> {
+    ) -> Result<Step, RequestAbort> {
         let Step::Answer(Reply::Registered(answer)) = &mut step else { return Ok(step) };
         let settings = schema::backup_settings(view)?;
         let watch = &mut self.backups;
-        if settings != watch.settings || watch.told.len() >= TOLD_MAX {
+        if settings != watch.settings || watch.notified.len() >= NOTIFIED_MAX {
             watch.settings = settings;
-            watch.told.clear();
+            watch.notified.clear();
         }
         if watch.settings != pb::BackupSettings::default() {
-            answer.refresh_map |= watch.told.insert(boot);
+            answer.refresh_map |= watch.notified.insert(boot);
         }
         if boot == watch.boot {
             let wanted = self.janitors.backups_wanted();
@@ -131,7 +131,7 @@ impl Health {
 /// so that the map gets a new version when backups become late.
 pub(crate) fn without_times(map: &mut pb::ClusterMapReply) {
     let is_overdue = are_overdue(map);
-    let places = Backups::of(map).map(|backups| backups.places).unwrap_or_default();
+    let places = BackupSummary::of(map).map(|backups| backups.places).unwrap_or_default();
     let Some(report) = map.janitor.as_mut().and_then(|janitor| janitor.backups.as_mut()) else { return };
     let is_stalled = Duration::from_nanos(report.stalled_ns) >= LATE_AFTER;
     report.now = 0;

@@ -22,28 +22,28 @@ const PAGE_BYTES: usize = 1 << 20;
 const ADDRESSES_MAX: usize = 256;
 
 /// A row as it is stored in a backup.
-struct Kept {
+struct BackupRow {
     value: Bytes,
     /// The part of the row that goes into the digest, so that only changes to it trigger a rewrite.
     lasting: Bytes,
 }
 
-impl Kept {
-    fn whole(value: Bytes) -> Kept {
-        Kept { lasting: value.clone(), value }
+impl BackupRow {
+    fn whole(value: Bytes) -> BackupRow {
+        BackupRow { lasting: value.clone(), value }
     }
 
-    fn of<R: Message>(value: &R, lasting: &R) -> Kept {
-        Kept { value: value.encode_to_vec().into(), lasting: lasting.encode_to_vec().into() }
+    fn of<R: Message>(value: &R, lasting: &R) -> BackupRow {
+        BackupRow { value: value.encode_to_vec().into(), lasting: lasting.encode_to_vec().into() }
     }
 }
 
 /// Converts a stored row to its backup form, or returns `None` to leave it out.
-type Keep = fn(&Bytes) -> Result<Option<Kept>, TableError>;
+type BackupRowFilter = fn(&Bytes) -> Result<Option<BackupRow>, TableError>;
 
 /// Returns the conversion for rows of `kind`, or `None` if they are not backed up. The match has no wildcard,
 /// so that every new kind must be listed here.
-fn keep_of(kind: RowKind) -> Option<Keep> {
+fn keep_of(kind: RowKind) -> Option<BackupRowFilter> {
     match kind {
         RowKind::UserGroup | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
         RowKind::User => Some(user),
@@ -95,7 +95,7 @@ pub fn read_rows(table: &dyn Table, op: &pb::ReadRegistry) -> Result<pb::Registr
             continue;
         }
         scan(table, &from, &end, |key, value| {
-            let Some(Kept { value, .. }) = keep(value)? else { return Ok(true) };
+            let Some(BackupRow { value, .. }) = keep(value)? else { return Ok(true) };
             reply.more = bytes >= PAGE_BYTES;
             if !reply.more {
                 bytes += key.len() + value.len();
@@ -109,7 +109,7 @@ pub fn read_rows(table: &dyn Table, op: &pb::ReadRegistry) -> Result<pb::Registr
 
 /// Returns the kinds of rows in the table that go into a backup, in key order. Sessions and the clock are
 /// left out.
-fn kept_kinds(table: &dyn Table) -> Result<Vec<(RowKind, Keep)>, TableError> {
+fn kept_kinds(table: &dyn Table) -> Result<Vec<(RowKind, BackupRowFilter)>, TableError> {
     let mut kinds = Vec::new();
     let mut from = prefix_end(&[RESERVED]);
     while let Some((key, _)) = table.page(&from, &[], 1)?.pop() {
@@ -120,13 +120,13 @@ fn kept_kinds(table: &dyn Table) -> Result<Vec<(RowKind, Keep)>, TableError> {
     Ok(kinds)
 }
 
-fn digest(table: &dyn Table, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableError> {
+fn digest(table: &dyn Table, kinds: &[(RowKind, BackupRowFilter)]) -> Result<Bytes, TableError> {
     let mut hasher = blake3::Hasher::new();
     for &(kind, keep) in kinds {
         let is_audit = matches!(kind, RowKind::Audit | RowKind::AuditOfGrants | RowKind::AuditOfLinks);
         let mut rows = 0;
         scan(table, kind.tag(), &prefix_end(kind.tag()), |key, value| {
-            if let Some(Kept { lasting, .. }) = keep(value)? {
+            if let Some(BackupRow { lasting, .. }) = keep(value)? {
                 for part in [key, &lasting] {
                     hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
                 }
@@ -139,13 +139,13 @@ fn digest(table: &dyn Table, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableEr
     Ok(Bytes::copy_from_slice(hasher.finalize().as_bytes()))
 }
 
-fn whole(value: &Bytes) -> Result<Option<Kept>, TableError> {
-    Ok(Some(Kept::whole(value.clone())))
+fn whole(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
+    Ok(Some(BackupRow::whole(value.clone())))
 }
 
 /// Drops the list of removed users, because a restore invalidates all passes. Also drops the fingerprints and
 /// leader epochs, because the restored cluster has different data directories and leaders.
-fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn meta(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let row = pb::RegistryMetaRow {
         removed: Vec::new(),
         birthmarks: Vec::new(),
@@ -153,16 +153,16 @@ fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
         ..decode(value, "meta row")?
     };
     let lasting = pb::RegistryMetaRow { epoch: 0, purge_fence: 0, ..row.clone() };
-    Ok(Some(Kept::of(&row, &lasting)))
+    Ok(Some(BackupRow::of(&row, &lasting)))
 }
 
 /// Leaves the last-use time out of the digest, because any running program keeps updating it.
-fn user(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn user(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let row: pb::UserRow = decode(value, "user row")?;
-    Ok(Some(Kept::of(&row, &pb::UserRow { used_at: 0, ..row.clone() })))
+    Ok(Some(BackupRow::of(&row, &pb::UserRow { used_at: 0, ..row.clone() })))
 }
 
-fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn settings(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let pb::BackupSettings {
         bucket,
         restores,
@@ -182,12 +182,12 @@ fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {
         ..Default::default()
     };
     // The first request for a backup creates the row, which must not count as a change.
-    Ok((row != pb::BackupSettings::default()).then(|| Kept::of(&row, &row)))
+    Ok((row != pb::BackupSettings::default()).then(|| BackupRow::of(&row, &row)))
 }
 
 /// Drops the disk's key, so that a discarded disk that holds a backup does not give access to the other
 /// disks.
-fn block_service(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn block_service(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let row = pb::BlockServiceRow { key: Bytes::new(), ..decode(value, "block service row")? };
     let lasting = pb::BlockServiceRow {
         address: String::new(),
@@ -198,18 +198,18 @@ fn block_service(value: &Bytes) -> Result<Option<Kept>, TableError> {
         scrub: row.scrub.map(|scrub| pb::DiskScrub { started_at: scrub.started_at, ..Default::default() }),
         ..row.clone()
     };
-    Ok(Some(Kept::of(&row, &lasting)))
+    Ok(Some(BackupRow::of(&row, &lasting)))
 }
 
 /// Leaves out the snapshots of exports, because every export round creates one and removes one.
-fn pin(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn pin(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let pin: pb::Pin = decode(value, "snapshot row")?;
-    Ok((!pin.is_of_export()).then(|| Kept::whole(value.clone())))
+    Ok((!pin.is_of_export()).then(|| BackupRow::whole(value.clone())))
 }
 
 /// Drops the export's owner and progress. Two facts are kept because they protect its bucket: that it belongs
 /// to another cluster, and that it has been complete before.
-fn export(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn export(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let stored: pb::Export = decode(value, "export row")?;
     let is_foreign = stored.outcome() == pb::ExportOutcome::Foreign;
     let pb::Export { id, directory, path, bucket, complete_at, .. } = stored;
@@ -218,23 +218,23 @@ fn export(value: &Bytes) -> Result<Option<Kept>, TableError> {
         row.set_outcome(pb::ExportOutcome::Foreign);
     }
     let lasting = pb::Export { complete_at: complete_at.min(1), ..row.clone() };
-    Ok(Some(Kept::of(&row, &lasting)))
+    Ok(Some(BackupRow::of(&row, &lasting)))
 }
 
 /// Drops the progress of an unfinished job so that it restarts, because the progress may be newer than the
 /// cut.
-fn job(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn job(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let mut job: pb::Job = decode(value, "job row")?;
     if !is_done(&job) {
         job.progress = None;
     }
-    Ok(Some(Kept::of(&job, &job)))
+    Ok(Some(BackupRow::of(&job, &job)))
 }
 
 /// Keeps only running handovers, which the janitor will finish. A waiting handover has changed nothing yet,
 /// and the result of a finished one will not be read.
-fn handover(value: &Bytes) -> Result<Option<Kept>, TableError> {
+fn handover(value: &Bytes) -> Result<Option<BackupRow>, TableError> {
     let handover: pb::Handover = decode(value, "handover row")?;
     let is_running = handover.state() == pb::HandoverState::HandoverRunning;
-    Ok(is_running.then(|| Kept::whole(value.clone())))
+    Ok(is_running.then(|| BackupRow::whole(value.clone())))
 }

@@ -15,11 +15,11 @@ use pb::registry_reply::Result as Reply;
 
 use super::reports::one_line;
 use crate::health::{Step, log};
-use crate::machine::{Stop, conflict};
+use crate::machine::{RequestAbort, conflict};
 use crate::{doubts, level, schema};
 
 /// Checks a request before it is logged.
-pub(crate) fn request(view: &dyn Table, op: &pb::ChangeBackups) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeBackups) -> Result<Step, RequestAbort> {
     let mut op = op.clone();
     check(view, &op)?;
     if let Some(Change::EndDrill(drill)) = &mut op.change {
@@ -28,7 +28,7 @@ pub(crate) fn request(view: &dyn Table, op: &pb::ChangeBackups) -> Result<Step, 
     Ok(log(Command::ChangeBackups(op)))
 }
 
-fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), Stop> {
+fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), RequestAbort> {
     level::reached(view, LEVEL_NEEDS, "backups are")?;
     let words = |time: Duration| duration(time.as_secs());
     let message = match &op.change {
@@ -50,7 +50,7 @@ fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), Stop> {
 }
 
 /// Applies a change and replies with the new settings.
-pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Result<Reply, RequestAbort> {
     check(tx, &op)?;
     let mut settings = schema::backup_settings(tx)?;
     match op.change {
@@ -91,7 +91,7 @@ fn added(
     known: Option<pb::BackupBucket>,
     new: pb::BackupBucket,
     now: Time,
-) -> Result<pb::BackupBucket, Stop> {
+) -> Result<pb::BackupBucket, RequestAbort> {
     let id = BlockServiceId(new.block_service);
     let row = schema::block_service(view, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?;
     let why = match known {
@@ -122,7 +122,7 @@ pub(crate) fn gives_up_backups(view: &dyn Table, op: &pb::ChangeBackups) -> Resu
 }
 
 /// Refuses to drain or remove the backup bucket. As a result, the bucket cannot be forgotten either (RG-20).
-pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Stop> {
+pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), RequestAbort> {
     let bucket = schema::backup_settings(view)?.bucket.map(|bucket| bucket.block_service);
     match bucket.filter(|id| op.set & flags::DECOMMISSIONED != 0 && op.block_services.contains(id)) {
         Some(id) => {

@@ -15,9 +15,9 @@ const FAILING_BUCKET_LATE_AFTER: Duration = Duration::from_secs(30 * 60);
 /// The backups of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Backups {
+pub struct BackupSummary {
     /// The disks, sorted by host and path, followed by the bucket.
-    pub places: Vec<Place>,
+    pub places: Vec<BackupLocationStatus>,
     /// Whether a janitor has reported to this leader of the registry. If not, only the bucket is listed, and
     /// no age is known.
     pub is_reported: bool,
@@ -37,7 +37,7 @@ pub struct Backups {
 /// A disk or bucket with backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Place {
+pub struct BackupLocationStatus {
     pub id: BlockServiceId,
     /// Empty for the bucket.
     pub host: String,
@@ -71,17 +71,17 @@ pub struct Place {
 pub struct Drill {
     pub ended_at: Time,
     pub age: Duration,
-    /// The location as formatted by [`Place::name`], or the id of a disk that was forgotten.
+    /// The location as formatted by [`BackupLocationStatus::name`], or the id of a disk that was forgotten.
     pub place: String,
     pub cut: Time,
     /// Why the drill failed. Empty if it passed.
     pub problem: String,
 }
 
-impl Backups {
+impl BackupSummary {
     /// Summarizes the backups in `map`. Returns `None` if the cluster's level does not support backups, or if
     /// the map was filtered for a user who has only grants.
-    pub fn of(map: &pb::ClusterMapReply) -> Option<Backups> {
+    pub fn of(map: &pb::ClusterMapReply) -> Option<BackupSummary> {
         let settings = map.backup_settings.as_ref()?;
         let report = backups::report(map);
         let now = Time(report.map_or(map.now, |report| report.now));
@@ -93,9 +93,9 @@ impl Backups {
             reported.push(pb::BackupPlace { block_service, since: now.0, ..Default::default() });
         }
         let mut places =
-            reported.into_iter().filter_map(|place| Place::of(map, place, now)).collect::<Vec<_>>();
+            reported.into_iter().filter_map(|place| BackupLocationStatus::of(map, place, now)).collect::<Vec<_>>();
         places.sort_by(|a, b| (a.is_bucket, &a.host, &a.path).cmp(&(b.is_bucket, &b.host, &b.path)));
-        Some(Backups {
+        Some(BackupSummary {
             places,
             is_reported: report.is_some(),
             stalled: Duration::from_nanos(report.map_or(0, |report| report.stalled_ns)),
@@ -106,11 +106,11 @@ impl Backups {
         })
     }
 
-    pub fn disks(&self) -> impl Iterator<Item = &Place> {
+    pub fn disks(&self) -> impl Iterator<Item = &BackupLocationStatus> {
         self.places.iter().filter(|place| !place.is_bucket)
     }
 
-    pub fn bucket(&self) -> Option<&Place> {
+    pub fn bucket(&self) -> Option<&BackupLocationStatus> {
         self.places.iter().find(|place| place.is_bucket)
     }
 
@@ -147,9 +147,9 @@ impl Backups {
     }
 }
 
-impl Place {
+impl BackupLocationStatus {
     /// Returns `None` if the disk was forgotten, or the bucket was removed, after the report was made.
-    fn of(map: &pb::ClusterMapReply, reported: pb::BackupPlace, now: Time) -> Option<Place> {
+    fn of(map: &pb::ClusterMapReply, reported: pb::BackupPlace, now: Time) -> Option<BackupLocationStatus> {
         let info = map.block_services.iter().find(|info| info.id == reported.block_service)?;
         let is_bucket = flags::is_bucket(info.flags);
         let bucket = map.backup_settings.as_ref()?.bucket.filter(|bucket| bucket.block_service == info.id);
@@ -163,7 +163,7 @@ impl Place {
         // as current at a time after its cut.
         let is_idle = reported.problem.is_empty() && reported.current_at > reported.cut;
         let contents_at = if is_idle { Time(reported.current_at) } else { complete_at };
-        let mut place = Place {
+        let mut place = BackupLocationStatus {
             id: BlockServiceId(info.id),
             host: if is_bucket { String::new() } else { away::host(info).to_owned() },
             path: info.path.clone(),

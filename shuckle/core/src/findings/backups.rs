@@ -11,14 +11,14 @@ use eggs_proto::text::{count, duration, utc_minute};
 use eggs_proto::{Time, pb};
 
 use super::{Finding, Severity, names};
-use crate::backups::{Backups, Drill, Place};
+use crate::backups::{BackupSummary, Drill, BackupLocationStatus};
 use crate::{Kind, State};
 
 const STATUS: &str = "eggsctl backup status";
 const RETRIES: &str = "the janitor keeps trying";
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
-    let Some(backups) = Backups::of(map) else { return Vec::new() };
+    let Some(backups) = BackupSummary::of(map) else { return Vec::new() };
     let mut found = Vec::new();
     found.extend(none_on_disks(&backups).or_else(|| late_disks(&backups)));
     found.extend(too_few_places(map, &backups));
@@ -32,14 +32,14 @@ fn words(time: Duration) -> String {
 }
 
 /// Returns the title, followed by the first problem among these backup locations.
-fn with_problem<'a>(title: &str, mut places: impl Iterator<Item = &'a Place>) -> String {
+fn with_problem<'a>(title: &str, mut places: impl Iterator<Item = &'a BackupLocationStatus>) -> String {
     match places.find(|place| !place.problem.is_empty()) {
         Some(place) => format!("{title}: {}", place.problem),
         None => title.to_owned(),
     }
 }
 
-fn none_on_disks(backups: &Backups) -> Option<Finding> {
+fn none_on_disks(backups: &BackupSummary) -> Option<Finding> {
     if backups.stalled < LATE_AFTER {
         return None;
     }
@@ -61,7 +61,7 @@ fn none_on_disks(backups: &Backups) -> Option<Finding> {
 
 /// Reports disks whose backups are late while other disks are current. A location that is only slow, for
 /// example during its first backup, leaves the cluster healthy.
-fn late_disks(backups: &Backups) -> Option<Finding> {
+fn late_disks(backups: &BackupSummary) -> Option<Finding> {
     let late = backups.disks().filter(|place| place.is_late).collect::<Vec<_>>();
     if late.is_empty() {
         return None;
@@ -79,7 +79,7 @@ fn late_disks(backups: &Backups) -> Option<Finding> {
     Some(Finding { disks: late.iter().map(|place| place.id).collect(), ..finding })
 }
 
-fn too_few_places(map: &pb::ClusterMapReply, backups: &Backups) -> Option<Finding> {
+fn too_few_places(map: &pb::ClusterMapReply, backups: &BackupSummary) -> Option<Finding> {
     // The janitor needs some time after it starts, and before it uses a new disk.
     let is_settled =
         |info: &&pb::BlockServiceInfo| Time(map.now).since(Time(info.registered_at)) >= LATE_AFTER;
@@ -99,7 +99,7 @@ fn too_few_places(map: &pb::ClusterMapReply, backups: &Backups) -> Option<Findin
     Some(Finding::new(Kind::BackupPlaces, Severity::Warning, text, advice).with_command(STATUS))
 }
 
-fn bucket(place: &Place) -> Option<Finding> {
+fn bucket(place: &BackupLocationStatus) -> Option<Finding> {
     let path = &place.path;
     let advice = format!(
         "check that the hosts reach {path}, and that their line is fast enough. `{STATUS}` shows how far it is"

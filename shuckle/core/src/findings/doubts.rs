@@ -19,7 +19,7 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let doubts = doubt::all(map);
     let mut found = doubts.iter().filter_map(|&doubt| of(map, doubt)).collect::<Vec<_>>();
     if !doubts.iter().any(|doubt| matches!(doubt, Doubt::ClockJump(_))) {
-        found.extend(single_leaps(map));
+        found.extend(single_clock_jumps(map));
     }
     if !doubts.iter().any(|doubt| doubt.is_about_clocks()) {
         found.extend(late_locks(map));
@@ -149,7 +149,7 @@ fn unreviewed(doubt: Doubt, restore: pb::UnreviewedRestore) -> Finding {
 
 /// Reports clock jumps on individual hosts. The other hosts vouch for the cluster's time, so no work is
 /// suspended.
-fn single_leaps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding> {
+fn single_clock_jumps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding> {
     let leapt = map.stores.iter().filter(|store| store.alive && store.clock_leap_seconds != 0);
     let by_host = leapt.map(|store| (&store.host, store.clock_leap_seconds)).collect::<BTreeMap<_, _>>();
     by_host.into_iter().map(|(host, seconds)| {

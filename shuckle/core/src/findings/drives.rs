@@ -32,13 +32,13 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
         map.block_services.iter().any(|info| flags::is_intended(info.flags) && !flags::readable(info.flags));
     // Skip spans that lack only a failure domain and are reported elsewhere: as `Exposed` if they can be
     // spread, or by the host's finding while the host is offline.
-    let is_told = |shape: &pb::Shape| {
+    let is_reported_elsewhere = |shape: &pb::Shape| {
         let is_away = !hardware.protection(DiskPool::of_shape(shape), 0).survives_domain && lacks_disks;
         shape.spare_drives() >= hardware.goal(DiskPool::of_shape(shape)).parity
             && (is_away || can_improve(shape, hardware))
     };
     let weak =
-        shapes(map).filter(|(shape, _)| hardware.is_weak(shape) && !is_told(shape)).collect::<Vec<_>>();
+        shapes(map).filter(|(shape, _)| hardware.is_weak(shape) && !is_reported_elsewhere(shape)).collect::<Vec<_>>();
     let (weakest, _) = weak.iter().min_by_key(|(shape, _)| shape.spare_drives())?;
     let spans = weak.iter().map(|(_, spans)| *spans).fold(0, u64::saturating_add);
     let title = format!("{} too little redundancy", count(spans, "span has", "spans have"));

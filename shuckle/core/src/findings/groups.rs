@@ -9,7 +9,7 @@ use eggs_proto::{GroupId, StoreId, Time, TransactionId, pb};
 use pb::StoreKind;
 
 use super::{Finding, NAMED_MAX, Severity, names};
-use crate::backups::{Backups, Place};
+use crate::backups::{BackupSummary, BackupLocationStatus};
 use crate::{Kind, State, View, awaits_leader, groups_of};
 
 /// A slow transaction degrades the cluster after this time.
@@ -84,15 +84,15 @@ fn checking(store: &pb::StoreInfo) -> Option<Finding> {
 
 /// Returns one finding for all groups that have the same problem and the same missing hosts.
 fn replicas(view: &View<'_>) -> Vec<Finding> {
-    let mut lost: BTreeMap<Missing<'_>, Vec<GroupId>> = BTreeMap::new();
-    let mut fewer: BTreeMap<Missing<'_>, Vec<GroupId>> = BTreeMap::new();
+    let mut lost: BTreeMap<MissingVoters<'_>, Vec<GroupId>> = BTreeMap::new();
+    let mut fewer: BTreeMap<MissingVoters<'_>, Vec<GroupId>> = BTreeMap::new();
     let mut leaderless = Vec::new();
     for place in &view.map.groups {
         let Ok(group) = u16::try_from(place.group).map(GroupId) else { continue };
         let voters = if place.voters.is_empty() { &place.wanted } else { &place.voters };
         let alive = voters.iter().filter(|&&id| view.is_alive(id)).count();
         if alive <= voters.len() / 2 {
-            lost.entry(Missing::among(view, voters)).or_default().push(group);
+            lost.entry(MissingVoters::among(view, voters)).or_default().push(group);
             continue;
         }
         // A group whose majority is still being checked cannot have a leader yet. `checking` reports that
@@ -104,7 +104,7 @@ fn replicas(view: &View<'_>) -> Vec<Finding> {
             leaderless.push(group);
         }
         if alive < view.map.replicas as usize {
-            fewer.entry(Missing::among(view, voters)).or_default().push(group);
+            fewer.entry(MissingVoters::among(view, voters)).or_default().push(group);
         }
     }
     let mut found =
@@ -118,15 +118,15 @@ fn replicas(view: &View<'_>) -> Vec<Finding> {
 
 /// The voters of a group that are not alive.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Missing<'a> {
+struct MissingVoters<'a> {
     hosts: BTreeSet<&'a str>,
     /// Stores that the map does not list.
     unknown: BTreeSet<u64>,
 }
 
-impl<'a> Missing<'a> {
-    fn among(view: &View<'a>, voters: &[u64]) -> Missing<'a> {
-        let mut missing = Missing::default();
+impl<'a> MissingVoters<'a> {
+    fn among(view: &View<'a>, voters: &[u64]) -> MissingVoters<'a> {
+        let mut missing = MissingVoters::default();
         for &id in voters.iter().filter(|&&id| !view.is_alive(id)) {
             match view.store(id) {
                 Some(info) => missing.hosts.insert(&info.host),
@@ -145,7 +145,7 @@ impl<'a> Missing<'a> {
     }
 }
 
-fn quorum_lost(groups: &[GroupId], missing: Missing<'_>) -> Finding {
+fn quorum_lost(groups: &[GroupId], missing: MissingVoters<'_>) -> Finding {
     let text = format!("quorum lost: {} cannot work without {}", name_groups(groups), missing.text());
     let finding = Finding::critical(Kind::NoLeader, worst(groups), text, QUORUM_ADVICE);
     Finding { reason_kind: Kind::QuorumLost, ..finding.with_next(WITH_QUORUM).on_hosts(missing.hosts) }
@@ -162,9 +162,9 @@ fn no_leader(groups: &[GroupId]) -> Finding {
     Finding::critical(Kind::NoLeader, worst(groups), text, advice)
 }
 
-fn under_replicated(map: &pb::ClusterMapReply, groups: &[GroupId], missing: Missing<'_>) -> Finding {
+fn under_replicated(map: &pb::ClusterMapReply, groups: &[GroupId], missing: MissingVoters<'_>) -> Finding {
     let groups = name_groups(groups);
-    let text = if missing == Missing::default() {
+    let text = if missing == MissingVoters::default() {
         format!("under-replicated: {groups} with fewer than {} replicas", map.replicas)
     } else {
         format!("under-replicated: {groups}, without {}", missing.text())
@@ -184,11 +184,11 @@ fn single_replica(map: &pb::ClusterMapReply) -> Option<Finding> {
         }
         _ => "once there are three hosts, `eggsctl shard set-replicas 3` keeps a copy on each",
     };
-    let is_apart = |place: &Place| {
+    let is_apart = |place: &BackupLocationStatus| {
         let shares_device = place.device == 0 || map.stores.iter().any(|store| store.device == place.device);
         place.contents_age.is_some() || !place.is_bucket && place.age.is_some() && !shares_device
     };
-    let loss = if Backups::of(map).is_some_and(|backups| backups.places.iter().any(is_apart)) {
+    let loss = if BackupSummary::of(map).is_some_and(|backups| backups.places.iter().any(is_apart)) {
         "stops the cluster until `eggsctl restore`, and loses the changes since the last backup"
     } else {
         "loses every file"

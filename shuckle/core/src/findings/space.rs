@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use eggs_proto::policy::{self, class_name};
 use eggs_proto::text::{size, thousands};
 use eggs_proto::{flags, pb};
-use eggs_rules::hardware::{Shortage, Storable};
+use eggs_rules::hardware::{LayoutShortage, Storable};
 
 use super::{Finding, Severity, disks, names};
 use crate::{Capacity, Kind, State, away};
@@ -62,7 +62,7 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
             let text = format!("the cluster is nearly full: {left} more can be stored");
             Some(lacks_room(Kind::NearlyFull, text).with_next(WRITES_FAIL))
         }
-        Err(Shortage::Room(_)) => {
+        Err(LayoutShortage::Room(_)) => {
             let mut text =
                 format!("the cluster is full: too few drives have room for a large file ({left} is left)");
             let filled =
@@ -73,7 +73,7 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
             }
             Some(Finding { severity: Severity::Critical, ..lacks_room(Kind::Full, text) })
         }
-        Err(Shortage::Drives { needed, alive }) => too_few_disks(map, needed, alive),
+        Err(LayoutShortage::Drives { needed, alive }) => too_few_disks(map, needed, alive),
     }
 }
 

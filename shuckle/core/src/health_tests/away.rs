@@ -5,10 +5,10 @@ use eggs_proto::limits::NOTHING_AT_RISK;
 
 use super::*;
 
-impl Registry {
+impl TestRegistry {
     /// Creates a registry in which host `eggs1` has disks 1 and 2, with 400 bytes used on each.
-    fn with_two_disks(level: u32) -> Registry {
-        let mut registry = Registry::new(Duration::ZERO);
+    fn with_two_disks(level: u32) -> TestRegistry {
+        let mut registry = TestRegistry::new(Duration::ZERO);
         apply(&mut registry.table, 2, Command::RaiseLevel(pb::RaiseLevel { level }));
         registry.second_disk(report(2));
         registry
@@ -61,13 +61,13 @@ fn uncounted(problem: &str) -> pb::BlockServiceReport {
 
 #[test]
 fn used_space_stays_however_a_disk_goes_away_and_whoever_leads() {
-    let ways: [fn(&mut Registry); 3] = [
+    let ways: [fn(&mut TestRegistry); 3] = [
         |registry| registry.second_disk(uncounted("gone")),
         |registry| registry.second_disk(uncounted("")),
         |registry| registry.pass(STALE_AFTER),
     ];
     for (n, go_away) in ways.into_iter().enumerate() {
-        let mut registry = Registry::with_two_disks(LEVEL);
+        let mut registry = TestRegistry::with_two_disks(LEVEL);
         registry.second_disk(pb::BlockServiceReport { used_bytes: 500, available_bytes: 500, ..report(2) });
         for _ in 0..2 {
             go_away(&mut registry);
@@ -84,7 +84,7 @@ fn used_space_stays_however_a_disk_goes_away_and_whoever_leads() {
 
 #[test]
 fn small_changes_of_used_space_are_logged_once_a_minute() {
-    let mut registry = Registry::with_two_disks(LEVEL);
+    let mut registry = TestRegistry::with_two_disks(LEVEL);
     let logged = registry.logged;
     for second in 1..=200 {
         registry.pass(Duration::from_secs(1));
@@ -98,7 +98,7 @@ fn small_changes_of_used_space_are_logged_once_a_minute() {
 
 #[test]
 fn below_level_3_rows_are_as_earlier_versions_write_them() {
-    let mut registry = Registry::with_two_disks(2);
+    let mut registry = TestRegistry::with_two_disks(2);
     registry.second_disk(uncounted("gone"));
     assert_eq!((registry.used(), registry.logged), (800, 1));
     let row = schema::block_service(&registry.table, BlockServiceId(2)).unwrap().unwrap();
@@ -107,7 +107,7 @@ fn below_level_3_rows_are_as_earlier_versions_write_them() {
 
 #[test]
 fn what_is_rebuilt_is_not_counted_twice() {
-    let mut registry = Registry::with_two_disks(LEVEL);
+    let mut registry = TestRegistry::with_two_disks(LEVEL);
     registry.second_disk(uncounted("gone"));
     registry.ok(&set_flags(&[2], flags::DECOMMISSIONED));
     assert_eq!(registry.used(), 800);
@@ -121,7 +121,7 @@ fn what_is_rebuilt_is_not_counted_twice() {
 
 #[test]
 fn a_lost_disk_is_named_with_its_host_and_the_beginning_of_its_repair() {
-    let mut registry = Registry::with_two_disks(LEVEL);
+    let mut registry = TestRegistry::with_two_disks(LEVEL);
     registry.second_disk(uncounted("gone"));
     let lost = |rest: &str| format!("1 disk lost: eggs1:/disks/02 (gone){rest}");
     let no_janitor = lost("; repair cannot begin: no janitor is running");

@@ -10,7 +10,7 @@ use eggs_proto::{Date, InodeId, Message, flags};
 use pb::change_backups::Change;
 
 use super::*;
-use crate::backups::{Backups, read_rows};
+use crate::backups::{BackupSummary, read_rows};
 use crate::findings;
 use crate::machine::tests::code;
 use crate::{Kind, limited, routes};
@@ -24,8 +24,8 @@ pub(super) fn bucket_report(id: u64) -> pb::BlockServiceReport {
 }
 
 /// Creates a closed single-host cluster at level 4, with disks 1 to 8 and a bucket.
-pub(super) fn cluster() -> Registry {
-    let mut registry = Registry::new(Duration::ZERO);
+pub(super) fn cluster() -> TestRegistry {
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.apply(Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
     registry.apply(Command::Close(pb::Close {}));
@@ -34,7 +34,7 @@ pub(super) fn cluster() -> Registry {
     registry
 }
 
-impl Registry {
+impl TestRegistry {
     /// Applies a command that must succeed.
     pub(super) fn apply(&mut self, command: Command) -> Reply {
         self.now += 1;
@@ -130,7 +130,7 @@ pub(super) fn put_pin(name: &str, instant: u64) -> Op {
 }
 
 /// Adds an export, and reports a round of it.
-pub(super) fn add_export(registry: &mut Registry) -> pb::Export {
+pub(super) fn add_export(registry: &mut TestRegistry) -> pb::Export {
     let export = pb::Export { directory: DIRECTORY, bucket: "s3://e".to_owned(), ..Default::default() };
     let add = Op::ChangeExport(pb::ChangeExport { change: Some(pb::change_export::Change::Add(export)) });
     let Reply::Exports(mut added) = registry.change(&add) else { panic!("no export") };
@@ -139,7 +139,7 @@ pub(super) fn add_export(registry: &mut Registry) -> pb::Export {
     export
 }
 
-fn export_round(registry: &mut Registry, export: &pb::Export) {
+fn export_round(registry: &mut TestRegistry, export: &pb::Export) {
     let complete_at = registry.now;
     registry.change(&put_pin(&export.pin_name(complete_at), complete_at));
     let owner = vec![pb::StoreBirthmark { store: 30, birthmark: complete_at }];
@@ -237,7 +237,7 @@ fn a_backup_has_all_rows_in_pages_and_no_key() {
 #[test]
 fn the_settings_are_checked_and_keep_their_bucket() {
     use RegistryError::{Conflict, Malformed, NotFound, UnsupportedVersion};
-    let mut old = Registry::new(Duration::ZERO);
+    let mut old = TestRegistry::new(Duration::ZERO);
     old.refused(&backups(Change::Ask(true)), UnsupportedVersion, "until all hosts are upgraded");
     assert_eq!(old.map().backup_settings, None);
 
@@ -339,7 +339,7 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
     let map = registry.map();
     assert_eq!((map.block_services[0].backup_bytes, map.block_services[0].device), (5, 6));
     assert!(map.block_services[8].is_encrypted && map.stores[1].device == 7);
-    let mut backups = Backups::of(&map).unwrap();
+    let mut backups = BackupSummary::of(&map).unwrap();
     assert_eq!(backups.line(), "on 3 disks, 0 s old");
     backups.places.clear();
     assert_eq!(backups.line(), "of unknown age; 1 disk has backup files");
@@ -371,7 +371,7 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
 
 #[test]
 fn a_janitor_gets_some_minutes_after_each_start() {
-    let found = |registry: &Registry| {
+    let found = |registry: &TestRegistry| {
         let kinds = findings::of(&registry.map()).into_iter().map(|finding| finding.kind);
         kinds.filter(|kind| matches!(kind, Kind::BackupLate | Kind::BackupOverdue)).collect::<Vec<_>>()
     };

@@ -15,7 +15,7 @@ fn serves(host: &str, path: &str) -> Op {
 
 #[test]
 fn a_copy_of_a_bucket_is_refused_while_the_original_is_served() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     registry.ok(&serves("a", "s3://old"));
     registry.ok(&serves("b", "s3://old"));
     for host in ["a", "c"] {
@@ -36,7 +36,7 @@ fn a_copy_of_a_bucket_is_refused_while_the_original_is_served() {
 
 #[test]
 fn no_host_can_fail_while_only_one_serves_a_bucket() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     for (host, spare) in [("a", 0), ("b", 1)] {
         registry.ok(&serves(host, "s3://b"));
         registry.count(1, Some(safety::counts(&[2, 2, 2], &[])));

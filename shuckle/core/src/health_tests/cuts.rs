@@ -4,7 +4,7 @@ use eggs_proto::limits::HEARTBEAT_INTERVAL;
 
 use super::*;
 
-impl Registry {
+impl TestRegistry {
     /// Sends `beats` rounds of heartbeats from the three hosts. The coordinator's store on b reports that it
     /// cannot reach `unheard`, and the hosts in `away` send nothing. Returns all cuts that appeared in the
     /// map meanwhile.
@@ -26,7 +26,7 @@ impl Registry {
 
 #[test]
 fn a_cut_is_named_while_it_lasts() {
-    let mut registry = Registry::three(STALE_AFTER);
+    let mut registry = TestRegistry::three(STALE_AFTER);
     let words = "c does not reach b".to_owned();
     assert_eq!(registry.cuts_during(6, &[23, 99], &[]), BTreeSet::from([words.clone()]));
     assert!(registry.texts().contains(&words));
@@ -36,7 +36,7 @@ fn a_cut_is_named_while_it_lasts() {
 #[test]
 fn a_new_leader_is_not_healthy_before_it_can_tell_a_cut() {
     let healthy_beats = |unheard: &[u64]| {
-        let mut registry = Registry::three(STALE_AFTER);
+        let mut registry = TestRegistry::three(STALE_AFTER);
         registry.restart(STALE_AFTER);
         assert!(!registry.texts().is_empty(), "it has heard no host");
         let mut healthy = 0;
@@ -58,7 +58,7 @@ fn a_new_leader_is_not_healthy_before_it_can_tell_a_cut() {
 #[test]
 fn a_host_that_is_away_for_any_time_is_in_no_cut() {
     for beats in 1..10 {
-        let mut registry = Registry::three(STALE_AFTER);
+        let mut registry = TestRegistry::three(STALE_AFTER);
         let mut cuts = registry.cuts_during(9, &[], &[]);
         cuts.extend(registry.cuts_during(beats, &[23], &["c"]));
         // The registry sees the host return before its peer does.
@@ -69,7 +69,7 @@ fn a_host_that_is_away_for_any_time_is_in_no_cut() {
 
 #[test]
 fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
-    let mut registry = Registry::three(STALE_AFTER);
+    let mut registry = TestRegistry::three(STALE_AFTER);
     let address = "d:1".to_owned();
     let host = "d".to_owned();
     let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });
@@ -86,7 +86,7 @@ fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
 
 #[test]
 fn a_host_whose_heartbeats_are_passed_on_now_and_then_is_in_no_cut() {
-    let mut registry = Registry::three(STALE_AFTER);
+    let mut registry = TestRegistry::three(STALE_AFTER);
     let address = "d:1".to_owned();
     let host = "d".to_owned();
     let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });

@@ -123,7 +123,7 @@ fn a_backup_counts_if_it_and_the_blocks_outlive_the_device_of_the_metadata() {
 
 #[test]
 fn disks_keep_their_drives_while_some_are_missing_after_a_restart() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     // Returns the drives of disks 1 to 3. Device 0 means that the disk is missing.
     let mut start = |boot: u64, devices: [u64; 3]| {
         let disk = |(id, device): (u64, u64)| {

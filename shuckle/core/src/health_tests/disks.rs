@@ -11,7 +11,7 @@ fn bad_block(block_service: u64, block: u64) -> pb::BadBlock {
 
 #[test]
 fn heartbeats_that_say_nothing_new_are_not_logged() {
-    let mut registry = Registry::new(STALE_AFTER);
+    let mut registry = TestRegistry::new(STALE_AFTER);
     registry.whole();
     let logged = registry.logged;
     for _ in 0..10 {
@@ -37,7 +37,7 @@ fn heartbeats_that_say_nothing_new_are_not_logged() {
 
 #[test]
 fn a_disk_with_a_problem_is_lost_and_so_is_one_its_host_no_longer_has() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.pass(Duration::from_secs(4));
     let dead = pb::BlockServiceReport { problem: "no such directory".into(), ..report(1) };
@@ -67,7 +67,7 @@ fn a_disk_with_a_problem_is_lost_and_so_is_one_its_host_no_longer_has() {
 
 #[test]
 fn a_disk_that_is_being_opened_is_not_lost_and_takes_no_blocks() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     let opening = pb::BlockServiceReport { opening: true, read_only: true, ..report(1) };
     registry.ok(&disks("b:1", vec![opening, report(2)]));
     let map = registry.map();
@@ -80,7 +80,7 @@ fn a_disk_that_is_being_opened_is_not_lost_and_takes_no_blocks() {
 
 #[test]
 fn a_disk_that_is_being_opened_keeps_its_space_in_sums() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.ok(&disks("b:1", vec![report(1)]));
     let before = registry.summary().total;
     let mut opening = pb::BlockServiceReport { opening: true, read_only: true, ..report(1) };
@@ -91,7 +91,7 @@ fn a_disk_that_is_being_opened_keeps_its_space_in_sums() {
 
 #[test]
 fn flags_are_set_and_seen_in_the_map() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let logged = registry.logged;
     let set = set_flags(&[2, 3], flags::DECOMMISSIONED);
@@ -106,7 +106,7 @@ fn flags_are_set_and_seen_in_the_map() {
 
 #[test]
 fn a_disk_with_anothers_id_is_refused_and_disturbs_nothing() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let other = pb::BlockServiceReport { key: vec![7; 32].into(), problem: "x".into(), ..report(1) };
     assert_eq!(registry.code(&disks("b:2", vec![other])), RegistryError::Conflict.code(), "RG-3");
@@ -116,7 +116,7 @@ fn a_disk_with_anothers_id_is_refused_and_disturbs_nothing() {
 
 #[test]
 fn used_disks_of_a_replaced_machine_are_refused() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     let of_host_a = |address: &str, disk: pb::BlockServiceReport| {
         let Op::RegisterBlockServices(op) = disks(address, vec![disk]) else { panic!("another request") };
         Op::RegisterBlockServices(pb::RegisterBlockServices { host: "a".to_owned(), ..op })
@@ -129,25 +129,25 @@ fn used_disks_of_a_replaced_machine_are_refused() {
 
 /// Asserts that `op` is refused as a copy. Returns the block services blamed, and the address that the
 /// registry then has for block service 1.
-fn conflict(registry: &mut Registry, op: &Op) -> (Vec<u64>, String) {
+fn conflict(registry: &mut TestRegistry, op: &Op) -> (Vec<u64>, String) {
     registry.refused(op, RegistryError::Conflict, "two copies of one disk?");
     blamed(registry, op)
 }
 
 /// Like `conflict`, but for the period in which the disk may have moved.
-fn waits(registry: &mut Registry, op: &Op) -> (Vec<u64>, String) {
+fn waits(registry: &mut TestRegistry, op: &Op) -> (Vec<u64>, String) {
     registry.refused(op, RegistryError::MayStillRun, "was seen at");
     blamed(registry, op)
 }
 
-fn blamed(registry: &mut Registry, op: &Op) -> (Vec<u64>, String) {
+fn blamed(registry: &mut TestRegistry, op: &Op) -> (Vec<u64>, String) {
     let Reply::Error(error) = registry.request(op) else { panic!("{op:?} is accepted") };
     (error.block_services, registry.map().block_services[0].address.clone())
 }
 
 #[test]
 fn a_copy_of_a_disk_is_refused_while_the_disk_is_heard_of() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.ok(&disks_of(1, "a:1", vec![report(1), report(2)]));
     let copy = pb::BlockServiceReport { path: "/copy".into(), ..report(1) };
     let logged = registry.logged;
@@ -177,7 +177,7 @@ fn a_copy_of_a_disk_is_refused_while_the_disk_is_heard_of() {
 
 #[test]
 fn a_disk_moves_to_another_host_while_the_former_says_that_it_is_lost() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     let lost = || pb::BlockServiceReport { problem: "it is gone".into(), ..report(1) };
     registry.ok(&disks_of(1, "a:1", vec![report(1)]));
     registry.ok(&disks_of(1, "a:1", vec![lost()]));
@@ -188,7 +188,7 @@ fn a_disk_moves_to_another_host_while_the_former_says_that_it_is_lost() {
 
 #[test]
 fn a_registry_that_has_just_started_takes_its_rows_word_for_where_a_disk_is() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.ok(&disks_of(1, "a:1", vec![report(1)]));
     registry.restart(STALE_AFTER);
     assert_eq!(waits(&mut registry, &disks_of(2, "b:1", vec![report(1)])).0, [1]);
@@ -202,7 +202,7 @@ fn a_registry_that_has_just_started_takes_its_rows_word_for_where_a_disk_is() {
 
 #[test]
 fn reports_of_bad_blocks_are_counted_once_each_and_bounded() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let reports = Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad_block(1, 5), bad_block(1, 5)] });
     registry.ok(&reports);

@@ -19,7 +19,7 @@ const MINUTE: u64 = 60 * SECOND;
 /// Returns the map of hosts a, b and c with a janitor. Disks 1 to 8 are on b.
 fn healthy() -> Map {
     let janitor = Some(pb::JanitorInfo { alive: true, ..Default::default() });
-    Map { janitor, ..Registry::three(Duration::ZERO).map() }
+    Map { janitor, ..TestRegistry::three(Duration::ZERO).map() }
 }
 
 fn found(map: &Map, kind: Kind) -> Option<Finding> {
@@ -407,7 +407,7 @@ fn a_failing_export_hides_nothing() {
 fn backups_that_keep_up_are_no_finding() {
     let mut map = healthy();
     backup_bucket(&mut map, 11, Some(12), "");
-    let line = |map: &Map| crate::backups::Backups::of(map).unwrap().line();
+    let line = |map: &Map| crate::backups::BackupSummary::of(map).unwrap().line();
     assert_eq!(
         (findings::of(&map), line(&map)),
         (vec![], "on 3 disks, 0 s old; in s3://b, 12 min old".to_owned())
@@ -521,7 +521,7 @@ fn an_even_or_small_load_is_no_finding() {
 
 #[test]
 fn a_shard_is_hot_after_two_busy_minutes_and_logs_nothing() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let mut beat = Beat::new(11, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), 1, &[11, 12, 13]);
     beat.0.led[7].busiest_directory = 0x2a;
     let mut after_a_minute = |requests: u64| {

@@ -10,8 +10,8 @@ use crate::machine::tests::apply_bytes;
 const HOUR: u64 = 3600;
 
 /// A cluster of three hosts whose heartbeats come every second.
-struct Watched {
-    registry: Registry,
+struct RecordedCluster {
+    registry: TestRegistry,
     hosts: Vec<&'static str>,
     /// The heartbeat of the disks, which are on host b.
     disks: pb::RegisterBlockServices,
@@ -21,22 +21,22 @@ struct Watched {
     logged: usize,
 }
 
-impl Watched {
-    fn at_level(level: u32) -> Watched {
-        let mut registry = Registry::three(STALE_AFTER);
+impl RecordedCluster {
+    fn at_level(level: u32) -> RecordedCluster {
+        let mut registry = TestRegistry::three(STALE_AFTER);
         (registry.level, registry.closed_below) = (level, level);
         apply(&mut registry.table, registry.now, Command::RaiseLevel(pb::RaiseLevel { level }));
         let Op::RegisterBlockServices(disks) = disks_of(1, "b:1", (1..=8).map(report).collect()) else {
             panic!()
         };
-        let mut watched = Watched { registry, hosts: vec!["a", "b", "c"], disks, rate: 0, logged: 0 };
+        let mut watched = RecordedCluster { registry, hosts: vec!["a", "b", "c"], disks, rate: 0, logged: 0 };
         watched.run(20);
         watched.logged = 0;
         watched
     }
 
-    fn new() -> Watched {
-        Watched::at_level(LEVEL_HISTORY)
+    fn new() -> RecordedCluster {
+        RecordedCluster::at_level(LEVEL_HISTORY)
     }
 
     fn run(&mut self, seconds: u64) {
@@ -47,7 +47,7 @@ impl Watched {
             if self.hosts.contains(&"b") {
                 self.registry.ok(&Op::RegisterBlockServices(self.disks.clone()));
             }
-            let Registry { table, health, now, .. } = &mut self.registry;
+            let TestRegistry { table, health, now, .. } = &mut self.registry;
             if let Some(command) = health.record_history(table, Time(*now), Time(*now)).unwrap() {
                 self.logged += 1;
                 apply(table, *now, command.command.unwrap());
@@ -87,7 +87,7 @@ impl Watched {
 
     /// Makes a request as ann, and returns the objects in the audit log.
     fn audit(&mut self, op: &Op) -> Vec<String> {
-        let Registry { table, health, now, .. } = &mut self.registry;
+        let TestRegistry { table, health, now, .. } = &mut self.registry;
         if let Step::Log(command) = health.request(table, op, Time(*now)).unwrap() {
             let entry = pb::AuditEntry { user: "ann".into(), object: "a\nb".into(), ..Default::default() };
             let command = audited(table, command, Some(entry)).unwrap();
@@ -105,7 +105,7 @@ fn written(sample: &pb::Sample) -> u64 {
 
 #[test]
 fn restarts_and_silence_make_no_spikes() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     watched.rate = 100;
     watched.run(30);
     // The daemon keeps working, but its heartbeats do not arrive.
@@ -126,7 +126,7 @@ fn restarts_and_silence_make_no_spikes() {
 
 #[test]
 fn the_month_survives_the_leader_and_has_gaps() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     (watched.rate, watched.disks.traffic) =
         (100, Some(pb::Traffic { block_latencies: vec![1], ..Default::default() }));
     watched.run(50);
@@ -142,7 +142,7 @@ fn the_month_survives_the_leader_and_has_gaps() {
 
 #[test]
 fn the_rows_of_a_month_are_kept() {
-    let mut table = Watched::new().registry.table;
+    let mut table = RecordedCluster::new().registry.table;
     for hour in (0..800).chain([5000]) {
         let sample = Some(pb::Sample { start: hour * HOUR * SECOND, covered_us: 1, ..Default::default() });
         apply(&mut table, 1, Command::RecordHistory(pb::RecordHistory { sample, events: Vec::new() }));
@@ -155,7 +155,7 @@ fn the_rows_of_a_month_are_kept() {
 #[test]
 #[ignore = "in the full suite"]
 fn an_idle_cluster_logs_a_sample_every_quarter_of_an_hour() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     watched.run(870);
     assert_eq!(watched.logged, 0);
     watched.run(20);
@@ -164,7 +164,7 @@ fn an_idle_cluster_logs_a_sample_every_quarter_of_an_hour() {
 
 #[test]
 fn a_host_that_is_down_is_one_problem_under_all_leaders() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     watched.hosts = vec!["a", "c"];
     watched.run(12);
     let since = watched.since("host_down").unwrap();
@@ -186,7 +186,7 @@ fn a_host_that_is_down_is_one_problem_under_all_leaders() {
 
 #[test]
 fn a_lost_disk_is_followed_to_its_repair() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     watched.lose_disk(true);
     watched.run(6);
     watched.registry.ok(&set_flags(&[1], flags::DECOMMISSIONED));
@@ -211,7 +211,7 @@ fn a_lost_disk_is_followed_to_its_repair() {
 #[test]
 fn an_export_is_a_problem_only_while_it_fails() {
     use pb::change_export::Change;
-    let mut watched = Watched::at_level(LEVEL_NEEDS);
+    let mut watched = RecordedCluster::at_level(LEVEL_NEEDS);
     let mut change = |change| {
         let op = Op::ChangeExport(pb::ChangeExport { change: Some(change) });
         let Reply::Exports(mut reply) = watched.registry.request(&op) else { panic!("{op:?}") };
@@ -243,7 +243,7 @@ fn an_export_is_a_problem_only_while_it_fails() {
 #[test]
 #[ignore = "in the full suite"]
 fn a_disk_that_comes_and_goes_makes_few_events() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     for _ in 0..20 {
         for is_lost in [true, false] {
             watched.lose_disk(is_lost);
@@ -260,7 +260,7 @@ fn a_disk_that_comes_and_goes_makes_few_events() {
 
 #[test]
 fn only_changes_that_succeed_are_in_the_audit_log() {
-    let mut watched = Watched::new();
+    let mut watched = RecordedCluster::new();
     let note = |operation: &str| {
         Op::NoteChange(pb::NoteChange {
             operation: operation.into(),
@@ -281,7 +281,7 @@ fn only_changes_that_succeed_are_in_the_audit_log() {
 
 #[test]
 fn nothing_is_stored_before_all_hosts_are_upgraded() {
-    let mut watched = Watched::at_level(LEVEL_HISTORY - 1);
+    let mut watched = RecordedCluster::at_level(LEVEL_HISTORY - 1);
     watched.rate = 100;
     watched.lose_disk(true);
     watched.disks.traffic = Some(pb::Traffic { block_latencies: vec![1], ..Default::default() });

@@ -156,7 +156,7 @@ proptest! {
     fn whatever_comes_in_the_registry_stays_sound(
         requests in prop::collection::vec((hostile(), 0u64..20 * SECOND), 0..40)
     ) {
-        let mut registry = Registry::new(STALE_AFTER);
+        let mut registry = TestRegistry::new(STALE_AFTER);
         let mut keys: BTreeMap<u64, bytes::Bytes> = BTreeMap::new();
         for (op, wait) in requests {
             registry.now = registry.now.wrapping_add(wait);

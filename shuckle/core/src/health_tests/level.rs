@@ -6,7 +6,7 @@ use super::*;
 /// RG-21.
 #[test]
 fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
-    let mut registry = Registry::three(STALE_AFTER);
+    let mut registry = TestRegistry::three(STALE_AFTER);
     registry.level = LEVEL;
     registry.beat_three(&["a", "b", "c"]);
     assert_eq!(registry.map().level, 0);
@@ -40,7 +40,7 @@ fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
 /// RG-21.
 #[test]
 fn a_store_that_is_away_holds_the_level_back_while_it_has_replicas() {
-    let mut registry = Registry::three(STALE_AFTER);
+    let mut registry = TestRegistry::three(STALE_AFTER);
     // A store of a host that was removed.
     registry.ok(&Beat::new(14, StoreShard, "d").op());
     registry.restart(STALE_AFTER);
@@ -55,7 +55,7 @@ fn a_store_that_is_away_holds_the_level_back_while_it_has_replicas() {
 #[test]
 fn a_cluster_is_not_closed_while_a_block_service_would_answer_everybody() {
     let close = Op::Close(pb::Close {});
-    let mut registry = Registry::new(STALE_AFTER);
+    let mut registry = TestRegistry::new(STALE_AFTER);
     apply(&mut registry.table, 2, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL }));
     let old = |address: &str, id| {
         let Op::RegisterBlockServices(op) = disks(address, vec![report(id)]) else {

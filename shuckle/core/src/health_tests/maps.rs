@@ -12,7 +12,7 @@ fn length(map: pb::ClusterMapReply) -> usize {
     pb::RegistryReply { header: None, result: Some(Reply::Map(map)) }.encoded_len()
 }
 
-impl Registry {
+impl TestRegistry {
     fn ask(&mut self, op: pb::ClusterMap) -> pb::ClusterMapReply {
         match self.request(&Op::Map(op)) {
             Reply::Map(map) => map,
@@ -52,8 +52,8 @@ impl Registry {
     }
 
     /// Creates a registry whose leader is no longer new.
-    fn settled() -> Registry {
-        let mut registry = Registry::new(Duration::ZERO);
+    fn settled() -> TestRegistry {
+        let mut registry = TestRegistry::new(Duration::ZERO);
         registry.whole();
         registry.pass(STALE_AFTER);
         registry.busy(1);
@@ -65,7 +65,7 @@ impl Registry {
 fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
     const CLIENTS: usize = 2000;
     const SECONDS: usize = 20;
-    let mut registry = Registry::settled();
+    let mut registry = TestRegistry::settled();
     let mut versions: Vec<u64> = (0..CLIENTS).map(|_| registry.routes(0).version).collect();
     assert_eq!(registry.health.map_builds(), 1);
     let logged = registry.logged;
@@ -101,7 +101,7 @@ fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
 
 #[test]
 fn clients_of_earlier_versions_share_a_build_until_the_next_heartbeat() {
-    let mut registry = Registry::settled();
+    let mut registry = TestRegistry::settled();
     for n in 2..5 {
         registry.busy(n);
         let builds = registry.health.map_builds();
@@ -116,7 +116,7 @@ fn clients_of_earlier_versions_share_a_build_until_the_next_heartbeat() {
 
 #[test]
 fn daemons_get_new_figures_and_no_map_while_only_time_passes() {
-    let mut registry = Registry::settled();
+    let mut registry = TestRegistry::settled();
     let watch = pb::ClusterMap {
         known_version: registry.ask(pb::ClusterMap::default()).version,
         ..Default::default()
@@ -134,7 +134,7 @@ fn daemons_get_new_figures_and_no_map_while_only_time_passes() {
 
 #[test]
 fn routes_change_with_all_that_a_client_goes_by() {
-    let changes: [fn(&mut Registry); 5] = [
+    let changes: [fn(&mut TestRegistry); 5] = [
         |registry| registry.ok(&set_flags(&[1], flags::NO_READ)),
         |registry| registry.ok(&disks("b:2", vec![report(1)])),
         |registry| registry.ok(&Beat::new(11, StoreShard, "b").op()),
@@ -142,7 +142,7 @@ fn routes_change_with_all_that_a_client_goes_by() {
         |registry| registry.pass(STALE_AFTER),
     ];
     for (n, change) in changes.into_iter().enumerate() {
-        let mut registry = Registry::settled();
+        let mut registry = TestRegistry::settled();
         let version = registry.routes(0).version;
         change(&mut registry);
         registry.pass(Duration::from_secs(1));

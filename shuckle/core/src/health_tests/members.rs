@@ -9,7 +9,7 @@ fn replicas(group: u32, wanted: &[u64]) -> pb::SetReplicas {
 #[test]
 fn what_would_leave_too_few_replicas_needs_force() {
     use RegistryError::{Busy, Malformed, TooFewReplicas, UnknownMember};
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     registry.ok(&Beat::new(14, StoreShard, "d").op());
     registry.ok(&Beat::new(15, StoreShard, "e").op());
     let ask = |op: pb::SetReplicas| Op::SetReplicas(op);
@@ -78,6 +78,6 @@ fn what_would_leave_too_few_replicas_needs_force() {
         TooFewReplicas,
         "on host b is not",
     );
-    let mut fresh = Registry::with_replicas(Duration::ZERO, 3);
+    let mut fresh = TestRegistry::with_replicas(Duration::ZERO, 3);
     fresh.refused(&ask(replicas(5, &[11])), UnknownMember, "shard 5");
 }

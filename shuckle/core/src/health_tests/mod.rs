@@ -31,26 +31,26 @@ const SECOND: u64 = 1_000_000_000;
 const START: u64 = 1_000 * SECOND;
 
 /// A registry that applies logged commands immediately.
-pub(crate) struct Registry {
+pub(crate) struct TestRegistry {
     pub table: MemoryTable,
     pub health: Health,
     pub now: u64,
     pub logged: usize,
-    /// The level that the stores of [`Registry::beat_three`] report.
+    /// The level that the stores of [`TestRegistry::beat_three`] report.
     level: u32,
     closed_below: u32,
 }
 
-impl Registry {
-    pub fn new(patience: Duration) -> Registry {
-        Registry::with_replicas(patience, 1)
+impl TestRegistry {
+    pub fn new(patience: Duration) -> TestRegistry {
+        TestRegistry::with_replicas(patience, 1)
     }
 
-    fn with_replicas(patience: Duration, replicas: u32) -> Registry {
+    fn with_replicas(patience: Duration, replicas: u32) -> TestRegistry {
         let mut table = MemoryTable::default();
         apply(&mut table, 1, founded(1, replicas));
         let health = Health::new(Time(START), patience);
-        Registry { table, health, now: START, logged: 0, level: 0, closed_below: 0 }
+        TestRegistry { table, health, now: START, logged: 0, level: 0, closed_below: 0 }
     }
 
     pub fn restart(&mut self, patience: Duration) {
@@ -143,8 +143,8 @@ impl Registry {
 
     /// Creates hosts a, b and c, with shard stores 11, 12, 13, coordinators 21, 22, 23 and registries 31,
     /// 32, 33. The stores on a lead all groups.
-    fn three(patience: Duration) -> Registry {
-        let mut registry = Registry::with_replicas(patience, 3);
+    fn three(patience: Duration) -> TestRegistry {
+        let mut registry = TestRegistry::with_replicas(patience, 3);
         registry.beat_three(&["a", "b", "c"]);
         registry.plan();
         registry.beat_three(&["a", "b", "c"]);

@@ -15,7 +15,7 @@ use crate::{Kind, State, findings, get_pass, hello, skip_command};
 const STORES: [(u64, StoreKind); 3] = [(41, StoreShard), (42, StoreCrossdir), (43, StoreShuckle)];
 
 /// Creates the original cluster, with the user ann and her grant.
-fn old_cluster() -> Registry {
+fn old_cluster() -> TestRegistry {
     let mut old = cluster();
     old.change(&add_user("ann"));
     old.change(&grant("ann", DIRECTORY));
@@ -54,8 +54,8 @@ fn new_cluster(cut: u64, restores: u32) -> Restored {
 }
 
 /// Creates a registry that has just started from the backup rows, and is still waiting for heartbeats.
-fn start(backup: &MemoryTable, restored: &Restored) -> Registry {
-    let mut registry = Registry::new(Duration::ZERO);
+fn start(backup: &MemoryTable, restored: &Restored) -> TestRegistry {
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.table = rows(backup, restored).unwrap();
     registry.now = restored.now.0;
     registry.restart(STALE_AFTER);
@@ -64,7 +64,7 @@ fn start(backup: &MemoryTable, restored: &Restored) -> Registry {
 
 /// Sends the heartbeats of a host. The stores of host `n` lead all groups. The store ids of other hosts are
 /// offset by `first`.
-fn beat_host(registry: &mut Registry, host: &str, first: u64) {
+fn beat_host(registry: &mut TestRegistry, host: &str, first: u64) {
     for (id, kind) in STORES {
         let groups = crate::groups_of(kind).map(|group| u32::from(group.0)).collect::<Vec<_>>();
         let mut beat = match host {
@@ -76,7 +76,7 @@ fn beat_host(registry: &mut Registry, host: &str, first: u64) {
     }
 }
 
-fn pass(registry: &Registry, name: &str) -> Pass {
+fn pass(registry: &TestRegistry, name: &str) -> Pass {
     let op = pb::GetPass { name: name.to_owned(), secret: name.as_bytes().to_vec().into() };
     get_pass(&registry.table, &op).unwrap().unwrap()
 }
@@ -124,7 +124,7 @@ fn a_restored_disk_gets_its_key_from_its_first_working_report() {
     let old = old_cluster();
     let mut new = start(&old.backup().0, &new_cluster(old.now, 1));
     let key =
-        |new: &Registry, id| schema::block_service(&new.table, BlockServiceId(id)).unwrap().unwrap().key;
+        |new: &TestRegistry, id| schema::block_service(&new.table, BlockServiceId(id)).unwrap().unwrap().key;
     let other_key = pb::BlockServiceReport { key: vec![77; 32].into(), ..report(1) };
     new.ok(&disks_of(
         1,
@@ -177,7 +177,7 @@ fn no_number_is_given_twice_and_no_old_pass_is_good() {
 /// Replicas of 0.3.0 may apply the same entry.
 #[test]
 fn below_level_four_no_number_is_skipped() {
-    let mut old = Registry::new(Duration::ZERO);
+    let mut old = TestRegistry::new(Duration::ZERO);
     old.apply(Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_TIERS }));
     let before = old.table.clone();
     let unknown = apply_bytes(&mut old.table, START, &[]);

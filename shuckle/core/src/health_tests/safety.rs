@@ -27,10 +27,10 @@ pub(super) fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
     }
 }
 
-impl Registry {
+impl TestRegistry {
     /// Creates three hosts of the current version, with three disks each.
-    pub(super) fn counting() -> Registry {
-        let mut registry = Registry::with_replicas(Duration::ZERO, 3);
+    pub(super) fn counting() -> TestRegistry {
+        let mut registry = TestRegistry::with_replicas(Duration::ZERO, 3);
         (registry.level, registry.closed_below) = (LEVEL, LEVEL);
         for _ in 0..3 {
             registry.beat_all();
@@ -77,7 +77,7 @@ fn parity_that_new_files_would_not_get_does_not_count() {
         (DECOMMISSIONED, vec![2, 3, 5, 6, 8, 9], "any 1 host or 1 disk"),
         (NO_WRITE, vec![2, 3, 4, 5, 6, 7, 8, 9], "no host and no disk"),
     ] {
-        let mut registry = Registry::counting();
+        let mut registry = TestRegistry::counting();
         registry.count(1, Some(fitted.clone()));
         assert_eq!(registry.can_lose(), "any 1 host or 2 disks");
         registry.ok(&Op::SetFlags(pb::SetFlags { block_services, set, ..Default::default() }));
@@ -88,7 +88,7 @@ fn parity_that_new_files_would_not_get_does_not_count() {
 
 #[test]
 fn exposed_files_are_a_problem_only_if_the_disks_allow_better() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     registry.count(1, Some(counts(&[2, 2, 2], &[])));
     assert_eq!((&registry.can_lose()[..], registry.texts()), ("any 1 host or 2 disks", vec![]));
 
@@ -109,7 +109,7 @@ fn exposed_files_are_a_problem_only_if_the_disks_allow_better() {
 
 #[test]
 fn missing_disks_and_replicas_count() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     let six_hosts = || Some(counts(&[], &[]));
     registry.count(1, six_hosts());
     assert_eq!(registry.can_lose(), "any 1 host or 2 disks", "the metadata has three replicas");
@@ -119,7 +119,7 @@ fn missing_disks_and_replicas_count() {
     registry.count(1, Some(counts(&[2, 2, 2], &[])));
     assert_eq!(registry.can_lose(), "no host and no disk");
 
-    let mut map = Registry::counting().map();
+    let mut map = TestRegistry::counting().map();
     map.spans = Some(pb::ClusterSpans::default());
     assert_eq!(Safety::of(&map).to_string(), "any 1 host");
     map.stores[0].alive = false;
@@ -128,10 +128,10 @@ fn missing_disks_and_replicas_count() {
 
 #[test]
 fn nothing_is_promised_on_missing_or_old_counts() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     let safe = || Some(counts(&[2, 2, 2], &[]));
     let is_unknown =
-        |registry: &Registry| Safety::of(&registry.map()).spare.is_err() && !registry.texts().is_empty();
+        |registry: &TestRegistry| Safety::of(&registry.map()).spare.is_err() && !registry.texts().is_empty();
     registry.count(1, None);
     assert!(is_unknown(&registry), "a shard counts again");
 
@@ -158,7 +158,7 @@ fn the_round_of_an_upgrade_is_awaited_also_with_older_daemons() {
         let kind = pb::JanitorTaskKind::JanitorTaskSpread.into();
         let tasks = vec![pb::JanitorTask { kind, state: state.to_owned(), round_owed, ..Default::default() }];
         let janitor = Some(pb::JanitorInfo { alive: true, tasks, ..Default::default() });
-        let map = pb::ClusterMapReply { spans: None, janitor, ..Registry::counting().map() };
+        let map = pb::ClusterMapReply { spans: None, janitor, ..TestRegistry::counting().map() };
         crate::summarize(&map).reasons.is_empty()
     };
     assert!(is_healthy("3 of 4 spans are under-spread", false));
@@ -169,7 +169,7 @@ fn the_round_of_an_upgrade_is_awaited_also_with_older_daemons() {
 
 #[test]
 fn shapes_that_no_span_has_are_refused() {
-    let mut registry = Registry::counting();
+    let mut registry = TestRegistry::counting();
     for in_domains in [&[1][..], &[2, 3], &[u32::MAX, u32::MAX]] {
         let mut beat = Beat::new(11, StoreShard, "a").led(&[0], 1, &[11, 12, 13]);
         beat.0.led[0].spans = Some(counts(in_domains, &[]));
@@ -179,7 +179,7 @@ fn shapes_that_no_span_has_are_refused() {
 
 #[test]
 fn a_new_leader_listens_until_it_has_heard_of_its_own_election() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.restart(Duration::ZERO);
     registry.ok(&disks("b:1", (1..=8).map(report).collect()));

@@ -6,7 +6,7 @@ use crate::summary::State;
 
 #[test]
 fn a_store_that_starts_again_at_its_address_is_taken_at_once() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let beat = || Beat::new(12, StoreShard, "b");
     registry.ok(&beat().boot(100).op());
     registry.ok(&beat().boot(100).op());
@@ -19,9 +19,9 @@ fn a_store_that_starts_again_at_its_address_is_taken_at_once() {
 /// The map shows the new address immediately, since a live store cannot be reached at its old one.
 #[test]
 fn who_has_moved_is_there_before_it_is_logged() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     registry.restart(Duration::ZERO);
-    let moved = |registry: &mut Registry, op: &Op| {
+    let moved = |registry: &mut TestRegistry, op: &Op| {
         let heard = registry.health.request(&registry.table, op, Time(registry.now)).unwrap();
         assert!(matches!(heard, Step::Log(_)), "{heard:?}");
     };
@@ -36,7 +36,7 @@ fn who_has_moved_is_there_before_it_is_logged() {
 
 #[test]
 fn two_copies_of_a_store_are_refused_while_one_is_alive() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let elsewhere = Beat::new(12, StoreShard, "b").at("other:5001").boot(9).op();
     registry.refused(&elsewhere, RegistryError::MayStillRun, "was seen at b:5001, and asks from other:5001");
     registry.pass(Duration::from_secs(1));
@@ -56,7 +56,7 @@ fn two_copies_of_a_store_are_refused_while_one_is_alive() {
 
 #[test]
 fn a_host_has_one_live_store_of_a_kind() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let second = Beat::new(99, StoreShard, "b").at("b:6001").op();
     registry.refused(&second, RegistryError::MayStillRun, "host b has shard store");
     registry.pass(Duration::from_secs(1));
@@ -65,7 +65,7 @@ fn a_host_has_one_live_store_of_a_kind() {
     // A store at the same address as the old one, as when an empty disk replaces the old disk.
     registry.ok(&Beat::new(99, StoreShard, "b").op());
     let alive =
-        |registry: &Registry, id| registry.map().stores.iter().any(|info| info.id == id && info.alive);
+        |registry: &TestRegistry, id| registry.map().stores.iter().any(|info| info.id == id && info.alive);
     assert!(alive(&registry, 99) && !alive(&registry, 12));
     registry.refused(&Beat::new(12, StoreShard, "b").op(), RegistryError::Conflict, "two copies");
     // The old disk is put back.
@@ -77,7 +77,7 @@ fn a_host_has_one_live_store_of_a_kind() {
 
 #[test]
 fn of_two_leaders_the_later_term_wins() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let all: Vec<u32> = (0..256).collect();
     let members = [11, 12, 13];
     registry.ok(&Beat::new(12, StoreShard, "b").led(&[7], 5, &members).op());
@@ -98,7 +98,7 @@ fn a_leader_that_steps_down_is_a_problem_only_if_no_successor_reports() {
     let members = [11, 12, 13];
     let others: Vec<u32> = (0..256).filter(|&group| group != 7).collect();
     for has_successor in [true, false] {
-        let mut registry = Registry::three(Duration::ZERO);
+        let mut registry = TestRegistry::three(Duration::ZERO);
         registry.ok(&Beat::new(12, StoreShard, "b").led(&[7], 5, &members).op());
         registry.ok(&Beat::new(12, StoreShard, "b").op());
         assert!(crate::awaits_leader(&registry.map(), &registry.place(7)));
@@ -119,7 +119,7 @@ fn a_leader_that_steps_down_is_a_problem_only_if_no_successor_reports() {
 
 #[test]
 fn memberships_are_logged_when_they_change() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     assert_eq!(registry.place(7).founding, registry.place(7).wanted);
     let mut beat = Beat::new(11, StoreShard, "a").led(&[7], 1, &[12, 11, 13]);
     registry.ok(&beat.clone().op());
@@ -139,7 +139,7 @@ fn memberships_are_logged_when_they_change() {
 
 #[test]
 fn a_registry_that_starts_again_is_patient() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     registry.restart(STALE_AFTER);
     let texts = registry.texts();
     assert!(texts.len() == 1 && texts[0].contains("new leader"), "no host counts as away: {texts:?}");

@@ -8,7 +8,7 @@ use crate::summary::State;
 
 #[test]
 fn a_whole_cluster_is_healthy_and_its_map_says_where_everything_is() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     let empty = registry.summary();
     assert_eq!(empty.state, State::Unavailable);
     assert_eq!(empty.reasons[0].text, "no shard host has registered: nothing can be stored");
@@ -42,7 +42,7 @@ fn a_whole_cluster_is_healthy_and_its_map_says_where_everything_is() {
 
 #[test]
 fn what_is_not_heard_of_is_stale() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     registry.pass(STALE_AFTER - Duration::from_nanos(100));
     assert_eq!(registry.summary().state, State::Healthy);
@@ -63,7 +63,7 @@ fn what_is_not_heard_of_is_stale() {
 
 #[test]
 fn transactions_that_take_long_are_told() {
-    let mut registry = Registry::new(STALE_AFTER);
+    let mut registry = TestRegistry::new(STALE_AFTER);
     registry.whole();
     let slow = |transaction, started_at: Time, step: &str| pb::TransactionInfo {
         transaction,
@@ -107,7 +107,7 @@ fn transactions_that_take_long_are_told() {
 
 #[test]
 fn a_quorum_that_is_lost_is_said_with_the_hosts_that_are_missing() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     assert_eq!(registry.texts(), Vec::<String>::new());
     registry.pass(STALE_AFTER);
     registry.beat_three(&["a", "b"]);
@@ -124,7 +124,7 @@ fn a_quorum_that_is_lost_is_said_with_the_hosts_that_are_missing() {
 
 #[test]
 fn groups_that_wait_for_hosts_say_for_how_many() {
-    let mut registry = Registry::with_replicas(Duration::ZERO, 3);
+    let mut registry = TestRegistry::with_replicas(Duration::ZERO, 3);
     registry.ok(&Beat::new(11, StoreShard, "a").op());
     registry.ok(&Beat::new(21, StoreCrossdir, "a").op());
     let texts = registry.texts();
@@ -137,7 +137,7 @@ fn groups_that_wait_for_hosts_say_for_how_many() {
 
 #[test]
 fn time_that_is_ahead_of_all_clocks_is_said_once() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let mut say = |lead| {
         for (id, kind) in [(12, StoreShard), (22, StoreCrossdir)] {
             let mut beat = Beat::new(id, kind, "b");
@@ -153,7 +153,7 @@ fn time_that_is_ahead_of_all_clocks_is_said_once() {
 
 #[test]
 fn clocks_problems_and_drains_are_said() {
-    let mut registry = Registry::three(Duration::ZERO);
+    let mut registry = TestRegistry::three(Duration::ZERO);
     let mut beat = Beat::new(12, StoreShard, "b");
     beat.0.problem = "the disk is slow".into();
     registry.ok(&beat.op());
@@ -185,7 +185,7 @@ fn clocks_problems_and_drains_are_said() {
 
 #[test]
 fn nearly_full_disks_are_said() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     registry.whole();
     let full = (1..=8).map(|id| pb::BlockServiceReport { available_bytes: 70, ..report(id) }).collect();
     registry.ok(&disks("b:1", full));

@@ -35,9 +35,9 @@ fn bad(block_service: u64, block: u64) -> pb::BadBlock {
     pb::BadBlock { block_service, block, file: 9, kind: pb::BadBlockKind::BadBlockCorrupt.into() }
 }
 
-impl Registry {
-    fn with_drives(level: u32, count: u64) -> Registry {
-        let mut registry = Registry::new(Duration::ZERO);
+impl TestRegistry {
+    fn with_drives(level: u32, count: u64) -> TestRegistry {
+        let mut registry = TestRegistry::new(Duration::ZERO);
         registry.raise_to(level);
         registry.ok(&disks_of(1, "b:1", empty_drives(count)));
         registry
@@ -70,7 +70,7 @@ impl Registry {
 #[test]
 fn only_a_new_cluster_takes_more_parity_with_more_drives() {
     for (boot, blocks, target) in [(1, 0, 2), (2, 0, 1), (1, 4, 1)] {
-        let mut registry = Registry::with_drives(LEVEL_TARGETS, 3);
+        let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 3);
         let mut drives = empty_drives(4);
         drives[0].blocks = blocks;
         registry.ok(&disks_of(boot, "b:1", drives));
@@ -83,7 +83,7 @@ fn only_a_new_cluster_takes_more_parity_with_more_drives() {
 
 #[test]
 fn a_disk_that_was_written_off_keeps_the_target_and_is_used_again() {
-    let mut registry = Registry::with_drives(LEVEL_TARGETS, 2);
+    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 2);
     registry.ok(&flags_of(&[1], DECOMMISSIONED, 0, true));
     assert_eq!(registry.first_disk().flags, 0, "it has returned before the janitor's request");
     registry.ok(&disks_of(1, "b:1", vec![lost(1), drive(2)]));
@@ -106,7 +106,7 @@ fn a_disk_that_was_written_off_keeps_the_target_and_is_used_again() {
 
 #[test]
 fn commands_that_would_stop_all_writes_are_rejected() {
-    let mut registry = Registry::with_drives(LEVEL_TARGETS, 2);
+    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 2);
     for set in [DECOMMISSIONED, NO_WRITE] {
         registry.refused(&flags_of(&[1, 2], set, 0, false), RegistryError::Conflict, "stop all writes");
     }
@@ -125,7 +125,7 @@ fn commands_that_would_stop_all_writes_are_rejected() {
 
 #[test]
 fn damage_outlasts_a_restart_and_too_much_of_it_starts_a_scrub() {
-    let mut registry = Registry::with_drives(LEVEL_TARGETS, 2);
+    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 2);
     let report = Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad(1, 1)] });
     registry.ok(&report);
     let logged = registry.logged;
@@ -151,8 +151,8 @@ fn damage_outlasts_a_restart_and_too_much_of_it_starts_a_scrub() {
 
 #[test]
 fn an_older_copy_of_a_disk_is_unverified_until_its_own_scrub_has_checked_it() {
-    let mut registry = Registry::with_drives(LEVEL_TARGETS, 1);
-    let beat = |registry: &mut Registry, opening, at_opening, value| {
+    let mut registry = TestRegistry::with_drives(LEVEL_TARGETS, 1);
+    let beat = |registry: &mut TestRegistry, opening, at_opening, value| {
         let counter = Some(pb::DiskCounter { opening, at_opening, value });
         registry.ok(&disks_of(1, "b:1", vec![pb::BlockServiceReport { counter, ..drive(1) }]));
         registry.first_disk().is_unverified()
@@ -177,7 +177,7 @@ fn an_older_copy_of_a_disk_is_unverified_until_its_own_scrub_has_checked_it() {
 #[test]
 fn disks_that_an_earlier_release_has_closed_degrade_the_cluster_until_an_admin_decides() {
     for (set, clear, target) in [(0, DECOMMISSIONED, 1), (DECOMMISSIONED, 0, 0)] {
-        let mut registry = Registry::with_drives(LEVEL_DRIVES, 3);
+        let mut registry = TestRegistry::with_drives(LEVEL_DRIVES, 3);
         registry.ok(&flags_of(&[1, 2], DECOMMISSIONED, 0, false));
         assert_eq!(registry.finding_of(Kind::DiskNeeded), None);
         registry.raise_to(LEVEL_TARGETS);
@@ -191,7 +191,7 @@ fn disks_that_an_earlier_release_has_closed_degrade_the_cluster_until_an_admin_d
 
 #[test]
 fn space_that_two_processes_share_is_counted_once() {
-    let mut registry = Registry::new(Duration::ZERO);
+    let mut registry = TestRegistry::new(Duration::ZERO);
     let disk = |id, space_pool, parts: u64| pb::BlockServiceReport {
         space_pool,
         capacity_bytes: 1200 / parts,

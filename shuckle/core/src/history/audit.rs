@@ -16,7 +16,7 @@ use pb::registry_command::Command;
 
 use super::ring::Ring;
 use crate::health::{Step, log};
-use crate::machine::Stop;
+use crate::machine::RequestAbort;
 use crate::{level, schema, validate};
 
 const ENTRIES: Ring = Ring { tag: schema::AUDIT, rows_max: 10_000 };
@@ -86,7 +86,7 @@ fn disks(view: &dyn Table, ids: &[u64]) -> Result<String, TableError> {
 }
 
 /// Validates an entry that a client reports itself.
-pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Stop> {
+pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, RequestAbort> {
     level::reached(view, LEVEL_HISTORY, "the audit log is")?;
     let is_word = op.operation.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     if !is_word || !(1..=OPERATION_BYTES_MAX).contains(&op.operation.len()) {

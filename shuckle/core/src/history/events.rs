@@ -29,7 +29,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60 * 60);
 
 /// The leader's observations of one problem.
 #[derive(Debug)]
-struct Seen {
+struct ProblemObservation {
     is_present: bool,
     /// When `is_present` last changed, on the monotonic clock and in cluster time.
     changed: (Time, Time),
@@ -38,9 +38,9 @@ struct Seen {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Watcher(BTreeMap<Key, Seen>);
+pub(crate) struct ProblemWatcher(BTreeMap<Key, ProblemObservation>);
 
-impl Watcher {
+impl ProblemWatcher {
     /// Checks the map, and returns the begin and end events that must be stored.
     pub(super) fn look(
         &mut self,
@@ -54,7 +54,7 @@ impl Watcher {
         let present = problems::find(map, &open);
         for key in present.keys().chain(open.keys()) {
             if !self.0.contains_key(key) {
-                self.0.insert(key.clone(), Seen { is_present: true, changed: (now, time), ends: 0 });
+                self.0.insert(key.clone(), ProblemObservation { is_present: true, changed: (now, time), ends: 0 });
             }
         }
         let mut events = Vec::new();

@@ -5,7 +5,7 @@
 //! pool, although one class may fill up earlier.
 
 use eggs_proto::{flags, pb, policy};
-use eggs_rules::hardware::{DiskPool, Hardware, Shortage};
+use eggs_rules::hardware::{DiskPool, Hardware, LayoutShortage};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// Lengths of the time windows. Two weeks capture weekly writes, and two days capture a recent change in
@@ -30,8 +30,8 @@ pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
     let (_, usual) = policy::longest_span(&policies)?;
     let layout = match storable.layout {
         Ok(layout) => layout,
-        Err(Shortage::Room(_)) => usual,
-        Err(Shortage::Drives { .. }) => return None,
+        Err(LayoutShortage::Room(_)) => usual,
+        Err(LayoutShortage::Drives { .. }) => return None,
     };
     let in_pool = storable.bytes.checked_div(layout.data.into())?.saturating_mul(layout.blocks().into());
     let fit = policy::fitting(&policies).map_or(pb::Fit::Exact, |fitting| fitting.fit());

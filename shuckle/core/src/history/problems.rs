@@ -34,9 +34,9 @@ pub(super) fn is_certain(problem: &pb::ClusterEvent) -> bool {
 }
 
 #[derive(Default)]
-struct Found(Problems);
+struct ProblemCollector(Problems);
 
-impl Found {
+impl ProblemCollector {
     /// Adds a problem. If the key already exists, the first text is kept.
     fn add(&mut self, kind: String, (host, disk): (&str, u64), severity: pb::Severity, text: &str) {
         let host = host.to_owned();
@@ -110,7 +110,7 @@ impl Found {
 pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
     let by_id = map.block_services.iter().map(|info| (info.id, info)).collect::<BTreeMap<_, _>>();
     let still_empty = still_empty(map, open);
-    let mut found = Found::default();
+    let mut found = ProblemCollector::default();
     for finding in findings::of(map) {
         let disks = finding.disks.iter().filter_map(|id| by_id.get(&id.0).copied()).collect::<Vec<_>>();
         match finding.reason_kind {

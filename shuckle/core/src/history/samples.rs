@@ -19,14 +19,14 @@ use super::forecast::{forecast, usable_bytes};
 use crate::{Summary, schema, validate};
 
 /// A series of equally long steps that ends with the current one.
-struct Range {
+struct SampleWindow {
     step_seconds: u32,
     steps: u32,
 }
 
 /// A step is ten heartbeats long, so that a steady load gives a flat line.
-const HOUR: Range = Range { step_seconds: 15, steps: 240 };
-const MONTH: Range = Range { step_seconds: 3600, steps: 31 * 24 };
+const HOUR: SampleWindow = SampleWindow { step_seconds: 15, steps: 240 };
+const MONTH: SampleWindow = SampleWindow { step_seconds: 3600, steps: 31 * 24 };
 /// The current step is shown once it is this old, because all daemons and clients have reported by then.
 const SHOWN_AFTER: Duration = ACTIVITY_PERIOD.saturating_add(Duration::from_secs(1));
 /// Interval for storing monthly samples while data is flowing. This bounds what is lost when a leader fails.
@@ -38,7 +38,7 @@ const IDLE_STORED_EVERY: Duration = EPOCH;
 /// disks.
 const DAEMONS_MAX: usize = 2 * validate::STORES_MAX;
 
-impl Range {
+impl SampleWindow {
     fn step_ns(&self) -> u64 {
         u64::from(self.step_seconds) * 1_000_000_000
     }
@@ -55,7 +55,7 @@ impl Range {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Recorder {
+pub(crate) struct SampleRecorder {
     /// The highest counts of each daemon and the time of its last heartbeat, by its `boot`.
     daemons: BTreeMap<u64, (pb::Traffic, Time)>,
     /// Traffic reported since the last advance.
@@ -72,7 +72,7 @@ pub(crate) struct Recorder {
     is_busy: bool,
 }
 
-impl Recorder {
+impl SampleRecorder {
     /// Records the traffic counts in a request.
     pub(crate) fn note(&mut self, op: &Op, now: Time) {
         match op {
@@ -125,7 +125,7 @@ impl Recorder {
         let covered = Some(now.since(before)).filter(|covered| *covered < STALE_AFTER)?;
         let part =
             pb::Sample { start: 0, covered_us: covered.as_micros() as u64, traffic, usage: self.usage };
-        let empty = |range: Range| pb::Sample { start: range.step_of(time.0), ..Default::default() };
+        let empty = |range: SampleWindow| pb::Sample { start: range.step_of(time.0), ..Default::default() };
 
         if self.hour.back().is_none_or(|last| last.start < HOUR.step_of(time.0)) {
             self.hour.push_back(empty(HOUR));

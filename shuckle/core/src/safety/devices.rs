@@ -11,7 +11,7 @@ use eggs_proto::{flags, pb};
 use eggs_rules::hardware::DiskPool;
 
 use super::blocks_on;
-use crate::backups::{Backups, Place};
+use crate::backups::{BackupSummary, BackupLocationStatus};
 
 /// The physical devices of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Devices {
     pub has_everything: bool,
     /// The backup to restore from if the metadata is lost with one device. `None` if there is no such backup,
     /// or if the metadata has replicas on other devices.
-    pub restore: Option<Restore>,
+    pub restore: Option<RecoveryBackup>,
     /// The metadata has only one replica.
     pub(super) is_single: bool,
     /// A bucket that should have backups, and has no complete one yet.
@@ -35,7 +35,7 @@ pub struct Devices {
 
 /// A backup that survives the loss of the metadata's device, along with the blocks that it references.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restore {
+pub struct RecoveryBackup {
     pub age: Duration,
     /// The bucket that holds the backup, or `None` if it is on a disk.
     pub bucket: Option<String>,
@@ -67,15 +67,15 @@ impl Devices {
         let is_elsewhere =
             |disk: &pb::BlockServiceInfo| disk.device != 0 && !of_metadata.contains(&disk.device);
         let mut others = map.block_services.iter().filter(|disk| !flags::is_bucket(disk.flags));
-        let backups = Backups::of(map);
-        let bucket = backups.as_ref().and_then(Backups::bucket);
-        let outlives = |place: &&Place| {
+        let backups = BackupSummary::of(map);
+        let bucket = backups.as_ref().and_then(BackupSummary::bucket);
+        let outlives = |place: &&BackupLocationStatus| {
             has_blocks_left && disks.iter().any(|disk| disk.id == place.id.0 && is_elsewhere(disk))
         };
         let on_disk =
-            backups.iter().flat_map(Backups::disks).filter(outlives).filter_map(|place| place.age).min();
-        let in_bucket = || Some(Restore { age: bucket?.contents_age?, bucket: Some(bucket?.path.clone()) });
-        let restore = on_disk.map(|age| Restore { age, bucket: None }).or_else(in_bucket);
+            backups.iter().flat_map(BackupSummary::disks).filter(outlives).filter_map(|place| place.age).min();
+        let in_bucket = || Some(RecoveryBackup { age: bucket?.contents_age?, bucket: Some(bucket?.path.clone()) });
+        let restore = on_disk.map(|age| RecoveryBackup { age, bucket: None }).or_else(in_bucket);
         let spare_of =
             |shape: &pb::Shape| spare(shape, devices.values()).unwrap_or(u32::MAX).min(shape.spare_disks());
         Devices {
@@ -97,7 +97,7 @@ impl Devices {
     /// Returns a human-readable description of what losing the metadata's device means, if everything would
     /// be lost or a backup could be restored.
     pub fn outcome(&self) -> Option<String> {
-        let restore = self.restore.as_ref().map(|Restore { age, bucket }| {
+        let restore = self.restore.as_ref().map(|RecoveryBackup { age, bucket }| {
             let place = bucket.as_ref().map(|bucket| format!(" in {bucket}")).unwrap_or_default();
             format!("restore from the backup of {} ago{place}", duration(age.as_secs()))
         });

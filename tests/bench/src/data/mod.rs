@@ -44,7 +44,7 @@ const RANDOM_BYTES: usize = 64 << 20;
 const FSYNCS: [&str; 2] = ["eggs_disk_syncs_total", "eggs_consensus_fsyncs_total"];
 
 /// How long to wait for up-to-date counters. Disks report their fsyncs once a second.
-const TOLD_AFTER: Duration = Duration::from_millis(1500);
+const COUNTER_UPDATE_DELAY: Duration = Duration::from_millis(1500);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let random = random_bytes();
@@ -104,7 +104,7 @@ async fn costed(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Re
     work().await?;
     let seconds = began.elapsed().as_secs_f64();
     let cpu = cluster.cpu()? - cpu;
-    tokio::time::sleep(TOLD_AFTER).await;
+    tokio::time::sleep(COUNTER_UPDATE_DELAY).await;
     Ok(Cost {
         seconds,
         cpu,
@@ -162,10 +162,10 @@ async fn take_disks(setup: &Setup, client: &Client, disks: std::ops::Range<u32>)
 
 /// Polls until a condition holds.
 async fn until<So: Future<Output = Result<bool>>>(so: impl Fn() -> So) -> Result<()> {
-    const PATIENCE: Duration = Duration::from_secs(600);
+    const TIMEOUT: Duration = Duration::from_secs(600);
     let began = Instant::now();
     while !so().await? {
-        anyhow::ensure!(began.elapsed() < PATIENCE, "not after {} s", PATIENCE.as_secs());
+        anyhow::ensure!(began.elapsed() < TIMEOUT, "not after {} s", TIMEOUT.as_secs());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

@@ -14,22 +14,22 @@ use crate::load::{new_directory, put_many};
 use crate::report::{Report, Sample};
 
 /// Number of files passed to the library in one call.
-const CALL: usize = 1000;
+const FILES_PER_CALL: usize = 1000;
 
-struct Rows {
+struct SmallFileCase {
     files: usize,
     bytes: usize,
     /// The size as it appears in row names.
     size: &'static str,
 }
 
-const ROWS: [Rows; 3] = [
-    Rows { files: 10_000, bytes: 1 << 10, size: "1k" },
-    Rows { files: 2_000, bytes: 64 << 10, size: "64k" },
-    Rows { files: 1_000, bytes: 1 << 20, size: "1m" },
+const ROWS: [SmallFileCase; 3] = [
+    SmallFileCase { files: 10_000, bytes: 1 << 10, size: "1k" },
+    SmallFileCase { files: 2_000, bytes: 64 << 10, size: "64k" },
+    SmallFileCase { files: 1_000, bytes: 1 << 20, size: "1m" },
 ];
 
-impl Rows {
+impl SmallFileCase {
     fn names(&self) -> [String; 4] {
         let put = format!("put_{}", self.size);
         let get = format!("get_{}", self.size);
@@ -38,7 +38,7 @@ impl Rows {
 }
 
 pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
-    let wanted: Vec<Rows> = ROWS.into_iter().filter(|rows| setup.wants_any(&rows.names())).collect();
+    let wanted: Vec<SmallFileCase> = ROWS.into_iter().filter(|rows| setup.wants_any(&rows.names())).collect();
     if wanted.is_empty() {
         return Ok(());
     }
@@ -88,15 +88,15 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     Ok(())
 }
 
-fn contents(rows: &Rows, random: &Bytes, n: usize) -> Bytes {
+fn contents(rows: &SmallFileCase, random: &Bytes, n: usize) -> Bytes {
     let at = n * rows.bytes % (random.len() - rows.bytes);
     random.slice(at..at + rows.bytes)
 }
 
-async fn put(directory: &Directory, rows: &Rows, random: &Bytes) -> Result<Vec<InodeId>> {
+async fn put(directory: &Directory, rows: &SmallFileCase, random: &Bytes) -> Result<Vec<InodeId>> {
     let mut inodes = Vec::with_capacity(rows.files);
     let all: Vec<usize> = (0..rows.files).collect();
-    for call in all.chunks(CALL) {
+    for call in all.chunks(FILES_PER_CALL) {
         let file = |&n: &usize| SmallFile {
             name: format!("file-{n}").into(),
             contents: contents(rows, random, n),
@@ -108,7 +108,7 @@ async fn put(directory: &Directory, rows: &Rows, random: &Bytes) -> Result<Vec<I
     Ok(inodes)
 }
 
-async fn get(client: &Client, rows: &Rows, random: &Bytes, inodes: &[InodeId]) -> Result<()> {
+async fn get(client: &Client, rows: &SmallFileCase, random: &Bytes, inodes: &[InodeId]) -> Result<()> {
     let mut reader = client.read_many(inodes.iter().copied());
     let mut n = 0;
     while let Some(file) = reader.next().await {

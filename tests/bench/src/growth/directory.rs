@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use eggs_client::{Directory, ListOptions};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::import::Used;
-use super::restart::{End, again};
+use super::import::ClusterUsage;
+use super::restart::{ShutdownKind, restart_and_measure};
 use super::{Run, small_files};
 use crate::cluster::Cluster;
 use crate::load::{new_directory, put_many};
@@ -39,19 +39,19 @@ pub(super) async fn run(run: &mut Run<'_>) -> Result<()> {
     }
     ensure!(listed == names, "{listed} of {names} names are listed");
     run.row("directory_list", "entries/s", names as f64 / began.elapsed().as_secs_f64());
-    run.row("directory_rss_mib", "MiB", Used::now(&cluster)?.peak_mib);
+    run.row("directory_rss_mib", "MiB", ClusterUsage::now(&cluster)?.peak_mib);
 
     client.close().await;
     let path = format!("/large/{}", name(names / 2));
-    again(run, cluster, End::PowerCut, "directory_cut", &path).await?.stop();
+    restart_and_measure(run, cluster, ShutdownKind::PowerCut, "directory_cut", &path).await?.stop();
     Ok(())
 }
 
 async fn fill(run: &mut Run<'_>, cluster: &Cluster, directory: &Directory) -> Result<()> {
     let names = run.setup.growth.names;
     let name = naming(run);
-    let first = Used::now(cluster)?;
-    let mut before = Used::now(cluster)?;
+    let first = ClusterUsage::now(cluster)?;
+    let mut before = ClusterUsage::now(cluster)?;
     for from in (0..names).step_by(MILLION as usize) {
         let to = names.min(from + MILLION);
         let put = |first: u64| async move {
@@ -59,8 +59,8 @@ async fn fill(run: &mut Run<'_>, cluster: &Cluster, directory: &Directory) -> Re
         };
         let calls = stream::iter((from..to).step_by(FILES_IN_CALL as usize)).map(put);
         calls.buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
-        let used = Used::now(cluster)?;
-        used.say(&before, to - from, to, &run.data)?;
+        let used = ClusterUsage::now(cluster)?;
+        used.print_progress(&before, to - from, to, &run.data)?;
         before = used;
     }
     let costs = before.since(&first, names);

@@ -23,7 +23,7 @@ const DIRECTORIES_AT_ONCE: usize = 8;
 const THREAD_SHARE_MIN: f64 = 0.005;
 
 /// A cluster's cumulative resource usage at one point in time.
-pub struct Used {
+pub struct ClusterUsage {
     at: Instant,
     cpu_seconds: f64,
     written_bytes: f64,
@@ -33,16 +33,16 @@ pub struct Used {
 }
 
 /// Per-file costs between two usage samples.
-pub struct Costs {
+pub struct PerFileCosts {
     pub files_per_second: f64,
     pub cpu_microseconds: f64,
     pub written_bytes: f64,
 }
 
-impl Used {
-    pub fn now(cluster: &Cluster) -> Result<Used> {
+impl ClusterUsage {
+    pub fn now(cluster: &Cluster) -> Result<ClusterUsage> {
         let pid = cluster.pid().context("not our cluster")?;
-        Ok(Used {
+        Ok(ClusterUsage {
             at: Instant::now(),
             cpu_seconds: measure::cpu_seconds(&pid.to_string())?,
             written_bytes: measure::written_bytes(pid)?,
@@ -52,9 +52,9 @@ impl Used {
         })
     }
 
-    pub fn since(&self, before: &Used, files: u64) -> Costs {
+    pub fn since(&self, before: &ClusterUsage, files: u64) -> PerFileCosts {
         let files = files as f64;
-        Costs {
+        PerFileCosts {
             files_per_second: files / (self.at - before.at).as_secs_f64(),
             cpu_microseconds: (self.cpu_seconds - before.cpu_seconds) * 1e6 / files,
             written_bytes: (self.written_bytes - before.written_bytes) / files,
@@ -62,8 +62,8 @@ impl Used {
     }
 
     /// Prints the progress of the import, and the cost of the last `files` out of `all` files.
-    pub fn say(&self, before: &Used, files: u64, all: u64, data: &Path) -> Result<()> {
-        let Costs { files_per_second, cpu_microseconds, written_bytes } = self.since(before, files);
+    pub fn print_progress(&self, before: &ClusterUsage, files: u64, all: u64, data: &Path) -> Result<()> {
+        let PerFileCosts { files_per_second, cpu_microseconds, written_bytes } = self.since(before, files);
         let [log, snapshots, state] = STORED.map(|part| stored_mib(data, part));
         eprintln!(
             "{:.1} M: {files_per_second:.0} files/s, {cpu_microseconds:.1} µs and {written_bytes:.0} B written each, {:.0} MiB resident \
@@ -80,16 +80,16 @@ impl Used {
 pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster, client: &Client) -> Result<()> {
     let trees = ((run.setup.growth.millions * TREES_IN_MILLION as f64).round() as u64).max(1);
     client.make("/bulk").directory().await?;
-    let first = Used::now(cluster)?;
-    let mut before = Used::now(cluster)?;
+    let first = ClusterUsage::now(cluster)?;
+    let mut before = ClusterUsage::now(cluster)?;
     for from in (0..trees).step_by(TREES_IN_MILLION as usize) {
         let to = trees.min(from + TREES_IN_MILLION);
         for tree in from..to {
             put_tree(client, tree).await?;
         }
-        let used = Used::now(cluster)?;
+        let used = ClusterUsage::now(cluster)?;
         let files = (to - from) * FILES_IN_TREE;
-        used.say(&before, files, to * FILES_IN_TREE, &run.data)?;
+        used.print_progress(&before, files, to * FILES_IN_TREE, &run.data)?;
         if to == trees {
             run.row("import_last_written", "B/file", used.since(&before, files).written_bytes);
             report(run, &first, &used, trees * FILES_IN_TREE);
@@ -99,7 +99,7 @@ pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster, client: &Client) -
     Ok(())
 }
 
-fn report(run: &mut Run<'_>, first: &Used, last: &Used, files: u64) {
+fn report(run: &mut Run<'_>, first: &ClusterUsage, last: &ClusterUsage, files: u64) {
     let costs = last.since(first, files);
     run.row("import", "files/s", costs.files_per_second);
     run.row("import_cpu", "µs/file", costs.cpu_microseconds);

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use eggs_client::{Client, Directory};
 use tokio_util::sync::CancellationToken;
 
-use super::import::{DIRECTORIES_IN_TREE, FILES_IN_DIRECTORY, FILES_IN_TREE, Used};
+use super::import::{DIRECTORIES_IN_TREE, FILES_IN_DIRECTORY, FILES_IN_TREE, ClusterUsage};
 use super::{FILE_BYTES, Run};
 use crate::cluster::Cluster;
 use crate::load::new_directory;
@@ -48,13 +48,13 @@ pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster) -> Result<()> {
         Ok(())
     };
     neighbour.beside(run, "idle", idle).await?;
-    let before = Used::now(cluster)?;
+    let before = ClusterUsage::now(cluster)?;
     let own_cpu = measure::cpu_seconds("self")?;
     let import = |run: &Run<'_>| {
         (0..IMPORTS).try_for_each(|number| run.put_tree(cluster, &tree, &format!("/bulk/put-{number}")))
     };
     neighbour.beside(run, "busy", import).await?;
-    let after = Used::now(cluster)?;
+    let after = ClusterUsage::now(cluster)?;
     let files = IMPORTS * FILES_IN_TREE;
     let client_cpu = measure::cpu_seconds("self")? - own_cpu;
     run.row("neighbour_put", "files/s", after.since(&before, files).files_per_second);

@@ -16,7 +16,7 @@ use crate::measure;
 
 /// How a cluster is shut down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum ShutdownKind {
     Stop,
     Kill,
     /// A kill, followed by removing the marker that allows the stores to trust their unsynced data.
@@ -24,30 +24,30 @@ pub(super) enum End {
 }
 
 pub(super) async fn run(run: &mut Run<'_>, mut cluster: Cluster) -> Result<Cluster> {
-    for (name, end) in [("stop", End::Stop), ("kill", End::Kill), ("cut", End::PowerCut)] {
+    for (name, end) in [("stop", ShutdownKind::Stop), ("kill", ShutdownKind::Kill), ("cut", ShutdownKind::PowerCut)] {
         let client = cluster.client().await?;
         let directory = new_directory(&client, &format!("/bulk/{name}")).await?;
         put_many(&directory, small_files(0, FILES_IN_DIRECTORY, plain_name)).await?;
         client.close().await;
-        cluster = again(run, cluster, end, &format!("start_{name}"), "/bulk/0/0/file-0").await?;
+        cluster = restart_and_measure(run, cluster, end, &format!("start_{name}"), "/bulk/0/0/file-0").await?;
     }
     Ok(cluster)
 }
 
 /// Shuts down a cluster and restarts it. The first response is measured with a `stat` of `path`. `row` is the
 /// prefix of the row names.
-pub(super) async fn again(
+pub(super) async fn restart_and_measure(
     run: &mut Run<'_>,
     cluster: Cluster,
-    end: End,
+    end: ShutdownKind,
     row: &str,
     path: &str,
 ) -> Result<Cluster> {
     match end {
-        End::Stop => cluster.stop(),
-        End::Kill | End::PowerCut => cluster.crash(),
+        ShutdownKind::Stop => cluster.stop(),
+        ShutdownKind::Kill | ShutdownKind::PowerCut => cluster.crash(),
     }
-    if end == End::PowerCut {
+    if end == ShutdownKind::PowerCut {
         let stores =
             hosts(&run.data).flat_map(|host| ["shard", "crossdir", "shuckle"].map(|kind| host.join(kind)));
         let marks = stores.map(|store| store.join("written.boot"));

@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, secret};
 const UNEVEN_LEADERS: usize = 3;
 /// Timeout for starting the cluster.
 const START_MAX: Duration = Duration::from_secs(120);
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the daemons in `programs` on all hosts. They are killed when the [`Hosts`] are dropped.
 pub async fn start(network: &Arc<Network>, programs: &Path, data: &Path) -> Result<(Hosts, Cluster)> {
@@ -51,7 +51,7 @@ async fn first_to_end(hosts: &mut Hosts) -> String {
                 return process.said();
             }
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

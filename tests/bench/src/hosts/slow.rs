@@ -52,7 +52,7 @@ const HELD_MAX: usize = 4096;
 /// The thread has a higher priority than all daemons, because a real cable does not wait for a CPU.
 const PRIORITY: i32 = -20;
 /// How often the stop flag is checked when there is no traffic.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Forwards packets until it is dropped, which also removes the devices.
 pub struct SlowCable {
@@ -165,7 +165,7 @@ fn carry(
     let mut held = VecDeque::<Packet>::new();
     while !stop.load(Ordering::Relaxed) {
         let next = held.front().map(|packet| packet.due.saturating_duration_since(Instant::now()));
-        wait(&mut polled, next.unwrap_or(LOOK_INTERVAL))?;
+        wait(&mut polled, next.unwrap_or(POLL_INTERVAL))?;
         for (device, _) in devices.iter().zip(&polled).filter(|(_, polled)| polled.revents != 0) {
             for _ in 0..BATCH.min(HELD_MAX.saturating_sub(held.len())) {
                 let Some(length) = read(device, &mut buffer)? else { break };
@@ -186,7 +186,7 @@ fn carry(
 
 /// Waits until a device has a packet, but not longer than `limit`.
 fn wait(devices: &mut [libc::pollfd], limit: Duration) -> io::Result<()> {
-    let limit = libc::timespec { tv_sec: 0, tv_nsec: limit.min(LOOK_INTERVAL).subsec_nanos().into() };
+    let limit = libc::timespec { tv_sec: 0, tv_nsec: limit.min(POLL_INTERVAL).subsec_nanos().into() };
     let count = devices.len() as libc::nfds_t;
     // SAFETY: `devices` has `count` elements, and the kernel keeps no pointer after the call.
     let ready = unsafe { libc::ppoll(devices.as_mut_ptr(), count, &raw const limit, std::ptr::null()) };

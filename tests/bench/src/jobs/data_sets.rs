@@ -59,7 +59,7 @@ pub fn measure(places: &mut [&mut Place], input: &Input, rounds: u32) -> Result<
                 copy(&mut File::open(&source)?, &mut std::io::sink())?;
                 place.run(write, &directory, input)?;
                 if let Kind::Own(mounted, _) = &mut place.kind {
-                    mounted.again()?;
+                    mounted.remount()?;
                 }
                 drop_caches()?;
                 place.run(read, &directory, input)?;

@@ -14,7 +14,7 @@ use super::list::{Job, Unit};
 use super::place::{Kind, Place};
 use crate::data::random_bytes;
 use crate::mount::drop_caches;
-use crate::tiers::at_once;
+use crate::tiers::in_threads;
 
 pub const ROW: &str = "random_reads";
 pub const PROCESSES: u32 = 8;
@@ -43,7 +43,7 @@ pub fn measure(places: &mut [&mut Place], input: &Input, files: u64, rounds: u32
             let number = (round + turn) % places.len();
             let place = &mut *places[number];
             if let Kind::Own(mounted, _) = &mut place.kind {
-                mounted.again()?;
+                mounted.remount()?;
             }
             drop_caches()?;
             place.run(job, &directory, input)?;
@@ -74,7 +74,7 @@ fn write(top: &Path, files: u64) -> Result<()> {
         std::fs::create_dir_all(top.join(directory.to_string()))?;
     }
     let random = random_bytes();
-    at_once(0..u64::from(PROCESSES), |first| {
+    in_threads(0..u64::from(PROCESSES), |first| {
         let mut contents = random[..FILE_BYTES].to_vec();
         for number in (first..files).step_by(PROCESSES as usize) {
             contents[..8].copy_from_slice(&number.to_le_bytes());

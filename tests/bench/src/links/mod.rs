@@ -281,10 +281,10 @@ impl Lab<'_> {
 
     /// Waits until traffic dies down. Replicas keep moving to the later hosts for a while after the start.
     fn wait_until_quiet(&self) -> Result<()> {
-        const LOOK: Duration = Duration::from_secs(5);
+        const SAMPLE_TIME: Duration = Duration::from_secs(5);
         const QUIET_BYTES_PER_HOST: f64 = 100e3;
         for _ in 0..40 {
-            if self.rest(LOOK)?.wire_bytes < QUIET_BYTES_PER_HOST * self.network.hosts() as f64 {
+            if self.rest(SAMPLE_TIME)?.wire_bytes < QUIET_BYTES_PER_HOST * self.network.hosts() as f64 {
                 break;
             }
         }

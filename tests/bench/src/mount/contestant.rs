@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 
 use super::mounted::{Mounted, guarded};
-use super::phases::{Operation, Phase, Rival, Turn, directories};
+use super::phases::{Operation, Phase, RatioBaseline, Turn, directories};
 use crate::measure::machine_cpu_seconds;
 use crate::report::Sample;
 
 /// How long an operation may exceed the run time before the mount it is waiting for is aborted.
-const PATIENCE: Duration = Duration::from_secs(300);
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
 
 /// Executes operations, possibly for several threads concurrently.
@@ -34,7 +34,7 @@ pub struct Contestant {
     pub root: String,
     files: Box<dyn Files>,
     /// This filesystem's role as a baseline, if the mount is compared with it.
-    pub rival: Option<Rival>,
+    pub rival: Option<RatioBaseline>,
     /// The mount, if any. It is remounted before cold phases, because its process caches files.
     pub mounted: Option<Mounted>,
     samples: BTreeMap<(&'static str, u32), Vec<Sample>>,
@@ -62,7 +62,7 @@ impl Contestant {
     }
 
     fn is_on_this_host(&self) -> bool {
-        self.rival != Some(Rival::Library)
+        self.rival != Some(RatioBaseline::Library)
     }
 
     /// Runs all phases of a turn in the new directory `name`. No phase takes much longer than `time`.
@@ -99,13 +99,13 @@ impl Contestant {
     /// cache.
     fn forget(&mut self) -> Result<()> {
         if let Some(mounted) = &mut self.mounted {
-            mounted.again()?;
+            mounted.remount()?;
         }
         drop_caches()
     }
 
     fn guarded<T>(&self, time: Duration, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        if self.is_on_this_host() { guarded(Path::new(&self.root), time + PATIENCE, work) } else { work() }
+        if self.is_on_this_host() { guarded(Path::new(&self.root), time + GRACE_PERIOD, work) } else { work() }
     }
 }
 

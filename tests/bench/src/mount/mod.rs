@@ -30,7 +30,7 @@ use contestant::Contestant;
 pub use contestant::drop_caches;
 use library::Library;
 use mounted::{Mounted, device};
-use phases::{Phase, Rival, TURNS};
+use phases::{Phase, RatioBaseline, TURNS};
 use posix::{Contents, Posix};
 
 /// Row suffixes that are already in use, and so cannot name a filesystem.
@@ -72,7 +72,7 @@ impl Beside {
 
     fn place(&self, scratch: &Path, contents: &Contents) -> Result<Contestant> {
         let mut place = local(&self.suffix(), self.mounted_directory(scratch)?, contents)?;
-        place.rival = Some(Rival::Beside);
+        place.rival = Some(RatioBaseline::Beside);
         Ok(place)
     }
 }
@@ -97,7 +97,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     fsync.mounted = Some(mount_cluster(setup, &cluster, (&for_mount, "fsync"), &deferring)?);
     let files = Library::new(client.clone(), Handle::current(), contents.random.clone());
     let mut library = Contestant::new("_library", for_library, files);
-    library.rival = Some(Rival::Library);
+    library.rival = Some(RatioBaseline::Library);
     std::fs::create_dir(&ext4)?;
     let mut places = vec![mount, fsync, library, local("_ext4", &ext4, &contents)?];
     for beside in &setup.beside {

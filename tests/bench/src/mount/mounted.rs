@@ -53,7 +53,7 @@ impl Mounted {
     }
 
     /// Remounts, so that the mount's process starts with empty caches.
-    pub fn again(&mut self) -> Result<()> {
+    pub fn remount(&mut self) -> Result<()> {
         self.unmount();
         self.begin()
     }

@@ -53,19 +53,19 @@ const MEGABYTE: Unit = Unit { name: "MB/s", in_operation: GIB as f64 / 1e6, cpu_
 
 /// The baseline that the mount is compared with in a phase's `_ratio` row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rival {
+pub enum RatioBaseline {
     /// The client library, which the mount uses itself.
     Library,
     /// The fastest of the filesystems that were named with `--beside`.
     Beside,
 }
 
-impl Rival {
+impl RatioBaseline {
     /// The unit of the ratio.
     pub fn unit(self) -> &'static str {
         match self {
-            Rival::Library => "of library",
-            Rival::Beside => "of best beside",
+            RatioBaseline::Library => "of library",
+            RatioBaseline::Beside => "of best beside",
         }
     }
 }
@@ -84,7 +84,7 @@ pub struct Phase {
     pub is_cold: bool,
     /// Whether the client library can do it, too.
     pub is_in_library: bool,
-    pub rival: Rival,
+    pub rival: RatioBaseline,
     /// Builds an operation from the turn's directory, the thread number, and the operation's index within the
     /// thread.
     pub operation: fn(&str, u32, u32) -> Operation,
@@ -126,7 +126,7 @@ const fn names(operations: u32) -> [Phase; 9] {
         after: None,
         is_cold: false,
         is_in_library: true,
-        rival: Rival::Beside,
+        rival: RatioBaseline::Beside,
         operation: |at, thread, n| Create(format!("{at}/own-{thread}/file-{n}")),
     };
     [
@@ -198,14 +198,14 @@ const CONTENTS: [Phase; 5] = {
         after: None,
         is_cold: false,
         is_in_library: false,
-        rival: Rival::Beside,
+        rival: RatioBaseline::Beside,
         operation: |at, _, _| Operation::Unpack(at.to_owned()),
     };
     let write = Phase {
         row: "write_1gib",
         unit: MEGABYTE,
         is_in_library: true,
-        rival: Rival::Library,
+        rival: RatioBaseline::Library,
         operation: |at, _, _| Operation::WriteLarge(format!("{at}/large")),
         ..untar
     };
@@ -221,6 +221,6 @@ const CONTENTS: [Phase; 5] = {
         write,
         Phase { row: "read_1gib", is_cold: true, operation: read, ..write },
         // Reads from the kernel's page cache.
-        Phase { row: "reread_1gib", is_in_library: false, rival: Rival::Beside, operation: read, ..write },
+        Phase { row: "reread_1gib", is_in_library: false, rival: RatioBaseline::Beside, operation: read, ..write },
     ]
 };

@@ -40,7 +40,7 @@ impl Contents {
                 std::fs::write(directory.join(format!("file-{file}")), &random[..SMALL_BYTES])?;
             }
         }
-        said(Command::new("tar").arg("-C").arg(scratch).arg("-cf").arg(&archive).arg(TREE))?;
+        stdout_of(Command::new("tar").arg("-C").arg(scratch).arg("-cf").arg(&archive).arg(TREE))?;
         std::fs::remove_dir_all(&tree)?;
         Ok(Contents { random, large_crc: crc.finalize(), archive })
     }
@@ -84,10 +84,10 @@ impl Files for Posix {
             }
             Operation::ReadLarge(path) => self.read_large(path)?,
             Operation::Unpack(path) => {
-                said(Command::new("tar").arg("-C").arg(path).arg("-xf").arg(&self.contents.archive))?;
+                stdout_of(Command::new("tar").arg("-C").arg(path).arg("-xf").arg(&self.contents.archive))?;
             }
             Operation::Find(path) => {
-                let found = said(Command::new("find").arg(path))?;
+                let found = stdout_of(Command::new("find").arg(path))?;
                 let lines = found.iter().filter(|&&byte| byte == b'\n').count();
                 // The first line is the root of the tree.
                 ensure!(lines == (1 + TREE_DIRECTORIES + TREE_FILES) as usize, "{lines} names were found");
@@ -122,7 +122,7 @@ fn new_file(path: &str) -> std::io::Result<File> {
 }
 
 /// Runs a program that must succeed, and returns its stdout.
-fn said(command: &mut Command) -> Result<Vec<u8>> {
+fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot run {program}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use crate::tiers::at_once;
+use crate::tiers::in_threads;
 
 pub const BUCKET: &str = "bench";
 pub const OTHER_BUCKET: &str = "copies";
@@ -74,7 +74,7 @@ impl Endpoint {
         let began = Instant::now();
         let done = AtomicU64::new(0);
         let last = source.metadata()?.len() - RANGE_BYTES as u64;
-        at_once(0..CLIENTS, |client| {
+        in_threads(0..CLIENTS, |client| {
             let stream = TcpStream::connect(self.address)?;
             stream.set_read_timeout(Some(ANSWER_MAX))?;
             let mut answers = BufReader::new(&stream);

@@ -94,7 +94,7 @@ impl Files {
     }
 
     fn each(self, root: &Path, threads: u32, work: impl Fn(&Path, u64) -> Result<()> + Sync) -> Result<()> {
-        at_once(0..u64::from(threads), |first| {
+        in_threads(0..u64::from(threads), |first| {
             (first..self.count).step_by(threads as usize).try_for_each(|number| {
                 let path = self.path(root, number);
                 work(&path, number).with_context(|| path.display().to_string())
@@ -104,7 +104,7 @@ impl Files {
 }
 
 /// Runs `work` for every item, each in a thread of its own.
-pub fn at_once<T: Send>(
+pub fn in_threads<T: Send>(
     items: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> Result<()> + Sync,
 ) -> Result<()> {

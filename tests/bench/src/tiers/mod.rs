@@ -21,7 +21,7 @@ use super::Setup;
 use super::measure::machine_cpu_seconds;
 use super::mount::drop_caches;
 use super::report::{Report, Sample};
-pub use files::at_once;
+pub use files::in_threads;
 use files::{Files, MIB};
 use stage::{Host, Server, Stage, System, run as run_command};
 
@@ -196,7 +196,7 @@ impl Turn<'_> {
     /// Times all hosts, which read the same file at the same time.
     fn stream(&mut self, row: &'static str, hosts: &[Host<'_>], files: Files) -> Result<f64> {
         let read = |at: &[PathBuf]| {
-            at_once(at, |at| files.read(at, 1)).map(|()| files.total_bytes() * at.len() as f64)
+            in_threads(at, |at| files.read(at, 1)).map(|()| files.total_bytes() * at.len() as f64)
         };
         self.time((row, hosts.len() as u32, "MB/s"), hosts, read)
     }

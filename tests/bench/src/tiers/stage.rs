@@ -20,7 +20,7 @@ use crate::mount::mounted::{Mounted, guarded};
 /// Delay added to each response of the bucket.
 const DELAY: Duration = Duration::from_millis(20);
 /// Work in a mount that takes longer than this is considered hung.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The metadata store of the JuiceFS volume. SQLite needs no server, and is at least as fast as Redis on one
 /// host.
 const JUICEFS_NAMES: &str = "sqlite3://juicefs.db";
@@ -163,7 +163,7 @@ impl Stage<'_> {
         let mut command = self.command(System::Eggs);
         command.args(words.split(' ')).arg("--cache-dir").arg(self.cache(host));
         let process = Process::spawn("cache serve", &mut command);
-        process.wait_for("its start", PATIENCE, |line| line.starts_with("serving").then_some(()));
+        process.wait_for("its start", TIMEOUT, |line| line.starts_with("serving").then_some(()));
         Ok(Server(process))
     }
 }
@@ -176,7 +176,7 @@ impl Server {
     /// was killed.
     pub fn stop(mut self) {
         self.0.signal(Signal::TERM);
-        self.0.wait(PATIENCE);
+        self.0.wait(TIMEOUT);
     }
 }
 
@@ -190,7 +190,7 @@ pub fn run(command: &mut Command) -> Result<()> {
 fn guard_all<T>(places: &[PathBuf], work: Box<dyn FnOnce() -> Result<T> + '_>) -> Result<T> {
     match places {
         [] => work(),
-        [first, rest @ ..] => guarded(first, PATIENCE, || guard_all(rest, work)),
+        [first, rest @ ..] => guarded(first, TIMEOUT, || guard_all(rest, work)),
     }
 }
 

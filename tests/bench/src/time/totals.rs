@@ -18,7 +18,7 @@ const DIRECTORIES: u32 = 10_000;
 const FILES_IN_EACH: u32 = 20;
 const CHANGES: u32 = 100;
 /// Time for the janitor to propagate the totals of the new tree.
-const TOLD_WITHIN: Duration = Duration::from_secs(15);
+const PROPAGATION_TIME: Duration = Duration::from_secs(15);
 
 pub async fn run(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     client.make("/wide").directory().await?;
@@ -26,7 +26,7 @@ pub async fn run(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
         put(&new_directory(client, &format!("/wide/{n}")).await?, FILES_IN_EACH, &Bytes::from_static(b"1"))
             .await?;
     }
-    tokio::time::sleep(TOLD_WITHIN).await;
+    tokio::time::sleep(PROPAGATION_TIME).await;
     let mut rows: [Vec<Sample>; 5] = Default::default();
     for _ in 0..setup.runs {
         let since = now(client).await?.0.to_string();

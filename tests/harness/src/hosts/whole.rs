@@ -10,8 +10,8 @@ use crate::command::PAUSE_MAX;
 use crate::{TOO_LONG, runtime};
 
 /// Maximum age of a recent heartbeat. Heartbeats are sent every second.
-const FRESH: Duration = Duration::from_millis(2500);
-const IMPATIENT: Duration = Duration::from_secs(3);
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_millis(2500);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of entries by which a follower may lag its leader and still count as caught up. This allows for
 /// heartbeats being a second old.
 const BEHIND_MAX: u64 = 5000;
@@ -39,7 +39,7 @@ impl Hosts {
         }
         // After a fault, the registry reports the earlier state for a while, so check that it lists the
         // current stores.
-        match self.on_client(|| runtime().block_on(self.what_is_old())) {
+        match self.on_client(|| runtime().block_on(self.find_stale_state())) {
             Some(what) => {
                 last.push_str(&what);
                 false
@@ -62,10 +62,10 @@ impl Hosts {
     }
 
     /// Describes a difference between the cluster map and the actual state, if there is one.
-    async fn what_is_old(&self) -> Option<String> {
+    async fn find_stale_state(&self) -> Option<String> {
         let shuckle = self.shuckles();
         let secret = self.client_secret();
-        let options = Options { shuckle, secret, timeout: IMPATIENT, ..Options::default() };
+        let options = Options { shuckle, secret, timeout: SHORT_TIMEOUT, ..Options::default() };
         let map = match Client::connect(options).await {
             Ok(client) => client.cluster_map().await,
             Err(error) => Err(error),
@@ -79,7 +79,7 @@ impl Hosts {
             .map(|(host, part)| u64::from_str_radix(&self.store(*host, part), 16).expect("a store"))
             .collect();
         let is_heard_of = |id: &u64| {
-            let fresh = |at: u64| map.now.saturating_sub(at) < u64::try_from(FRESH.as_nanos()).unwrap_or(0);
+            let fresh = |at: u64| map.now.saturating_sub(at) < u64::try_from(HEARTBEAT_AGE_MAX.as_nanos()).unwrap_or(0);
             map.stores.iter().any(|store| store.id == *id && store.alive && fresh(store.last_seen))
         };
         if let Some(silent) = now.iter().find(|id| !is_heard_of(id)) {

@@ -131,7 +131,7 @@ pub(super) fn spoil<T: Table + ?Sized>(
 }
 
 /// Rewrites a reply to implement [`Bug::LockedIsNotEmpty`].
-pub(super) fn retell<T: Table + ?Sized>(
+pub(super) fn rewrite_reply<T: Table + ?Sized>(
     tx: &Tx<'_, T>,
     command: &[u8],
     reply: Bytes,

@@ -18,7 +18,7 @@ use eggs_backup_core::{PlaceListing, place};
 use eggs_machine::group;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, InodeId, Time, pb};
 
-use self::replaying::{Tables, at_once};
+use self::replaying::{Tables, expect_ready};
 use super::facts::Facts;
 use crate::WorkloadKind;
 use crate::nodes::folders::{Folder, SharedFolders};
@@ -33,7 +33,7 @@ pub(crate) type BlockOnDisk = (u64, u64);
 pub(crate) struct Ledger {
     pub folders: SharedFolders,
     /// Whether the janitors are prevented from starting backup rounds.
-    pub are_put_off: bool,
+    pub are_rounds_paused: bool,
     /// The rounds that have succeeded since the checker last ran.
     pub ended: Vec<EndedRound>,
     /// The blocks that were on the disks at a restore but are unknown to the restored backup.
@@ -185,7 +185,7 @@ pub(crate) fn watch(world: &World) -> Result<(), Violation> {
     let ledger = &mut *world.common.backups.borrow_mut();
     let changed = std::mem::take(&mut ledger.folders.borrow_mut().changed);
     for &place in &changed {
-        look_at(world, ledger, place)?;
+        check_place(world, ledger, place)?;
     }
     offsite::watch(world, ledger, world.common.bucket_id().is_some_and(|bucket| changed.contains(&bucket)))?;
     for EndedRound { place, manifest, began } in std::mem::take(&mut ledger.ended) {
@@ -197,7 +197,7 @@ pub(crate) fn watch(world: &World) -> Result<(), Violation> {
     Ok(())
 }
 
-fn look_at(world: &World, ledger: &mut Ledger, place: BlockServiceId) -> Result<(), Violation> {
+fn check_place(world: &World, ledger: &mut Ledger, place: BlockServiceId) -> Result<(), Violation> {
     let folder = ledger.folders.borrow().of(place);
     let mut cuts = ledger.cuts.remove(&place).unwrap_or_default();
     let Some(manifest) = whole_newest(ledger, place, &folder)? else { return Ok(()) };
@@ -235,9 +235,9 @@ fn whole_newest(
     folder: &Folder,
 ) -> Result<Option<pb::BackupManifest>, Violation> {
     let broken = |error| Check::Places.violated(format!("BK-3: {place}: {error}"));
-    let listing = at_once(PlaceListing::read(folder)).map_err(broken)?;
+    let listing = expect_ready(PlaceListing::read(folder)).map_err(broken)?;
     let Some(&number) = listing.manifests().last() else { return Ok(None) };
-    let manifest = at_once(place::read_manifest(folder, number)).map_err(broken)?;
+    let manifest = expect_ready(place::read_manifest(folder, number)).map_err(broken)?;
     let is_cleared = |name: BackupFileName| ledger.cleared.contains(&(place, name.to_string()));
     match listing.first_missing_file(&manifest) {
         None => Ok((manifest.cut != 0).then_some(manifest)),

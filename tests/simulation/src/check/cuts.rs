@@ -25,13 +25,13 @@ use crate::world::{Node, World};
 const ONE_IN: u64 = 2;
 const PATIENCE: u64 = 60 * SECOND;
 /// A duration shorter than any timeout.
-const AT_ONCE: u64 = 900 * MILLISECOND;
+const BELOW_ANY_TIMEOUT: u64 = 900 * MILLISECOND;
 /// Time for leaders to move, for the registry to draw its conclusions, and for probes to notice a healed
 /// network.
 const SETTLED_AFTER: u64 = 20 * SECOND;
 /// The duration of a partition. It exceeds both the registry's delay before replacing a store and three
 /// checks for the preferred leaders.
-const LASTS: u64 = 30 * SECOND;
+const PARTITION_DURATION: u64 = 30 * SECOND;
 /// The number of directories that one pass creates, spread over several shards.
 const DIRECTORIES: usize = 4;
 
@@ -79,7 +79,7 @@ fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     };
     world.cut(&partition);
     let calls = work(world, "client").map_err(during)?;
-    world.mend(&partition);
+    world.heal(&partition);
     world.run_for(SETTLED_AFTER)?;
     // Run twice, because the probes are only sent along with the first requests.
     let mut known = calls.port.leaders(|leaders| leaders.clone());
@@ -120,7 +120,7 @@ fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), Violation> 
     work(world, "begun").map_err(during)?;
     world.run_for(SETTLED_AFTER)?;
     let elections = world.kernel.oracle.elections();
-    world.run_for(LASTS)?;
+    world.run_for(PARTITION_DURATION)?;
     work(world, "lasts").map_err(during)?;
     match world.kernel.oracle.elections() - elections {
         0 => {}
@@ -190,7 +190,7 @@ fn work(world: &mut World, name: &'static str) -> Result<Calls, Violation> {
             calls.write_file(&file, until()).await.map_err(|error| format!("a new file: {error:?}"))?;
         }
         look(calls, PATIENCE).await?;
-        look(calls, AT_ONCE).await
+        look(calls, BELOW_ANY_TIMEOUT).await
     })
 }
 

@@ -157,7 +157,7 @@ impl<'a> Checker<'a> {
         for (edge, at) in births {
             let Some(version) = self.version(edge, |v| v.created_at == at) else { continue };
             let by = self.maker_of_birth(edge, version);
-            self.put_down(edge, at, by, true);
+            self.attribute_to(edge, at, by, true);
         }
         let deaths: Vec<(&Edge, Time)> =
             self.deaths.iter().filter(|(_, by)| by.is_none()).map(|(&key, _)| key).collect();
@@ -169,7 +169,7 @@ impl<'a> Checker<'a> {
             if let Some(&by) = self.births.get(&(edge, at)) {
                 if version.died.is_some_and(|(_, owned)| !owned) {
                     match by.filter(|&n| self.gives_away(n, edge)) {
-                        Some(n) => self.put_down(edge, at, Some(n), false),
+                        Some(n) => self.attribute_to(edge, at, Some(n), false),
                         None => self.wrong.push(format!(
                             "{edge:?} was replaced at {at:?}, but its inode is not owned there"
                         )),
@@ -178,11 +178,11 @@ impl<'a> Checker<'a> {
                 continue;
             }
             let by = self.maker_of_death(edge, version);
-            self.put_down(edge, at, by, false);
+            self.attribute_to(edge, at, by, false);
         }
     }
 
-    fn put_down(&mut self, edge: &'a Edge, at: Time, by: Option<usize>, birth: bool) {
+    fn attribute_to(&mut self, edge: &'a Edge, at: Time, by: Option<usize>, birth: bool) {
         match by {
             Some(n) => {
                 self.effects[n] += 1;
@@ -419,7 +419,7 @@ fn seen(history: &History, facts: &Facts, changes: &BTreeMap<Edge, Vec<Change>>,
         if operation.outcome == Outcome::Unknown {
             continue;
         }
-        let sight = Sight { history, facts, changes, operation };
+        let sight = ClaimChecker { history, facts, changes, operation };
         for claim in &operation.claims {
             if let Claim::Saw { edge, expect, at: None } = claim {
                 let all = changes.get(edge).map_or(&[][..], Vec::as_slice);
@@ -442,14 +442,14 @@ fn seen(history: &History, facts: &Facts, changes: &BTreeMap<Edge, Vec<Change>>,
     }
 }
 
-struct Sight<'a> {
+struct ClaimChecker<'a> {
     history: &'a History,
     facts: &'a Facts,
     changes: &'a BTreeMap<Edge, Vec<Change>>,
     operation: &'a Operation,
 }
 
-impl Sight<'_> {
+impl ClaimChecker<'_> {
     fn holds(&self, claim: &Claim) -> bool {
         match claim {
             // These claims are checked elsewhere.

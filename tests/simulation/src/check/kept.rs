@@ -201,11 +201,11 @@ fn read(world: &World, directory: InodeId, at: Time, there: &BTreeMap<Bytes, Ino
 }
 
 /// Margin for clock skew, because the one-hour keep-alive is measured by the clock of the file's shard.
-const DOUBT: u64 = 60 * SECOND;
+const CLOCK_SKEW_MARGIN: u64 = 60 * SECOND;
 
 fn held(facts: &Facts, file: InodeId, hold: &Operation, wrong: &mut Vec<String>) {
     let (Some(held_at), Some(&collected_at)) = (hold.returned, facts.collected.get(&file)) else { return };
-    let held_until = held_at + HOLD.as_nanos() as u64 - DOUBT;
+    let held_until = held_at + HOLD.as_nanos() as u64 - CLOCK_SKEW_MARGIN;
     if (held_at + 1..held_until).contains(&collected_at) {
         wrong.push(format!("file {file} was held from {held_at} on, and collected at {collected_at}"));
     }

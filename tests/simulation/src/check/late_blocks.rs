@@ -15,7 +15,7 @@ use crate::world::{Node, World};
 const SIZE: u32 = 10_000;
 const FILES: usize = 5;
 /// How long the host is slow or frozen. This is longer than writing the files takes.
-const TROUBLE: u64 = 12 * SECOND;
+const FAULT_DURATION: u64 = 12 * SECOND;
 /// One second to detect that the host is unresponsive, plus the latency of the slowest shard and the slowest
 /// disk.
 const FIRST_WAIT_MAX: u64 = 2 * SECOND;
@@ -31,7 +31,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
         return Ok(());
     };
 
-    world.kernel.slow_disks.insert(host, world.kernel.now + TROUBLE);
+    world.kernel.slow_disks.insert(host, world.kernel.now + FAULT_DURATION);
     let waits = write_files(world, 0)?;
     world.kernel.slow_disks.remove(&host);
     if waits.iter().any(|&(_, has_moved)| has_moved) {
@@ -40,7 +40,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
         );
     }
 
-    let thaw = world.kernel.now + TROUBLE;
+    let thaw = world.kernel.now + FAULT_DURATION;
     world.paused.insert(host, thaw);
     let waits = write_files(world, thaw)?;
     let long: Vec<u64> = waits.iter().map(|&(took, _)| took).filter(|&took| took > USUAL_WAIT_MAX).collect();
@@ -59,7 +59,7 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, Violati
         let calls = Calls::join(port).await;
         for _ in 0..FILES {
             let attributes = pb::NewAttributes::default();
-            let until = calls.port.now() + TROUBLE;
+            let until = calls.port.now() + FAULT_DURATION;
             match calls.write_spans(InodeId::ROOT, attributes, &bytes, &policies(), Some(1), until).await {
                 Ok(_) => {}
                 Err(error @ FileError::Wrong(_)) => {

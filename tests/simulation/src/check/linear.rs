@@ -14,11 +14,11 @@ use std::fmt::Debug;
 
 /// The maximum number of states that one search may visit. Beyond this limit the search gives up and reports
 /// that.
-const SITUATIONS_MAX: usize = 200_000;
+const SEARCH_STATES_MAX: usize = 200_000;
 
 /// The value that an operation wrote to the register or read from it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Act<V, S> {
+pub(crate) enum RegisterAction<V, S> {
     Write(V),
     Read(S),
 }
@@ -29,7 +29,7 @@ pub(crate) struct Operation<V, S> {
     pub invoked: u64,
     /// When the operation returned, or `None` if it never did.
     pub returned: Option<u64>,
-    pub act: Act<V, S>,
+    pub act: RegisterAction<V, S>,
     /// Whether the operation is known to have taken effect.
     pub certain: bool,
     /// The operation's description in reports.
@@ -38,7 +38,7 @@ pub(crate) struct Operation<V, S> {
 
 /// The result of a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum LinearizabilityResult {
     Linearizable,
     /// No valid order exists. Holds the longest sequence that could be ordered, and the operations that could
     /// not follow it.
@@ -62,16 +62,16 @@ pub(crate) fn search<V: Copy + Ord + Debug, S>(
     operations: &[Operation<V, S>],
     first: V,
     fits: &dyn Fn(&S, V) -> bool,
-) -> Verdict {
+) -> LinearizabilityResult {
     let done = vec![0u64; operations.len().div_ceil(64)];
     let mut search = Search { operations, fits, seen: BTreeSet::new(), order: Vec::new(), best: Vec::new() };
     match search.go(done, first) {
-        Some(true) => Verdict::Linearizable,
-        None => Verdict::TooLarge,
+        Some(true) => LinearizabilityResult::Linearizable,
+        None => LinearizabilityResult::TooLarge,
         Some(false) => {
             let left = (0..operations.len()).filter(|n| !search.best.contains(n) && operations[*n].certain);
             let name = |n: usize| operations[n].name.clone();
-            Verdict::Not {
+            LinearizabilityResult::Not {
                 stuck: left.map(name).collect(),
                 ordered: search.best.iter().copied().map(name).collect(),
             }
@@ -93,14 +93,14 @@ impl<V: Copy + Ord + Debug, S> Search<'_, V, S> {
         if left.iter().all(|&n| !self.operations[n].certain) {
             return Some(true);
         }
-        if self.seen.len() >= SITUATIONS_MAX {
+        if self.seen.len() >= SEARCH_STATES_MAX {
             return None;
         }
         if self.seen.insert((done.clone(), value)) {
             let first_answer = self.first_answer(&left);
             for &n in &left {
                 let operation = &self.operations[n];
-                let Act::Write(written) = operation.act else { continue };
+                let RegisterAction::Write(written) = operation.act else { continue };
                 if operation.invoked > first_answer {
                     continue;
                 }
@@ -131,7 +131,7 @@ impl<V: Copy + Ord + Debug, S> Search<'_, V, S> {
             let before = self.order.len();
             for n in left {
                 let operation = &self.operations[n];
-                if let Act::Read(seen) = &operation.act
+                if let RegisterAction::Read(seen) = &operation.act
                     && operation.invoked <= first_answer
                     && (self.fits)(seen, value)
                 {
@@ -151,17 +151,17 @@ mod tests {
     use super::*;
 
     fn write(invoked: u64, returned: u64, value: u8) -> Operation<u8, u8> {
-        let act = Act::Write(value);
+        let act = RegisterAction::Write(value);
         Operation { invoked, returned: Some(returned), act, certain: true, name: format!("write {value}") }
     }
 
     fn read(invoked: u64, returned: u64, value: u8) -> Operation<u8, u8> {
-        let act = Act::Read(value);
+        let act = RegisterAction::Read(value);
         Operation { invoked, returned: Some(returned), act, certain: true, name: format!("read {value}") }
     }
 
     fn is_linearizable(operations: &[Operation<u8, u8>]) -> bool {
-        search(operations, 0, &|seen, value| *seen == value) == Verdict::Linearizable
+        search(operations, 0, &|seen, value| *seen == value) == LinearizabilityResult::Linearizable
     }
 
     #[test]
@@ -198,6 +198,6 @@ mod tests {
             all.push(read(n * 10 + 26, n * 10 + 29, (n % 250) as u8));
         }
         let verdict = search(&all, 0, &|seen, value| *seen == value);
-        assert!(verdict != Verdict::TooLarge);
+        assert!(verdict != LinearizabilityResult::TooLarge);
     }
 }

@@ -86,20 +86,20 @@ use facts::Facts;
 /// checks from running.
 pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     if world.cluster.workload == crate::WorkloadKind::Links {
-        return of_links(world, wrong);
+        return run_link_checks(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Readers {
         wrong.extend(repaired::work_off(world).err());
-        return of_rows(world, wrong);
+        return run_row_checks(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Holds {
-        return of_rows(world, wrong);
+        return run_row_checks(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Needs {
-        return of_kept(world, wrong, needs::check);
+        return run_retention_checks(world, wrong, needs::check);
     }
     if world.cluster.workload == crate::WorkloadKind::Versions {
-        return of_kept(world, wrong, versions::check);
+        return run_retention_checks(world, wrong, versions::check);
     }
     // Audit before any repair: every file must read back despite the blocks that faults have lost or damaged.
     let facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
@@ -128,7 +128,7 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
         audit(world, &facts, wrong);
     }
     if world.cluster.workload.has_backups() {
-        of_backups(world, wrong);
+        run_backup_checks(world, wrong);
         return Ok(());
     }
     // The other scenarios need more disks.
@@ -153,7 +153,7 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
 }
 
 /// Runs the final checks for workloads with backups, omitting the checks that run their own scenario.
-fn of_backups(world: &mut World, wrong: &mut Vec<Violation>) {
+fn run_backup_checks(world: &mut World, wrong: &mut Vec<Violation>) {
     Check::Ids.run(wrong, |found| ids::check(world, found));
     if wrong.is_empty() {
         expiry(world, wrong);
@@ -167,7 +167,7 @@ fn of_backups(world: &mut World, wrong: &mut Vec<Violation>) {
 }
 
 /// Runs the checks for the `links` workload.
-fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+fn run_link_checks(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     Check::Links.run(wrong, |found| links::check(world, false, found));
     Check::Totals.run(wrong, |found| totals::check(world, false, found));
     // The collector may purge a last link only after the first idle period.
@@ -177,12 +177,12 @@ fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violati
     }
     Check::Links.run(wrong, |found| links::check(world, true, found));
     Check::Totals.run(wrong, |found| totals::check(world, true, found));
-    of_rows(world, wrong)
+    run_row_checks(world, wrong)
 }
 
 /// Runs the checks for the `needs` and `versions` workloads, after the collector has removed everything that
 /// it ever will.
-fn of_kept(
+fn run_retention_checks(
     world: &mut World,
     wrong: &mut Vec<Violation>,
     read: impl FnOnce(&mut World) -> Result<Vec<Violation>, Violation>,
@@ -194,11 +194,11 @@ fn of_kept(
     // compared.
     wrong.extend(world.quiet().err());
     Check::Tree.run(wrong, |found| tree::fsck(world, found));
-    of_rows(world, wrong)
+    run_row_checks(world, wrong)
 }
 
 /// Runs the checks that need no history.
-fn of_rows(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+fn run_row_checks(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     let mut facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
     Check::Totals.run(wrong, |found| totals::check(world, false, found));
     facts.files.retain(|file, _| !file.is_link());

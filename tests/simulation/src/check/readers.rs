@@ -37,7 +37,7 @@ pub(crate) fn watch(world: &mut World) -> Result<(), Violation> {
             world.kernel.oracle.count_shared("answers while the newest replica is down", 1);
             continue;
         };
-        let (op, is_whole) = as_far_as(op, &reply);
+        let (op, is_whole) = answered_part(op, &reply);
         let views = |other| (other == shard).then_some(view);
         let truth = eggs_shard_core::look(views, shard, (&op, None), &Cluster::default(), Time::ZERO);
         let truth = truth.and_then(Result::ok).map(|truth| covered(truth, is_whole));
@@ -76,7 +76,7 @@ fn newest(world: &World, shard: ShardId) -> Option<&MemoryTable> {
 
 /// Returns the request for the part that `reply` has answered, and whether that part is the whole request. A
 /// walk that is served from memory may end early.
-fn as_far_as(mut op: Op, reply: &Reply) -> (Op, bool) {
+fn answered_part(mut op: Op, reply: &Reply) -> (Op, bool) {
     let (Op::Walk(walk), Reply::Walk(reply)) = (&mut op, reply) else { return (op, true) };
     let is_whole = reply.stopped.is_some() || reply.consumed as usize == walk.components.len();
     if !is_whole {

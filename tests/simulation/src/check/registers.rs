@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use eggs_proto::InodeId;
 
 use super::edges::Change;
-use super::linear::{Act, Operation, Verdict, search};
+use super::linear::{RegisterAction, Operation, LinearizabilityResult, search};
 use crate::client::workload::MODE_BITS;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 
 /// Statistics of the searches.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Searched {
+pub(crate) struct LinearizabilityStats {
     pub registers: usize,
     pub operations: usize,
     /// The number of registers whose search was abandoned.
@@ -28,8 +28,8 @@ pub(crate) fn check(
     history: &History,
     changes: &BTreeMap<Edge, Vec<Change>>,
     wrong: &mut Vec<String>,
-) -> Searched {
-    let mut searched = Searched::default();
+) -> LinearizabilityStats {
+    let mut searched = LinearizabilityStats::default();
     for (edge, operations) in edges(history, changes) {
         let verdict = search(&operations, None, &|expect: &Expect, value| expect.holds(value));
         searched.take(&format!("{edge:?}"), operations.len(), verdict, wrong);
@@ -42,14 +42,14 @@ pub(crate) fn check(
     searched
 }
 
-impl Searched {
-    fn take(&mut self, what: &str, operations: usize, verdict: Verdict, wrong: &mut Vec<String>) {
+impl LinearizabilityStats {
+    fn take(&mut self, what: &str, operations: usize, verdict: LinearizabilityResult, wrong: &mut Vec<String>) {
         self.registers += 1;
         self.operations += operations;
         match verdict {
-            Verdict::Linearizable => {}
-            Verdict::TooLarge => self.too_large += 1,
-            Verdict::Not { ordered, stuck } => {
+            LinearizabilityResult::Linearizable => {}
+            LinearizabilityResult::TooLarge => self.too_large += 1,
+            LinearizabilityResult::Not { ordered, stuck } => {
                 let last = ordered.iter().rev().take(3).rev().collect::<Vec<_>>();
                 let stuck = stuck.iter().take(5).collect::<Vec<_>>();
                 wrong
@@ -71,7 +71,7 @@ fn edges(history: &History, changes: &BTreeMap<Edge, Vec<Change>>) -> BTreeMap<E
             of.push(Operation {
                 invoked: by.invoked,
                 returned: by.returned,
-                act: Act::Write(change.after),
+                act: RegisterAction::Write(change.after),
                 certain: true,
                 name: format!("{} ({}) to {:?}", by.id, by.what, change.after),
             });
@@ -87,7 +87,7 @@ fn edges(history: &History, changes: &BTreeMap<Edge, Vec<Change>>) -> BTreeMap<E
             all.entry(edge.clone()).or_default().push(Operation {
                 invoked: operation.invoked,
                 returned: operation.returned,
-                act: Act::Read(*expect),
+                act: RegisterAction::Read(*expect),
                 certain: true,
                 name: format!("{} ({}) saw {expect:?}", operation.id, operation.what),
             });
@@ -101,8 +101,8 @@ fn modes(history: &History) -> BTreeMap<InodeId, Vec<Operation<u32, u32>>> {
     for operation in history.operations.iter().filter(|operation| operation.outcome != Outcome::Refused) {
         for claim in &operation.claims {
             let (inode, act) = match claim {
-                Claim::Set { inode, .. } => (*inode, Act::Write(operation.id & MODE_BITS)),
-                Claim::Mode { inode, mode } => (*inode, Act::Read(mode & MODE_BITS)),
+                Claim::Set { inode, .. } => (*inode, RegisterAction::Write(operation.id & MODE_BITS)),
+                Claim::Mode { inode, mode } => (*inode, RegisterAction::Read(mode & MODE_BITS)),
                 _ => continue,
             };
             all.entry(inode).or_default().push(Operation {

@@ -17,7 +17,7 @@ use crate::world::World;
 
 /// How long the map is polled after a change.
 const WATCHED: u64 = 6 * SECOND;
-const LOOK: u64 = 200 * MILLISECOND;
+const POLL_INTERVAL: u64 = 200 * MILLISECOND;
 /// The time by which the map must report a number.
 const KNOWN_AFTER: u64 = 60 * SECOND;
 
@@ -33,7 +33,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
             waited if waited >= KNOWN_AFTER => {
                 return Err(Check::Safety.violated("what the cluster can lose stays unknown"));
             }
-            _ => world.run_for(LOOK)?,
+            _ => world.run_for(POLL_INTERVAL)?,
         }
     }
 }

@@ -27,7 +27,7 @@ const _: () = assert!(HEARD_AFTER.as_secs() * SILENCES as u64 > EDEN_DEADLINE.as
 const PATIENCE: u64 = 60 * SECOND;
 
 /// The pending file of an idle writer.
-struct Silent {
+struct IdleWriter {
     keeper: Keeper,
     written: Written,
 }
@@ -48,7 +48,7 @@ fn now(calls: &Calls) -> Duration {
     Duration::from_nanos(calls.port.now())
 }
 
-async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, Violation> {
+async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<IdleWriter>, Violation> {
     let asked = now(calls);
     let until = calls.port.now() + PATIENCE;
     let attributes = pb::NewAttributes::default();
@@ -56,7 +56,7 @@ async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, Violation>
         Ok(Some(written)) => {
             let mut keeper = Keeper::default();
             keeper.begin(InodeId(written.eden.file), written.eden.cookie, asked);
-            Ok(Some(Silent { keeper, written }))
+            Ok(Some(IdleWriter { keeper, written }))
         }
         Err(error @ FileError::Wrong(_)) => {
             Err(Check::Silence.violated(format!("a writer that is to be silent: {error:?}")))
@@ -65,7 +65,7 @@ async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, Violation>
     }
 }
 
-async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, Violation> {
+async fn keep(calls: &Calls, mut silent: IdleWriter) -> Result<IdleWriter, Violation> {
     let asked = now(calls);
     for (shard, files) in silent.keeper.due(asked) {
         if calls.port.cluster.bug == Some(Bug::SilentWriters) {
@@ -93,7 +93,7 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, Violation> {
 }
 
 /// Certifies the file's last span and then abandons the file, so that later checks find nothing of it.
-async fn end(calls: &Calls, silent: Silent) -> Result<(), Violation> {
+async fn end(calls: &Calls, silent: IdleWriter) -> Result<(), Violation> {
     let Written { eden, certify, .. } = silent.written;
     let file = eden.file;
     let cookie = eden.cookie;

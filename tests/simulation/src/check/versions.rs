@@ -18,7 +18,7 @@ use crate::world::World;
 
 /// The policies of a bucket, besides `versioning` and `object-lock`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Regime {
+pub(crate) enum BucketRetention {
     /// `noncurrent` is longer than a run.
     Lasting,
     /// `noncurrent` is longer than a run, and living files expire.
@@ -29,7 +29,7 @@ pub(crate) enum Regime {
 
 /// A key that is the only one in its directory and its bucket.
 pub(crate) struct Key {
-    pub regime: Regime,
+    pub regime: BucketRetention,
     pub versioned: Versioned,
     /// The name of the key's directory in the bucket.
     pub prefix: Edge,
@@ -97,7 +97,7 @@ impl Key {
         for version in before.dropped.keys().filter(|&&version| find(version).is_some()) {
             wrong.push(self.violated(Check::Versions, &format!("the dropped version {version} is listed")));
         }
-        if self.regime == Regime::Brief {
+        if self.regime == BucketRetention::Brief {
             return Some(wrong);
         }
         for (&version, &since) in before.made.iter().filter(|(version, _)| !after.attacked.contains(version))
@@ -117,7 +117,7 @@ impl Key {
     /// Compares what the key showed at the instant of a write with the ledger. `Time::MAX` is now, in a
     /// cluster that has settled.
     pub async fn check_instant(&self, calls: &Calls, at: Time) -> Option<Violation> {
-        if self.regime == Regime::Brief {
+        if self.regime == BucketRetention::Brief {
             return None;
         }
         let shown = calls.shown(self, if at == Time::MAX { Time::ZERO } else { at }).await?;
@@ -125,7 +125,7 @@ impl Key {
         let (since, floor) = ledger.floor(at)?;
         let is_right = match shown {
             // Expiry leaves no marker.
-            Shown::Nothing => self.regime == Regime::Expiring || ledger.may_have_marker(since, at),
+            Shown::Nothing => self.regime == BucketRetention::Expiring || ledger.may_have_marker(since, at),
             Shown::File(file) => {
                 !ledger.was_dropped(file, at) && ledger.made.get(&file).is_none_or(|&made| made >= since)
             }

@@ -27,7 +27,7 @@ const PATIENCE: u64 = 10 * SECOND;
 /// The percentage of rounds in which the client closes the cluster.
 const CLOSES: u32 = 10;
 
-struct Keeper {
+struct AccessAdmin {
     calls: Calls,
     common: Rc<Common>,
 }
@@ -35,7 +35,7 @@ struct Keeper {
 /// Runs the client from one start until the other clients have finished their operations.
 pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
     let calls = Calls::join(port).await;
-    let keeper = Keeper { calls, common };
+    let keeper = AccessAdmin { calls, common };
     let mut round = 0;
     while keeper.common.left.get() > 0 {
         round += 1;
@@ -56,7 +56,7 @@ pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
     }
 }
 
-impl Keeper {
+impl AccessAdmin {
     async fn ask(&self, op: Op) -> Result<Answer, GaveUp> {
         self.calls.registry(op, self.calls.port.now() + PATIENCE).await
     }

@@ -21,7 +21,7 @@ const ALONE: u32 = 65;
 
 /// Where a client sends an operation when it has a choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum DirectoryOpRoute {
     Any,
     Alone,
     Coordinator,
@@ -29,8 +29,8 @@ pub(crate) enum Way {
 
 impl Calls {
     /// Runs a directory operation and returns the result in the coordinator's format.
-    pub async fn cross(&self, op: Op, way: Way, until: u64) -> Result<Result<Answer, CrossdirError>, GaveUp> {
-        let alone = way == Way::Alone || (way == Way::Any && self.port.chance(ALONE));
+    pub async fn cross(&self, op: Op, way: DirectoryOpRoute, until: u64) -> Result<Result<Answer, CrossdirError>, GaveUp> {
+        let alone = way == DirectoryOpRoute::Alone || (way == DirectoryOpRoute::Any && self.port.chance(ALONE));
         if alone
             && self.is_raised().await
             && let Some((shard, write)) = on_one_shard(&op)

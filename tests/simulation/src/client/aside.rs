@@ -16,13 +16,13 @@ use crate::WorkloadKind;
 const SPANS: usize = 4;
 
 impl Calls {
-    pub(super) fn writes_aside(&self) -> bool {
+    pub(super) fn uses_staged_spans(&self) -> bool {
         self.port.cluster.workload == WorkloadKind::Wide && self.map.borrow().level >= LEVEL_DRIVES
     }
 
     /// Works like [`Calls::write_spans`], but with staged spans. If the file is abandoned, its staged spans
     /// are left to expire, as with a killed writer.
-    pub(super) async fn write_aside(
+    pub(super) async fn write_staged_spans(
         &self,
         new: &NewFile<'_>,
         until: u64,

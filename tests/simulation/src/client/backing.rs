@@ -37,7 +37,7 @@ use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::check::backups::EndedRound;
 use crate::kernel::{MILLISECOND, SECOND};
-use crate::nodes::{Asking, go_on, whole_map};
+use crate::nodes::{PendingRequest, go_on, whole_map};
 use crate::violation::Check;
 
 /// How long a request is retried before its round fails.
@@ -57,8 +57,8 @@ pub(super) enum Role {
     Finishing,
 }
 
-pub(super) struct Backer {
-    line: Line,
+pub(super) struct BackupRunner {
+    line: BackupContext,
     /// The promise of each chosen disk and of the bucket.
     promises: RefCell<BTreeMap<BlockServiceId, BackupPromise>>,
     /// The writer of each destination. A writer is removed from this map while its round runs.
@@ -70,7 +70,7 @@ pub(super) struct Backer {
 
 /// The context that a janitor needs to send requests.
 #[derive(Clone)]
-struct Line {
+struct BackupContext {
     calls: Calls,
     common: Rc<Common>,
     role: Role,
@@ -85,7 +85,7 @@ pub(super) struct Horizon {
     places: Vec<BlockServiceId>,
 }
 
-impl Line {
+impl BackupContext {
     fn has_bug(&self, bug: Bug) -> bool {
         self.calls.port.cluster.bug == Some(bug)
     }
@@ -105,12 +105,12 @@ impl Line {
     }
 }
 
-impl Backer {
-    pub fn new(calls: Calls, common: Rc<Common>, role: Role, restripes: Rc<Gate>) -> Rc<Backer> {
+impl BackupRunner {
+    pub fn new(calls: Calls, common: Rc<Common>, role: Role, restripes: Rc<Gate>) -> Rc<BackupRunner> {
         let promises =
             RefCell::new(common.bucket_id().map(|id| (id, BackupPromise::default())).into_iter().collect());
-        let line = Line { calls, common, role, review: Rc::default() };
-        Rc::new(Backer { line, promises, writers: RefCell::default(), began: Cell::default(), restripes })
+        let line = BackupContext { calls, common, role, review: Rc::default() };
+        Rc::new(BackupRunner { line, promises, writers: RefCell::default(), began: Cell::default(), restripes })
     }
 
     /// Whether the bucket gets the contents of files.
@@ -159,7 +159,7 @@ impl Backer {
                 _ => 600,
             };
             port.sleep(port.below(pause_ms_max) as u64 * MILLISECOND).await;
-            if !self.line.common.backups.borrow().are_put_off {
+            if !self.line.common.backups.borrow().are_rounds_paused {
                 self.round().await;
             }
         }
@@ -179,7 +179,7 @@ impl Backer {
         }
         let disks = self.choose(&map);
         let places = disks.iter().copied().chain(self.line.common.bucket_id());
-        let round_of = |id| Box::pin(Rc::clone(self).round_of(id)) as Asking<bool>;
+        let round_of = |id| Box::pin(Rc::clone(self).round_of(id)) as PendingRequest<bool>;
         let mut rounds: Vec<_> = places.map(round_of).collect();
         let mut are_complete = !disks.is_empty();
         poll_fn(|_| {

@@ -1,5 +1,5 @@
 //! Sends requests in the same way as the client library: [`ask`], the production retry loop, finds the
-//! replica that can answer. Only the transport differs, and [`Trail`] monitors it.
+//! replica that can answer. Only the transport differs, and [`RoutingTrace`] monitors it.
 //!
 //! Occasionally a call that was already answered is repeated, and must get the same reply.
 
@@ -56,7 +56,7 @@ const ANOTHER_AFTER: Duration = Duration::from_millis(500);
 const MAP_AGE_MAX: u64 = 5 * SECOND;
 const RENEW_TIMEOUT: u64 = 3 * SECOND;
 /// The pause before retrying a request that was rejected because a disk is full.
-const ROOM_PAUSE: u64 = 200 * MILLISECOND;
+const NO_SPACE_PAUSE: u64 = 200 * MILLISECOND;
 
 /// The session and the sequence number of a write.
 pub(super) type Ids = (SessionId, u64);
@@ -71,7 +71,7 @@ pub(super) type Answered<T, E> = Result<Result<T, E>, GaveUp>;
 
 /// The resolved state of a name that a transaction has locked.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Fate {
+pub(crate) enum LockedNameState {
     There,
     Gone,
     /// The name was exchanged and now leads to another inode.
@@ -106,13 +106,13 @@ pub(crate) struct KnownMap {
 /// Tracks the replicas' replies to one request at the network level, to check that leader hints are followed
 /// (CL-17).
 #[derive(Default)]
-struct Trail {
+struct RoutingTrace {
     asked: BTreeSet<Arc<str>>,
     /// The replica that must be asked next.
     next: Option<Arc<str>>,
 }
 
-impl Trail {
+impl RoutingTrace {
     /// Records that the request is sent to `address`. Returns a description of the violation if this ignores
     /// a leader hint.
     fn goes_to(&mut self, address: &Arc<str>) -> Option<String> {
@@ -229,7 +229,7 @@ impl Calls {
         if self.port.now() > self.map.borrow().asked_at + MAP_AGE_MAX {
             renew();
         }
-        let trail = &RefCell::new(Trail::default());
+        let trail = &RefCell::new(RoutingTrace::default());
         let attempt = |address: Arc<str>, pass_on| {
             let detour = trail.borrow_mut().goes_to(&address);
             self.complaints.borrow_mut().extend(detour.map(|what| Check::Routing.violated(what)));
@@ -277,7 +277,7 @@ impl Calls {
         group: GroupId,
         address: &Arc<str>,
         outcome: Outcome<T>,
-        trail: &RefCell<Trail>,
+        trail: &RefCell<RoutingTrace>,
     ) -> Outcome<T> {
         let (leader, words) = match outcome {
             Outcome::Elsewhere(Some(leader), words) => (leader, words),
@@ -428,7 +428,7 @@ impl Calls {
     }
 
     /// Occasionally gives the client a stale leader for the shard.
-    fn go_astray(&self, shard: ShardId) {
+    fn pick_stale_leader(&self, shard: ShardId) {
         if !self.port.chance(ASTRAY) {
             return;
         }
@@ -484,7 +484,7 @@ impl Calls {
             };
             let answer = self.ask(Target::of(shard, &op), kept, until, attempt).await?;
             match answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)) {
-                Err(ShardError::NoSpace) => self.wait_for_room(self.shard_adds(&op), &op, until).await?,
+                Err(ShardError::NoSpace) => self.wait_for_space(self.shard_adds(&op), &op, until).await?,
                 answer => return Ok(answer),
             }
         }
@@ -492,7 +492,7 @@ impl Calls {
 
     /// Sends a read-only request to a shard.
     pub async fn read(&self, shard: ShardId, op: ShardOp, until: u64) -> Answered<ShardAnswer, ShardError> {
-        self.go_astray(shard);
+        self.pick_stale_leader(shard);
         self.shard(shard, op, NO_IDS, until).await
     }
 
@@ -504,13 +504,13 @@ impl Calls {
 
     /// Waits before retrying a request that was rejected because a disk is full. Records a violation unless
     /// the request `adds` data.
-    async fn wait_for_room(&self, adds: bool, op: &impl Debug, until: u64) -> Result<(), GaveUp> {
+    async fn wait_for_space(&self, adds: bool, op: &impl Debug, until: u64) -> Result<(), GaveUp> {
         if !adds {
             self.complaints.borrow_mut().push(
                 Check::FullDisk.violated(format!("{op:?} needs no room, and was refused for lack of it")),
             );
         }
-        self.port.sleep(ROOM_PAUSE).await;
+        self.port.sleep(NO_SPACE_PAUSE).await;
         if self.port.now() < until { Ok(()) } else { Err(GaveUp) }
     }
 
@@ -614,7 +614,7 @@ impl Calls {
 
     /// Returns the state of a name locked by a move or an exchange, as of `at` (or now, if `at` is `None`).
     /// Returns `None` if the transaction has finished, in which case the caller should read the name again.
-    pub async fn fate(&self, transaction: u64, at: Option<Time>, until: u64) -> Result<Option<Fate>, GaveUp> {
+    pub async fn fate(&self, transaction: u64, at: Option<Time>, until: u64) -> Result<Option<LockedNameState>, GaveUp> {
         let op = CrossdirOp::ResolveMove(pb::ResolveMove { transaction });
         match self.crossdir_in(NO_IDS, &op, until).await? {
             Ok(CrossdirAnswer::ResolveMove(reply)) => {
@@ -623,11 +623,11 @@ impl Calls {
                 let exchanged_at = reply.moved_at;
                 Ok(match reply.outcome() {
                     pb::MoveOutcome::MoveOver => None,
-                    pb::MoveOutcome::MoveMade if by_then => Some(Fate::Gone),
+                    pb::MoveOutcome::MoveMade if by_then => Some(LockedNameState::Gone),
                     pb::MoveOutcome::MoveExchanged if by_then => {
-                        Some(Fate::Leads(pb::Exchanged { transaction, target, exchanged_at }))
+                        Some(LockedNameState::Leads(pb::Exchanged { transaction, target, exchanged_at }))
                     }
-                    _ => Some(Fate::There),
+                    _ => Some(LockedNameState::There),
                 })
             }
             other => {
@@ -669,9 +669,9 @@ impl Calls {
         }
         let instant = (at != 0).then_some(Time(at));
         let target = match self.fate(entry.locked_by, instant, until).await? {
-            Some(Fate::There) => return Ok((at == 0 || !entry.placeholder).then_some(entry)),
-            Some(Fate::Gone) => return Ok(None),
-            Some(Fate::Leads(known)) => known.target,
+            Some(LockedNameState::There) => return Ok((at == 0 || !entry.placeholder).then_some(entry)),
+            Some(LockedNameState::Gone) => return Ok(None),
+            Some(LockedNameState::Leads(known)) => known.target,
             None => {
                 let components = vec![entry.name.clone()];
                 let walk = pb::Walk { start: directory, components, at, ..pb::Walk::default() };
@@ -700,9 +700,9 @@ impl Calls {
                 return Ok(answer);
             }
             match self.fate(locked_by, at, until).await? {
-                Some(Fate::Gone) => walk.moved.push(locked_by),
-                Some(Fate::There) => walk.not_moved.push(locked_by),
-                Some(Fate::Leads(known)) => walk.exchanged.push(known),
+                Some(LockedNameState::Gone) => walk.moved.push(locked_by),
+                Some(LockedNameState::There) => walk.not_moved.push(locked_by),
+                Some(LockedNameState::Leads(known)) => walk.exchanged.push(known),
                 None => self.port.sleep(5 * MILLISECOND).await,
             }
         }
@@ -754,7 +754,7 @@ impl Calls {
                 .await?
                 .map_err(known)
             {
-                Err(CrossdirError::NoSpace) => self.wait_for_room(adds, op, until).await?,
+                Err(CrossdirError::NoSpace) => self.wait_for_space(adds, op, until).await?,
                 answer => return Ok(answer),
             }
         }

@@ -35,7 +35,7 @@ use crate::kernel::SECOND;
 const PAGE: u32 = 1000;
 /// The factor by which pages and steps are shortened. Directories in a run have few dead entries, and some
 /// should still need several pages and steps.
-const SHORTER: usize = 16;
+const PAGE_SIZE_DIVISOR: usize = 16;
 /// The percentage of removed entries that the collector then looks up in history.
 const LOOKS_BACK: u32 = 20;
 
@@ -65,13 +65,13 @@ struct Round {
 }
 
 /// The work of one round.
-struct Due {
+struct DueCollectionWork {
     directories: BTreeSet<InodeId>,
     attribute_shards: BTreeSet<ShardId>,
 }
 
 /// The state of one visit to a directory.
-struct Look<'a> {
+struct DirectoryVisitState<'a> {
     round: &'a Round,
     directory: InodeId,
     order: pb::Removal,
@@ -112,7 +112,7 @@ impl Collector {
         let grace_ns = self.client.calls.map.borrow().grace_ns;
         let Some(grace_ns) = grace_ns else { return Ok(0) };
         let all = self.client.common.look_at_all.replace(false) || thorough;
-        let Due { directories, attribute_shards } = self.due(all, grace_ns, until).await?;
+        let DueCollectionWork { directories, attribute_shards } = self.due(all, grace_ns, until).await?;
         if directories.is_empty() && attribute_shards.is_empty() {
             return Ok(0);
         }
@@ -139,7 +139,7 @@ impl Collector {
     }
 
     /// Returns the work that is due. With `all`, returns every directory with dead entries, as for a job.
-    async fn due(&self, all: bool, grace_ns: u64, until: u64) -> Result<Due, GaveUp> {
+    async fn due(&self, all: bool, grace_ns: u64, until: u64) -> Result<DueCollectionWork, GaveUp> {
         let due_until = self.client.port().time().0.saturating_sub(grace_ns);
         let mut directories = BTreeSet::new();
         let mut attribute_shards = BTreeSet::new();
@@ -167,7 +167,7 @@ impl Collector {
                 _ => return Err(GaveUp),
             }
         }
-        Ok(Due { directories, attribute_shards })
+        Ok(DueCollectionWork { directories, attribute_shards })
     }
 
     async fn begin(&self, grace_ns: u64, until: u64) -> Result<Round, GaveUp> {
@@ -198,7 +198,7 @@ impl Collector {
         Ok(Round { pins, ways, now, grace_ns, level, effort, until })
     }
 
-    async fn look_at<'a>(&self, round: &'a Round, directory: InodeId) -> Result<Look<'a>, GaveUp> {
+    async fn look_at<'a>(&self, round: &'a Round, directory: InodeId) -> Result<DirectoryVisitState<'a>, GaveUp> {
         let mut places = self.client.calls.places(directory, round.until).await?;
         for (moved, over) in places.take_over(directory, &round.pins, &round.ways, round.now, round.grace_ns)
         {
@@ -228,11 +228,11 @@ impl Collector {
         };
         let visit = Visit::new(rule, round.now);
         let left = Left::default();
-        let mut look = Look { round, directory, order, visit, gone: 0, left, planned: None };
+        let mut look = DirectoryVisitState { round, directory, order, visit, gone: 0, left, planned: None };
         if !look.visit.rule().keeps_all(round.now) {
             self.all(&mut look).await?;
         }
-        let next = self.told(round, look.visit.next());
+        let next = self.reported_next_visit(round, look.visit.next());
         if look.planned.is_none_or(|planned| !look.left.is_empty && planned != next) {
             self.tell_visited(
                 pb::Visited { directory: directory.0, next: next.0, over: Vec::new(), pinned_bytes: None },
@@ -244,18 +244,18 @@ impl Collector {
     }
 
     /// Returns the time of the next visit to report to the shard.
-    fn told(&self, round: &Round, next: Time) -> Time {
+    fn reported_next_visit(&self, round: &Round, next: Time) -> Time {
         if self.client.port().cluster.bug == Some(Bug::LateLooks) { Time(round.now.0 + LATE) } else { next }
     }
 
     /// Reads the dead entries page by page, and removes those that are due.
-    async fn all(&self, look: &mut Look<'_>) -> Result<(), GaveUp> {
+    async fn all(&self, look: &mut DirectoryVisitState<'_>) -> Result<(), GaveUp> {
         let round = look.round;
         let directory = look.directory;
         let mut seen = 0;
         let mut op = pb::List {
             directory: directory.0,
-            limit: round.effort.page_entries(1) / SHORTER as u32,
+            limit: round.effort.page_entries(1) / PAGE_SIZE_DIVISOR as u32,
             dead: true,
             want_attributes: true,
             goes_on: true,
@@ -295,7 +295,7 @@ impl Collector {
 
     async fn remove(
         &self,
-        look: &mut Look<'_>,
+        look: &mut DirectoryVisitState<'_>,
         mut due: Vec<pb::Entry>,
         are_last: bool,
     ) -> Result<(), GaveUp> {
@@ -320,8 +320,8 @@ impl Collector {
                 here.push((id, claim, entry));
             }
         }
-        let steps = here.chunks(look.round.effort.step_entries() / SHORTER);
-        look.planned = (are_last && steps.len() == 1).then(|| self.told(look.round, look.visit.soonest()));
+        let steps = here.chunks(look.round.effort.step_entries() / PAGE_SIZE_DIVISOR);
+        look.planned = (are_last && steps.len() == 1).then(|| self.reported_next_visit(look.round, look.visit.soonest()));
         for batch in steps {
             self.collect(look, batch).await?;
         }
@@ -332,7 +332,7 @@ impl Collector {
     /// names itself.
     async fn older_name_elsewhere(
         &self,
-        look: &Look<'_>,
+        look: &DirectoryVisitState<'_>,
         entry: &pb::Entry,
     ) -> Result<Option<DeadName>, GaveUp> {
         let calls = &self.client.calls;
@@ -345,7 +345,7 @@ impl Collector {
     }
 
     /// Records an entry that is about to be removed, for the checkers.
-    fn note(&self, look: &Look<'_>, entry: &pb::Entry, maker: Option<u32>) -> (u32, Claim) {
+    fn note(&self, look: &DirectoryVisitState<'_>, entry: &pb::Entry, maker: Option<u32>) -> (u32, Claim) {
         let death = Death::listed(look.directory, entry);
         let what = format!("collect {death:?}");
         let collected = Some(Time(look.order.pins_read_at));
@@ -356,7 +356,7 @@ impl Collector {
     /// Removes a directory, or a file on another shard, together with the entry that owns it.
     async fn remove_inode(
         &self,
-        look: &mut Look<'_>,
+        look: &mut DirectoryVisitState<'_>,
         id: u32,
         claim: Claim,
         entry: pb::Entry,
@@ -369,14 +369,14 @@ impl Collector {
             removal: Some(look.order.clone()),
         });
         match self.client.calls.crossdir(op, look.round.until).await? {
-            Ok(CrossdirAnswer::PurgeInode(_)) => self.went(look, id, claim).await,
+            Ok(CrossdirAnswer::PurgeInode(_)) => self.record_removed(look, id, claim).await,
             // The directory is not empty, or the inode was undeleted or purged by another client.
-            _ => self.stays(look, id, &entry),
+            _ => self.record_not_removed(look, id, &entry),
         }
         Ok(())
     }
 
-    async fn collect(&self, look: &mut Look<'_>, batch: &[(u32, Claim, pb::Entry)]) -> Result<(), GaveUp> {
+    async fn collect(&self, look: &mut DirectoryVisitState<'_>, batch: &[(u32, Claim, pb::Entry)]) -> Result<(), GaveUp> {
         let death = |(_, _, entry): &(u32, Claim, pb::Entry)| pb::CollectedDeath {
             name: entry.name.clone(),
             died_at: entry.died_at,
@@ -403,15 +403,15 @@ impl Collector {
         };
         for (index, (id, claim, entry)) in (0..).zip(batch) {
             if reply.as_ref().is_some_and(|reply| !reply.left.contains(&index)) {
-                self.went(look, *id, claim.clone()).await;
+                self.record_removed(look, *id, claim.clone()).await;
             } else {
-                self.stays(look, *id, entry);
+                self.record_not_removed(look, *id, entry);
             }
         }
         Ok(())
     }
 
-    fn stays(&self, look: &mut Look<'_>, id: u32, entry: &pb::Entry) {
+    fn record_not_removed(&self, look: &mut DirectoryVisitState<'_>, id: u32, entry: &pb::Entry) {
         if entry.owned && InodeId(entry.target).is_directory() {
             look.left.filled(InodeId(entry.target));
             look.visit.filled(entry);
@@ -421,7 +421,7 @@ impl Collector {
         self.client.end(id, Outcome::Refused, Vec::new());
     }
 
-    async fn went(&self, look: &mut Look<'_>, id: u32, claim: Claim) {
+    async fn record_removed(&self, look: &mut DirectoryVisitState<'_>, id: u32, claim: Claim) {
         let client = &self.client;
         look.gone += 1;
         client.common.collected.set(client.common.collected.get() + 1);

@@ -5,7 +5,7 @@ use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{CrossdirError, InodeId, Time, pb};
 
-use super::alone::Way;
+use super::alone::DirectoryOpRoute;
 use super::calls::GaveUp;
 use super::workload::{DIRECTORIES_MAX, Workload};
 use crate::history::{Claim, Edge, Expect, Outcome};
@@ -19,7 +19,7 @@ impl Workload {
     }
 
     /// Sends the operation `id`. If there is no reply, ends the operation and returns `None`.
-    async fn cross(&self, id: u32, op: Op, way: Way) -> Option<Result<CrossdirAnswer, CrossdirError>> {
+    async fn cross(&self, id: u32, op: Op, way: DirectoryOpRoute) -> Option<Result<CrossdirAnswer, CrossdirError>> {
         self.calls.cross(op, way, self.calls.patience()).await.map_err(|GaveUp| self.gave_up(id)).ok()
     }
 
@@ -38,13 +38,13 @@ impl Workload {
         if self.common.directories.borrow().len() >= DIRECTORIES_MAX {
             return self.rmdir().await;
         }
-        if let Some(made) = self.make(self.edge(), Way::Any).await {
+        if let Some(made) = self.make(self.edge(), DirectoryOpRoute::Any).await {
             self.heard_of(made);
         }
     }
 
     /// Creates a directory. Returns `None` if the request was rejected or its outcome is unknown.
-    pub(super) async fn make(&self, edge: Edge, way: Way) -> Option<InodeId> {
+    pub(super) async fn make(&self, edge: Edge, way: DirectoryOpRoute) -> Option<InodeId> {
         let id = self.begin(format!("mkdir {edge:?}"), Self::born_unknown(&edge));
         let op = Op::Mkdir(pb::Mkdir {
             parent: edge.directory.0,
@@ -84,7 +84,7 @@ impl Workload {
             on_the_way: attributes,
             attributes,
         });
-        let Some(answer) = self.cross(id, op, Way::Any).await else { return };
+        let Some(answer) = self.cross(id, op, DirectoryOpRoute::Any).await else { return };
         match answer {
             Ok(CrossdirAnswer::MkdirPath(made)) if made.inodes.len() == names.len() => {
                 let at = Some(Time(made.created_at));
@@ -112,13 +112,13 @@ impl Workload {
     pub(super) async fn rmdir(&self) {
         let edge = if self.port().chance(80) { self.used_directory() } else { self.used_edge() };
         let Some(target) = self.find(&edge).await.filter(|target| target.is_directory()) else { return };
-        if self.remove((edge, target), Way::Any).await.is_some() && self.port().chance(80) {
+        if self.remove((edge, target), DirectoryOpRoute::Any).await.is_some() && self.port().chance(80) {
             self.common.directories.borrow_mut().retain(|&other| other != target);
         }
     }
 
     /// Removes a directory. Returns the instant of its death if the removal was acknowledged.
-    pub(super) async fn remove(&self, (edge, target): (Edge, InodeId), way: Way) -> Option<Time> {
+    pub(super) async fn remove(&self, (edge, target): (Edge, InodeId), way: DirectoryOpRoute) -> Option<Time> {
         let id = self.begin_remove(&edge, target);
         let op = rmdir_of(&edge, target);
         let answer = self.cross(id, op, way).await?;
@@ -202,7 +202,7 @@ impl Workload {
             other_name: other.0.name.clone(),
             other_target: other_target.0,
         });
-        let Some(answer) = self.cross(id, op, Way::Any).await else { return };
+        let Some(answer) = self.cross(id, op, DirectoryOpRoute::Any).await else { return };
         let saw = |edge: &Edge, expect| Claim::Saw { edge: edge.clone(), expect, at: None };
         let claim = match answer {
             Ok(CrossdirAnswer::Exchange(reply)) => {
@@ -240,7 +240,7 @@ impl Workload {
         if target == new.directory || target == old.directory {
             return;
         }
-        self.move_to((old, target), new, self.replace(), Way::Any).await;
+        self.move_to((old, target), new, self.replace(), DirectoryOpRoute::Any).await;
     }
 
     /// Moves an entry to another directory. Returns whether the move was acknowledged.
@@ -249,7 +249,7 @@ impl Workload {
         (old, target): (Edge, InodeId),
         new: Edge,
         replace: pb::Replace,
-        way: Way,
+        way: DirectoryOpRoute,
     ) -> bool {
         let died = Claim::Died { edge: old.clone(), target: Some(target), at: None, owned: false };
         let born = Claim::Born { edge: new.clone(), target: Some(target), at: None };

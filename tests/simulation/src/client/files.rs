@@ -178,8 +178,8 @@ impl Calls {
         }
         let start = file.directory;
         let last = file.abandon_after;
-        let written = if self.writes_aside() {
-            Box::pin(self.write_aside(file, until)).await?
+        let written = if self.uses_staged_spans() {
+            Box::pin(self.write_staged_spans(file, until)).await?
         } else {
             self.write_spans(start, file.attributes, file.contents, &policies(), last, until).await?
         };
@@ -350,7 +350,7 @@ impl Calls {
         until: u64,
     ) -> Result<Vec<Bytes>, FileError> {
         let may_narrow = span.is_fitted();
-        let mut flying: Vec<(u64, WriteBlock)> = Vec::new();
+        let mut in_flight: Vec<(u64, WriteBlock)> = Vec::new();
         let began = self.port.now();
         let mut has_moved = false;
         let mut look = self.port.alarm(LOOK_EVERY);
@@ -365,7 +365,7 @@ impl Calls {
             while let Some(step) = span.poll() {
                 match step {
                     WriteStep::Write(block) => match self.send_pieces(&block, encoded.slices(block.index)) {
-                        Some(tag) => flying.push((tag, block)),
+                        Some(tag) => in_flight.push((tag, block)),
                         None => span.failed(block.index, block.attempt, "nowhere".to_owned()),
                     },
                     WriteStep::Replace { indexes, avoid } => {
@@ -380,22 +380,22 @@ impl Calls {
                     },
                     WriteStep::Ready(proofs) => {
                         self.port
-                            .forget(&flying.iter().map(|(tag, _)| *tag).chain([look]).collect::<Vec<_>>());
+                            .forget(&in_flight.iter().map(|(tag, _)| *tag).chain([look]).collect::<Vec<_>>());
                         self.waits.borrow_mut().push((self.port.now() - began, has_moved));
                         return Ok(proofs);
                     }
                     WriteStep::Failed(why) => return Err(FileError::Blocks(why)),
                 }
             }
-            let tags: Vec<u64> = flying.iter().map(|(tag, _)| *tag).chain([look]).collect();
+            let tags: Vec<u64> = in_flight.iter().map(|(tag, _)| *tag).chain([look]).collect();
             let (tag, parts) = self.port.any(&tags).await;
             if tag == look {
                 self.probe(span.awaited());
                 span.silent(self.avoided(0));
                 look = self.port.alarm(LOOK_EVERY);
             }
-            let Some(at) = flying.iter().position(|(flying, _)| *flying == tag) else { continue };
-            let (_, block) = flying.swap_remove(at);
+            let Some(at) = in_flight.iter().position(|(in_flight, _)| *in_flight == tag) else { continue };
+            let (_, block) = in_flight.swap_remove(at);
             match proof(parts) {
                 Ok(proof) => span.written(block.index, block.attempt, proof),
                 Err(why) => span.failed(block.index, block.attempt, why),
@@ -470,26 +470,26 @@ impl Calls {
 
     pub(super) async fn drive(&self, read: &mut ReadSpan) -> Result<Vec<u8>, String> {
         // The fetches in flight. A slow fetch is first reported as late, and then as lost.
-        let mut flying: Vec<(u64, Fetch)> = Vec::new();
+        let mut in_flight: Vec<(u64, Fetch)> = Vec::new();
         loop {
             while let Some(step) = read.poll() {
                 match step {
                     ReadStep::Fetch(fetch) => match self.fetch(&fetch) {
-                        Some(tag) => flying.push((tag, fetch)),
+                        Some(tag) => in_flight.push((tag, fetch)),
                         None => read.failed(fetch.id, FetchFailure::Unreachable("nowhere".to_owned())),
                     },
                     ReadStep::Report(_) => {}
                     ReadStep::Done(pieces) => {
-                        self.port.forget(&flying.iter().map(|(tag, _)| *tag).collect::<Vec<_>>());
+                        self.port.forget(&in_flight.iter().map(|(tag, _)| *tag).collect::<Vec<_>>());
                         return Ok(pieces.concat());
                     }
                     ReadStep::Lost(why) => return Err(why),
                 }
             }
-            let tags: Vec<u64> = flying.iter().map(|(tag, _)| *tag).collect();
+            let tags: Vec<u64> = in_flight.iter().map(|(tag, _)| *tag).collect();
             let (tag, parts) = self.port.any(&tags).await;
-            let Some(at) = flying.iter().position(|(flying, _)| *flying == tag) else { continue };
-            let (_, fetch) = flying.swap_remove(at);
+            let Some(at) = in_flight.iter().position(|(in_flight, _)| *in_flight == tag) else { continue };
+            let (_, fetch) = in_flight.swap_remove(at);
             match parts.map(|parts| fetched(&parts)) {
                 Some(Ok(pieces)) => read.fetched(fetch.id, pieces),
                 Some(Err(failure)) => read.failed(fetch.id, failure),
@@ -497,7 +497,7 @@ impl Calls {
             }
             // Occasionally report another fetch as slow.
             if self.port.chance(5)
-                && let Some((_, other)) = flying.first()
+                && let Some((_, other)) = in_flight.first()
             {
                 read.late(other.id);
             }

@@ -43,7 +43,7 @@ type Running<'a> = Pin<Box<dyn Future<Output = (JobId, Done)> + 'a>>;
 
 /// The observations that the holder's shell has made about its lease.
 #[derive(Default)]
-struct Seen {
+struct LeaseObservations {
     /// The lease, and the send time of its last answered renewal.
     renewed: Option<(u64, Duration)>,
     /// A lease that has ended, as shown by the competing client getting past it.
@@ -53,7 +53,7 @@ struct Seen {
 
 struct Session<'a> {
     workload: &'a Workload,
-    seen: &'a RefCell<Seen>,
+    seen: &'a RefCell<LeaseObservations>,
     directory: InodeId,
     holds: Holds,
     running: Vec<Running<'a>>,
@@ -61,7 +61,7 @@ struct Session<'a> {
     /// The holder's names after each change since its last sync. The last element is the state that was
     /// acknowledged to the holder.
     states: Vec<Names>,
-    rivals: Names,
+    competitor_names: Names,
     size: u64,
     began: Duration,
 }
@@ -84,7 +84,7 @@ impl Workload {
             let began = Link::now(self.port());
             let workload = self;
             let seen = &seen;
-            let rivals = Names::new();
+            let competitor_names = Names::new();
             Box::pin(
                 Session {
                     workload,
@@ -94,7 +94,7 @@ impl Workload {
                     running,
                     timer: None,
                     states,
-                    rivals,
+                    competitor_names,
                     size: 0,
                     began,
                 }
@@ -157,7 +157,7 @@ impl Workload {
         Some(reply.unwrap_or_else(|error| Reply::Error(error.into())))
     }
 
-    async fn perform(&self, at: InodeId, work: Work, seen: &RefCell<Seen>) -> Done {
+    async fn perform(&self, at: InodeId, work: Work, seen: &RefCell<LeaseObservations>) -> Done {
         let write = match work {
             Work::Write(write, _) => conflict::with_bug(write, self.port().cluster.bug),
             Work::Read(request) => {
@@ -200,14 +200,14 @@ impl Session<'_> {
                 13 if port.chance(50) => self.sync().await?,
                 13 => {
                     self.sync().await?;
-                    return self.rival_lists(false).await;
+                    return self.competitor_lists(false).await;
                 }
                 14 => self.beside(port.sleep(port.below(1500) as u64 * MILLISECOND)).await,
-                15 => self.rival_lists(true).await?,
-                16 => self.rival_puts(true).await?,
-                17 if port.chance(30) => self.rival_lists(false).await?,
-                18 if port.chance(30) => self.rival_puts(false).await?,
-                19 if port.chance(20) => return self.rival_lists(false).await,
+                15 => self.competitor_lists(true).await?,
+                16 => self.competitor_puts(true).await?,
+                17 if port.chance(30) => self.competitor_lists(false).await?,
+                18 if port.chance(30) => self.competitor_puts(false).await?,
+                19 if port.chance(20) => return self.competitor_lists(false).await,
                 19 if port.chance(40) => return self.conflict().await,
                 _ => {}
             }
@@ -215,7 +215,7 @@ impl Session<'_> {
         self.sync().await?;
         self.holds.end();
         self.until(|holds| holds.is_idle().then_some(())).await;
-        self.rival_lists(false).await
+        self.competitor_lists(false).await
     }
 
     fn steady(&self) -> Duration {
@@ -429,7 +429,7 @@ impl Session<'_> {
     }
 
     async fn check_name(&mut self, name: &Bytes) -> Option<()> {
-        let expected = self.told().get(name).or(self.rivals.get(name)).copied();
+        let expected = self.told().get(name).or(self.competitor_names.get(name)).copied();
         let found = self.find(name).await?.map(|found| found.size);
         self.expect(found == expected, || {
             format!("HO-3: the holder finds {found:?} for {name:?}, not {expected:?}")
@@ -449,18 +449,18 @@ impl Session<'_> {
 
     /// Runs a request of the competing client. Unless `holder_runs` is set, the holder is stalled until the
     /// reply arrives.
-    async fn rival<T>(&mut self, holder_runs: bool, work: impl Future<Output = T>) -> T {
+    async fn run_competitor<T>(&mut self, holder_runs: bool, work: impl Future<Output = T>) -> T {
         if holder_runs { self.beside(work).await } else { work.await }
     }
 
-    async fn rival_puts(&mut self, holder_runs: bool) -> Option<()> {
+    async fn competitor_puts(&mut self, holder_runs: bool) -> Option<()> {
         let name = self.some_name("r");
         let put = Op::PutSmall(self.put(&name));
-        let Written::Link(_) = self.rival(holder_runs, self.workload.send(self.directory, put, 0)).await?
+        let Written::Link(_) = self.run_competitor(holder_runs, self.workload.send(self.directory, put, 0)).await?
         else {
             return None;
         };
-        self.rivals.insert(name.clone(), self.size);
+        self.competitor_names.insert(name.clone(), self.size);
         self.check_name(&name).await
     }
 
@@ -472,7 +472,7 @@ impl Session<'_> {
             ..Default::default()
         });
         let Reply::List(page) =
-            self.rival(holder_runs, self.workload.ask_shard(self.directory, list)).await?
+            self.run_competitor(holder_runs, self.workload.ask_shard(self.directory, list)).await?
         else {
             return None;
         };
@@ -480,7 +480,7 @@ impl Session<'_> {
         Some(entries.map(|entry| (entry.name, entry.attributes.unwrap_or_default().size)).collect())
     }
 
-    async fn rival_lists(&mut self, holder_runs: bool) -> Option<()> {
+    async fn competitor_lists(&mut self, holder_runs: bool) -> Option<()> {
         let found = self.listed(holder_runs).await?;
         if !self.holds.take_failures().is_empty() || found == self.told() {
             return Some(());

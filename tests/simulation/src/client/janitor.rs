@@ -25,7 +25,7 @@ use eggs_proto::pb::swap_span::Change;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardError, ShardId, pb};
 
-use super::backing::{Backer, Role};
+use super::backing::{BackupRunner, Role};
 use super::calls::{Calls, GaveUp, refusal};
 use super::collecting::Collector;
 use super::files::FileError;
@@ -63,7 +63,7 @@ pub(crate) struct Janitor {
     /// It also gives up disks, collects and erases.
     does_the_rest: bool,
     /// In the workloads with backups. A janitor that has one also erases.
-    backer: Option<Rc<Backer>>,
+    backer: Option<Rc<BackupRunner>>,
     restripes: Rc<Gate>,
     watch: Watch,
     /// Blocks that were found not to be right; true: not to be there.
@@ -181,7 +181,7 @@ impl Janitor {
         };
         let calls = self.calls.clone();
         let common = Rc::clone(&self.common);
-        self.backer = role.map(|role| Backer::new(calls, common, role, Rc::clone(&self.restripes)));
+        self.backer = role.map(|role| BackupRunner::new(calls, common, role, Rc::clone(&self.restripes)));
     }
 
     fn until(&self) -> u64 {

@@ -5,7 +5,7 @@ use eggs_proto::pb::registry_request::Op as RegistryOp;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Retry, ServiceError, ShardError, Time, pb};
 
-use super::alone::Way;
+use super::alone::DirectoryOpRoute;
 use super::calls::{GaveUp, refusal};
 use super::files::one;
 use super::workload::Workload;
@@ -94,8 +94,8 @@ impl Workload {
         let Some(top) = self.make_for_trap(above.1).await else { return };
         self.make_snapshot(top.1, 0).await;
         let new = self.trap_name(above.0.directory);
-        if self.move_to(top, new, pb::Replace::Refuse, Way::Coordinator).await {
-            self.remove(above, Way::Any).await;
+        if self.move_to(top, new, pb::Replace::Refuse, DirectoryOpRoute::Coordinator).await {
+            self.remove(above, DirectoryOpRoute::Any).await;
         }
     }
 

@@ -52,16 +52,16 @@ use bytes::Bytes;
 use rand::RngCore;
 
 use crate::kernel::{Envelope, Kernel, Timer};
-use crate::nodes::{Cluster, Me, Process};
+use crate::nodes::{Cluster, NodeContext, Process};
 use port::Port;
 
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Makes the task of a client for one of its lives.
-pub(crate) type Program = Rc<dyn Fn(&Me, Port) -> Task>;
+pub(crate) type Program = Rc<dyn Fn(&NodeContext, Port) -> Task>;
 
 pub(crate) struct Client {
-    pub me: Me,
+    pub me: NodeContext,
     pub cluster: Cluster,
     port: Port,
     program: Program,
@@ -69,7 +69,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub fn new(me: Me, cluster: Cluster, program: Program) -> Client {
+    pub fn new(me: NodeContext, cluster: Cluster, program: Program) -> Client {
         let port = Port::new(&me, &cluster, 0);
         Client { me, cluster, port, program, task: None }
     }

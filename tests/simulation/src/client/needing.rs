@@ -14,7 +14,7 @@ use eggs_proto::pb::write_result::Result as WriteAnswer;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, Time, pb};
 
-use super::alone::Way;
+use super::alone::DirectoryOpRoute;
 use super::calls::refusal;
 use super::files::NewFile;
 use super::workload::{SMALL_BYTES_MAX, Workload};
@@ -167,7 +167,7 @@ impl Workload {
     // ---- their steps ----
 
     async fn name_in_new(&self, parent: InodeId, keep_ns: u64) -> Option<Edge> {
-        let directory = self.make(self.trap_name(parent), Way::Any).await?;
+        let directory = self.make(self.trap_name(parent), DirectoryOpRoute::Any).await?;
         let set = Some(pb::Kept { keep_ns: Some(keep_ns), ..Default::default() });
         let op = pb::SetRetention { directory: directory.0, set, now: true, ..Default::default() };
         self.acknowledged(directory, Op::SetRetention(op)).await?;
@@ -238,7 +238,7 @@ impl Workload {
     }
 
     async fn move_written(&self, written: Written, from: &Edge, to: &Edge) -> Option<()> {
-        self.move_to((from.clone(), written.file), to.clone(), pb::Replace::Refuse, Way::Any)
+        self.move_to((from.clone(), written.file), to.clone(), pb::Replace::Refuse, DirectoryOpRoute::Any)
             .await
             .then_some(())
     }

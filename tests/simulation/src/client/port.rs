@@ -21,7 +21,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::bug::Bug;
 use crate::kernel::{Kernel, NodeId, Rpc, SECOND, Timer, wall};
-use crate::nodes::{Cluster, Me, address, node_at};
+use crate::nodes::{Cluster, NodeContext, address, node_at};
 
 /// Nothing sleeps for longer.
 const SLEEP_MAX: u64 = 1 << 62;
@@ -118,7 +118,7 @@ impl Link for Port {
 }
 
 impl Port {
-    pub fn new(me: &Me, cluster: &Cluster, seed: u64) -> Port {
+    pub fn new(me: &NodeContext, cluster: &Cluster, seed: u64) -> Port {
         let registries: Vec<String> = cluster.registries.iter().map(|&node| address(node)).collect();
         let inner = Inner {
             now: 0,
@@ -158,7 +158,7 @@ impl Port {
     }
 
     /// Hands the network what was asked for.
-    pub fn flush(&self, kernel: &mut Kernel, me: &Me) {
+    pub fn flush(&self, kernel: &mut Kernel, me: &NodeContext) {
         let outbox = std::mem::take(&mut self.inner.borrow_mut().outbox);
         for call in outbox {
             kernel.timer(me.id, me.life, call.timeout, Timer::Expired(call.tag));

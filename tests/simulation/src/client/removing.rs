@@ -4,7 +4,7 @@
 use eggs_client_core::single_shard::refusal;
 use eggs_proto::{ShardError, pb};
 
-use super::alone::{Way, answer, on_one_shard};
+use super::alone::{DirectoryOpRoute, answer, on_one_shard};
 use super::changing::unlink_of;
 use super::crossing::rmdir_of;
 use super::workload::Workload;
@@ -24,7 +24,7 @@ impl Workload {
         }
         if let Some(target) = self.find(&files[0]).await {
             let new = self.trap_name(edge.directory);
-            self.move_to((files[0].clone(), target), new, pb::Replace::Refuse, Way::Coordinator).await;
+            self.move_to((files[0].clone(), target), new, pb::Replace::Refuse, DirectoryOpRoute::Coordinator).await;
         }
         let rmdir = rmdir_of(&edge, directory);
         // The coordinator may have made the directory, on another shard.
@@ -49,7 +49,7 @@ impl Workload {
         }
         if refusal(&removed).is_some_and(|error| error != ShardError::NotFound) {
             self.end(removal, Outcome::Refused, Vec::new());
-            self.remove((edge, directory), Way::Any).await;
+            self.remove((edge, directory), DirectoryOpRoute::Any).await;
         } else {
             self.end_remove(removal, &edge, directory, answer(&rmdir, removed));
         }

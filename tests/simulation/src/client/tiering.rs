@@ -23,12 +23,12 @@ use crate::kernel::{MILLISECOND, SECOND};
 const AGES: [Option<u64>; 6] = [Some(0), Some(0), Some(3 * SECOND), Some(30 * SECOND), Some(NEVER), None];
 /// Factor applied to span sizes, because spans in the simulation are small. Spans under 8 KiB stay on the
 /// disks.
-const MAGNIFIED: u32 = DROPPED_BYTES_MIN / (8 << 10);
+const SIZE_SCALE: u32 = DROPPED_BYTES_MIN / (8 << 10);
 /// Number of files that one operation moves.
 const FILES: usize = 3;
 /// Percentage of objects that are deleted directly from the bucket after their proof was issued, but before
 /// they become a span's copy.
-const DELETED: u32 = 10;
+const DELETED_PERCENT: u32 = 10;
 
 /// Returns `policies` with `block=CLOUD`.
 pub(super) fn in_cloud(policies: &pb::Policies) -> pb::Policies {
@@ -135,7 +135,7 @@ impl Workload {
             let (full, until) = (full_classes(&calls.map.borrow().disks), self.port().now() + 20 * SECOND);
             let begin =
                 |what| self.begin(format!("{what} the span at {} of {file}", span.offset), Vec::new());
-            let magnified = pb::Span { size: span.size * MAGNIFIED, ..span.clone() };
+            let magnified = pb::Span { size: span.size * SIZE_SCALE, ..span.clone() };
             let (id, moved) = match (next_step(&magnified, age, &tiers, &full), span.copy_block()) {
                 (_, Some(object)) if self.port().chance(25) => (
                     begin("uncopy"),
@@ -160,7 +160,7 @@ impl Workload {
         let policies = in_cloud(&policies());
         let written = calls.write_spans(file, attributes, &bytes, &policies, None, until).await?;
         let Some(written) = written else { return Ok(()) };
-        if let Some(bucket) = self.common.bucket.as_ref().filter(|_| self.port().chance(DELETED)) {
+        if let Some(bucket) = self.common.bucket.as_ref().filter(|_| self.port().chance(DELETED_PERCENT)) {
             bucket.borrow_mut().objects.remove(&BlockId(written.eden.blocks[0].block));
         }
         calls.hesitate().await;

@@ -6,28 +6,28 @@
 
 use eggs_proto::{InodeId, Time, pb};
 
-use super::alone::Way;
+use super::alone::DirectoryOpRoute;
 use super::workload::Workload;
 use crate::bug::Bug;
 use crate::history::{Death, Edge};
 use crate::kernel::MILLISECOND;
 
 /// A directory and the edge at which it was created.
-type Made = (Edge, InodeId);
+type CreatedDirectory = (Edge, InodeId);
 
 /// The transaction that the coordinator is running.
 #[derive(Debug, Clone)]
 pub(crate) enum Trap {
     /// Moves the directory `moved` into `into`, whose parent is `above`.
-    Move { moved: Made, new: Edge, into: Made, above: Made },
+    Move { moved: CreatedDirectory, new: Edge, into: CreatedDirectory, above: CreatedDirectory },
     /// Removes this directory.
     Remove(InodeId),
 }
 
 impl Workload {
     /// Returns the percentage of operations that set a trap.
-    fn trapping(&self) -> u32 {
-        if self.port().cluster.bug.is_some_and(Bug::is_of_directories) { 35 } else { 5 }
+    fn trap_percent(&self) -> u32 {
+        if self.port().cluster.bug.is_some_and(Bug::is_local_directory_bug) { 35 } else { 5 }
     }
 
     /// Springs a pending trap, or sets a new one. Returns false if the caller should run another operation
@@ -38,7 +38,7 @@ impl Workload {
             self.spring(trap).await;
             return true;
         }
-        if self.common.raised_at.get().is_none() || !self.port().chance(self.trapping()) {
+        if self.common.raised_at.get().is_none() || !self.port().chance(self.trap_percent()) {
             return false;
         }
         match self.port().below(4) {
@@ -56,9 +56,9 @@ impl Workload {
         Edge { directory, name: format!("trap-{n}").into() }
     }
 
-    pub(super) async fn make_for_trap(&self, directory: InodeId) -> Option<Made> {
+    pub(super) async fn make_for_trap(&self, directory: InodeId) -> Option<CreatedDirectory> {
         let edge = self.trap_name(directory);
-        let made = self.make(edge.clone(), Way::Alone).await?;
+        let made = self.make(edge.clone(), DirectoryOpRoute::Alone).await?;
         Some((edge, made))
     }
 
@@ -71,15 +71,15 @@ impl Workload {
         self.put_small_at(file.clone(), pb::Replace::Refuse).await;
         let Some(target) = self.find(&file).await else { return };
         let new = self.trap_name(to);
-        if self.move_to((file, target), new, pb::Replace::Refuse, Way::Coordinator).await {
-            self.remove((from, directory), Way::Alone).await;
+        if self.move_to((file, target), new, pb::Replace::Refuse, DirectoryOpRoute::Coordinator).await {
+            self.remove((from, directory), DirectoryOpRoute::Alone).await;
         }
     }
 
     async fn trap_removal(&self) {
         let Some((edge, directory)) = self.make_for_trap(self.directory()).await else { return };
         self.common.traps.borrow_mut().push(Trap::Remove(directory));
-        self.remove((edge, directory), Way::Coordinator).await;
+        self.remove((edge, directory), DirectoryOpRoute::Coordinator).await;
     }
 
     async fn trap_move(&self) {
@@ -90,7 +90,7 @@ impl Workload {
         let new = self.trap_name(into.1);
         let trap = Trap::Move { moved: moved.clone(), new: new.clone(), into, above };
         self.common.traps.borrow_mut().push(trap);
-        self.move_to(moved, new, pb::Replace::Refuse, Way::Coordinator).await;
+        self.move_to(moved, new, pb::Replace::Refuse, DirectoryOpRoute::Coordinator).await;
     }
 
     async fn spring(&self, trap: Trap) {
@@ -98,14 +98,14 @@ impl Workload {
             Trap::Remove(directory) => {
                 for _ in 0..4 {
                     self.port().sleep(self.port().below(700) as u64 * MILLISECOND).await;
-                    self.make(self.trap_name(directory), Way::Alone).await;
+                    self.make(self.trap_name(directory), DirectoryOpRoute::Alone).await;
                 }
             }
             // Retry, because a single attempt rarely lands between creating the new name and changing the
             // owner.
             Trap::Move { moved, new, .. } if self.port().cluster.bug == Some(Bug::RemoveNotOwned) => {
                 for _ in 0..20 {
-                    if self.remove((new.clone(), moved.1), Way::Alone).await.is_some() {
+                    if self.remove((new.clone(), moved.1), DirectoryOpRoute::Alone).await.is_some() {
                         break;
                     }
                     self.port().sleep(100 * MILLISECOND).await;
@@ -117,14 +117,14 @@ impl Workload {
                     // Remove the new parent and its own parent, then undelete the latter inside the directory
                     // being moved.
                     0 => {
-                        self.remove(into, Way::Alone).await;
-                        self.come_back_in(above, moved.1).await;
+                        self.remove(into, DirectoryOpRoute::Alone).await;
+                        self.remove_and_undelete_in(above, moved.1).await;
                     }
-                    1 => self.come_back_in(into, moved.1).await,
+                    1 => self.remove_and_undelete_in(into, moved.1).await,
                     _ => {
                         let target = moved.1;
-                        self.remove(moved, Way::Alone).await;
-                        self.remove((new, target), Way::Alone).await;
+                        self.remove(moved, DirectoryOpRoute::Alone).await;
+                        self.remove((new, target), DirectoryOpRoute::Alone).await;
                     }
                 }
             }
@@ -132,8 +132,8 @@ impl Workload {
     }
 
     /// Removes a directory and undeletes it in another one.
-    async fn come_back_in(&self, (edge, target): Made, directory: InodeId) {
-        let Some(died_at) = self.remove((edge.clone(), target), Way::Alone).await else { return };
+    async fn remove_and_undelete_in(&self, (edge, target): CreatedDirectory, directory: InodeId) {
+        let Some(died_at) = self.remove((edge.clone(), target), DirectoryOpRoute::Alone).await else { return };
         let death = Death { edge, target, created_at: Time::ZERO, died_at, owned: true };
         self.undelete_as(death, self.trap_name(directory)).await;
     }

@@ -10,19 +10,19 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use eggs_client_core::versions::{KeyVersion, Kind, Plan, VersionId, Versioned, deletion};
-use eggs_janitor_core::expiry::{Expiry, Verdict, judge};
+use eggs_janitor_core::expiry::{EffectiveExpiry, Verdict, judge};
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as WriteAnswer;
 use eggs_proto::{InodeId, Time, pb};
 
-use super::alone::Way;
+use super::alone::DirectoryOpRoute;
 use super::calls::refusal;
 use super::files::NewFile;
 use super::keys::Shown;
 use super::workload::{SMALL_BYTES_MAX, Workload};
 use crate::bug::Bug;
-use crate::check::versions::{Key, Regime};
+use crate::check::versions::{Key, BucketRetention};
 use crate::history::{Edge, Outcome, contents};
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::{Check, Violation};
@@ -30,10 +30,10 @@ use crate::violation::{Check, Violation};
 /// Maximum number of keys that clients modify at the same time.
 const BUSY_MAX: usize = 3;
 /// Regimes assigned to new keys in rotation.
-const REGIMES: [Regime; 4] = [Regime::Lasting, Regime::Expiring, Regime::Lasting, Regime::Brief];
+const REGIMES: [BucketRetention; 4] = [BucketRetention::Lasting, BucketRetention::Expiring, BucketRetention::Lasting, BucketRetention::Brief];
 /// A duration longer than any run, including its clock jumps.
 const LONG: u64 = 30 * 24 * 3600 * SECOND;
-/// Retention of [`Regime::Brief`], and duration of locks that expire within a run.
+/// Retention of [`BucketRetention::Brief`], and duration of locks that expire within a run.
 const SHORT: u64 = 2 * SECOND;
 const EXPIRE: u64 = 200 * MILLISECOND;
 /// Large enough to produce both mirrored spans and spans with parity.
@@ -106,13 +106,13 @@ impl Workload {
         self.prune(&retired).await
     }
 
-    async fn new_key(&self, regime: Regime) -> Option<Rc<Key>> {
-        let bucket = self.make(self.trap_name(InodeId::ROOT), Way::Any).await?;
-        let noncurrent_ns = if regime == Regime::Brief { SHORT } else { LONG };
+    async fn new_key(&self, regime: BucketRetention) -> Option<Rc<Key>> {
+        let bucket = self.make(self.trap_name(InodeId::ROOT), DirectoryOpRoute::Any).await?;
+        let noncurrent_ns = if regime == BucketRetention::Brief { SHORT } else { LONG };
         let set = pb::Kept {
             keep_ns: Some(0),
             noncurrent_ns: Some(noncurrent_ns),
-            expire_ns: (regime == Regime::Expiring).then_some(EXPIRE),
+            expire_ns: (regime == BucketRetention::Expiring).then_some(EXPIRE),
             object_lock_ns: Some(0),
             ..Default::default()
         };
@@ -126,7 +126,7 @@ impl Workload {
         let on_at = self.done_at(bucket, Op::SetRetention(op)).await?;
         let versioning = pb::Versioning { changes: vec![on_at.0], ends_at: 0 };
         let prefix = self.trap_name(bucket);
-        let directory = self.make(prefix.clone(), Way::Any).await?;
+        let directory = self.make(prefix.clone(), DirectoryOpRoute::Any).await?;
         let key = Rc::new(Key {
             regime,
             versioned: Versioned { versioning, noncurrent_ns },
@@ -141,7 +141,7 @@ impl Workload {
     /// Runs the scenario that triggers the planted bug, on a key that no other client modifies.
     async fn play_trap(&self) -> Option<()> {
         let bug = self.port().cluster.bug?;
-        let regime = if bug == Bug::ExpireAnyVersion { Regime::Expiring } else { Regime::Lasting };
+        let regime = if bug == Bug::ExpireAnyVersion { BucketRetention::Expiring } else { BucketRetention::Lasting };
         let key = self.new_key(regime).await?;
         self.put_version(&key).await?;
         self.put_version(&key).await?;
@@ -296,7 +296,7 @@ impl Workload {
     /// Deletes the key, and removes its directory.
     async fn prune(&self, key: &Key) -> Option<()> {
         self.delete_key(key).await?;
-        self.remove((key.prefix.clone(), key.edge.directory), Way::Any).await.map(drop)
+        self.remove((key.prefix.clone(), key.edge.directory), DirectoryOpRoute::Any).await.map(drop)
     }
 
     async fn revive_directory(&self, key: &Key) -> Option<()> {
@@ -332,7 +332,7 @@ impl Workload {
         let places = self.calls.places(directory, self.calls.patience()).await.ok()?;
         self.port().sleep(2 * EXPIRE).await;
         let now = self.port().time();
-        let age_ns = Expiry::of(&places, directory, now).age_ns;
+        let age_ns = EffectiveExpiry::of(&places, directory, now).age_ns;
         let Verdict::Due { expected } = judge(&entry, Time::ZERO, age_ns, now) else { return None };
         let is_blind = self.port().cluster.bug == Some(Bug::ExpireAnyVersion);
         if is_blind || self.port().chance(20) {
@@ -346,7 +346,7 @@ impl Workload {
         };
         let at = self.done_at(directory, Op::Unlink(op)).await?;
         let Shown::File(file) = self.calls.shown(key, Time(at.0 - 1)).await? else { return None };
-        let is_due = key.regime == Regime::Expiring && entry.created_at + EXPIRE <= now.0;
+        let is_due = key.regime == BucketRetention::Expiring && entry.created_at + EXPIRE <= now.0;
         if !is_due || file.0 != entry.target {
             let what = format!("{file} has expired at {at:?}, after {expected} was judged at {now:?}");
             self.report([key.violated(Check::Due, &what)]);

@@ -30,7 +30,7 @@ pub(super) const OWN_NAMES: usize = 4;
 /// Number of recently used shared names to remember.
 const RECENT_MAX: usize = 24;
 /// Percentage of changes that the client reads back immediately.
-const LOOKS_AGAIN: u32 = 35;
+const READ_BACK_PERCENT: u32 = 35;
 /// Maximum number of directories known to all clients. No new ones are created beyond this limit.
 pub(super) const DIRECTORIES_MAX: usize = 24;
 pub(super) const FILE_BYTES_MAX: usize = 100_000;
@@ -102,7 +102,7 @@ impl Common {
 /// The model of a private name: its target, and since when. After a lost reply the state is unknown, because
 /// the request may still take effect.
 #[derive(Debug, Clone, Copy)]
-enum Own {
+enum OwnNameState {
     Known { target: Option<InodeId>, since: Time },
     Unknown,
 }
@@ -114,7 +114,7 @@ pub(super) struct Workload {
     pub(super) prefix: String,
     pub(super) calls: Calls,
     pub(super) common: Rc<Common>,
-    own: Rc<RefCell<BTreeMap<Edge, Own>>>,
+    own: Rc<RefCell<BTreeMap<Edge, OwnNameState>>>,
     /// The edge that this client changed last.
     last: Rc<RefCell<Option<Edge>>>,
 }
@@ -138,7 +138,7 @@ async fn work(workload: Workload) {
         workload.one().await;
         // Sometimes read back the last change.
         let last = workload.last.take();
-        if let Some(edge) = last.filter(|_| workload.port().chance(LOOKS_AGAIN)) {
+        if let Some(edge) = last.filter(|_| workload.port().chance(READ_BACK_PERCENT)) {
             workload.look_everywhere(&edge).await;
         }
         for complaint in workload.calls.complaints.take() {
@@ -369,7 +369,7 @@ impl Workload {
             Claim::Born { edge, target, at } if self.is_own(edge) => (edge, *target, at),
             Claim::Died { edge, at, .. } if self.is_own(edge) => (edge, None, at),
             Claim::Saw { edge, expect, at } if self.is_own(edge) => {
-                let Some(Own::Known { target, since }) = own.get(edge) else { return };
+                let Some(OwnNameState::Known { target, since }) = own.get(edge) else { return };
                 // The entry may be a placeholder, which does not appear in history. The checkers know which
                 // entries are placeholders.
                 let may_be_hidden =
@@ -383,9 +383,9 @@ impl Workload {
             }
             _ => return,
         };
-        let known = outcome == Outcome::Acknowledged && !matches!(own.get(edge), Some(Own::Unknown));
+        let known = outcome == Outcome::Acknowledged && !matches!(own.get(edge), Some(OwnNameState::Unknown));
         let since = at.unwrap_or(now);
-        let new = if known { Own::Known { target: after, since } } else { Own::Unknown };
+        let new = if known { OwnNameState::Known { target: after, since } } else { OwnNameState::Unknown };
         own.insert(edge.clone(), new);
     }
 

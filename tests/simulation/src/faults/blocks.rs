@@ -74,7 +74,7 @@ impl World {
                 if let Node::Blocks(host) = &mut self.nodes[id.0] {
                     host.disks[at].full = true;
                 }
-                self.kernel.fault_after(SECOND..5 * SECOND, Fault::DiskHasRoom(id, at));
+                self.kernel.fault_after(SECOND..5 * SECOND, Fault::DiskSpaceFreed(id, at));
             }
             2..6 => {
                 self.lose_disk(id, at);

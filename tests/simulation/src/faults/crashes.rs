@@ -42,7 +42,7 @@ impl World {
 
     /// Sets up an ambush: the next elected leader is isolated immediately, and the nodes that elected it
     /// crash.
-    pub(super) fn spring_later(&mut self) {
+    pub(super) fn arm_ambush(&mut self) {
         self.report.fault("ambush");
         self.ambush = true;
         // Force an election.

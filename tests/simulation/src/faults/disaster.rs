@@ -18,7 +18,7 @@ use rand::RngCore;
 
 use crate::bug::Bug;
 use crate::check::backups::Cut;
-use crate::check::backups::replaying::{self, Skip, Tables};
+use crate::check::backups::replaying::{self, IdSkip, Tables};
 use crate::check::facts::Facts;
 use crate::check::ids::{self, Ids, META_KEY};
 use crate::client::janitor;
@@ -124,7 +124,7 @@ impl World {
             self.common.left.set(left.max(OPERATIONS_MIN));
         }
         if let Some((backup, _)) = self.disasters.again.take_if(|(_, due)| now >= *due) {
-            self.common.backups.borrow_mut().are_put_off = false;
+            self.common.backups.borrow_mut().are_rounds_paused = false;
             return self.strike(&backup);
         }
         let Some(&next) = self.disasters.planned.last().filter(|next| left <= next.operations_left) else {
@@ -134,7 +134,7 @@ impl World {
         self.disasters.planned.pop();
         self.strike(&backup)?;
         if next.is_restored_twice {
-            self.common.backups.borrow_mut().are_put_off = true;
+            self.common.backups.borrow_mut().are_rounds_paused = true;
             self.disasters.again = Some((backup, self.kernel.now + INTERLUDE));
         }
         Ok(())
@@ -191,7 +191,7 @@ impl World {
         let stores = self.select(|node| !matches!(node, Node::Blocks(_)));
         stores.iter().for_each(|&id| self.crash(id));
         self.cluster.restores += 1;
-        stores.iter().for_each(|&id| self.install_anew(id));
+        stores.iter().for_each(|&id| self.reinstall(id));
         self.restore(&image).map_err(|what| Check::Places.violated(what))?;
         self.late.clear();
         self.select(|node| node.kind().is_some()).into_iter().try_for_each(|id| self.start(id))?;
@@ -272,7 +272,7 @@ impl World {
         let others = self.select(|node| !matches!(node, Node::Blocks(_)));
         others.iter().for_each(|&id| self.crash(id));
         self.cluster = restored;
-        others.iter().for_each(|&id| self.install_anew(id));
+        others.iter().for_each(|&id| self.reinstall(id));
         let tables = self.restore(backup).map_err(|what| Check::Places.violated(what))?;
         self.cut_history(&backup.cut, &tables).map_err(|what| Check::Rows.violated(what))?;
         self.common.left.set(self.common.left.get().max(self.disasters.operations_after));
@@ -319,7 +319,7 @@ impl World {
     }
 
     /// Gives a stopped node the new cluster's settings. A store also gets an empty disk.
-    fn install_anew(&mut self, id: NodeId) {
+    fn reinstall(&mut self, id: NodeId) {
         let kernel = &mut self.kernel;
         let cluster = self.cluster.clone();
         let node = &mut self.nodes[id.0];
@@ -341,7 +341,7 @@ impl World {
         let now = wall(self.kernel.now, self.clocks[0].0).max(Time(latest).next());
         let restores =
             if bug == Some(Bug::FixedSkip) { 1 } else { self.cluster.restores - manifest.restores };
-        let tables = replaying::replay(folder, manifest, bug, Some(Skip { restores, now }))?;
+        let tables = replaying::replay(folder, manifest, bug, Some(IdSkip { restores, now }))?;
         let hosts = self.on_machine(0);
         let store = |&id: &NodeId| Some((self.store_of(id)?, self.nodes[id.0].kind()?));
         let restored = Restored {

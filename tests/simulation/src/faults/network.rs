@@ -30,7 +30,7 @@ impl World {
         set.extend(partition.pairs.iter().copied());
     }
 
-    pub(crate) fn mend(&mut self, partition: &Partition) {
+    pub(crate) fn heal(&mut self, partition: &Partition) {
         let set = if partition.peers { &mut self.kernel.peers_cut } else { &mut self.kernel.cut };
         for pair in &partition.pairs {
             set.remove(pair);
@@ -43,7 +43,7 @@ impl World {
         let pairs = others.flat_map(|other| [(id, other), (other, id)]).collect();
         let partition = Partition { pairs, peers };
         self.cut(&partition);
-        self.kernel.at(until, Event::Fault(Fault::Mend(partition)));
+        self.kernel.at(until, Event::Fault(Fault::Heal(partition)));
     }
 
     /// Returns a random partition: between two nodes, between one machine and the rest, between two halves of
@@ -88,7 +88,7 @@ impl World {
         let peers = partition.peers;
         self.kernel.note(format_args!("cut {pairs} ways, from {:?}; peers {peers}", partition.pairs.first()));
         self.cut(&partition);
-        self.kernel.fault_after(50 * MILLISECOND..5 * SECOND, Fault::Mend(partition));
+        self.kernel.fault_after(50 * MILLISECOND..5 * SECOND, Fault::Heal(partition));
     }
 
     pub(super) fn flap(&mut self) {

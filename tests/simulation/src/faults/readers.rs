@@ -24,7 +24,7 @@ impl World {
             self.kernel.note(format_args!("{id} is not heard"));
             let partition = Partition::between(&[id], &self.select(Node::is_store), false);
             self.cut(&partition);
-            self.kernel.at(until, Event::Fault(Fault::Mend(partition)));
+            self.kernel.at(until, Event::Fault(Fault::Heal(partition)));
         } else {
             self.report.fault("isolated client");
             self.kernel.note(format_args!("{id} is cut off"));

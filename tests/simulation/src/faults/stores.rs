@@ -41,7 +41,7 @@ impl World {
         let id = self.random_node(Node::is_store);
         self.kernel.note(format_args!("{id} has no room"));
         self.set_full(id, true);
-        self.kernel.fault_after(200 * MILLISECOND..4 * SECOND, Fault::LogHasRoom(id));
+        self.kernel.fault_after(200 * MILLISECOND..4 * SECOND, Fault::LogSpaceFreed(id));
     }
 
     pub(crate) fn set_almost_full(&mut self, id: NodeId, is_almost_full: bool) {
@@ -54,7 +54,7 @@ impl World {
         let id = self.random_node(Node::is_store);
         self.kernel.note(format_args!("another program takes the rest of the disk of {id}"));
         self.set_almost_full(id, true);
-        self.kernel.fault_after(200 * MILLISECOND..3 * SECOND, Fault::StoreHasRoom(id));
+        self.kernel.fault_after(200 * MILLISECOND..3 * SECOND, Fault::StoreSpaceFreed(id));
     }
 
     pub(super) fn slow_disk(&mut self) {
@@ -68,7 +68,7 @@ impl World {
     /// tolerate the loss.
     pub(super) fn spoil_log(&mut self) {
         let id = self.random_node(Node::is_store);
-        if !self.bears_loss_of(id) {
+        if !self.tolerates_loss_of(id) {
             return;
         }
         let kernel = &mut self.kernel;
@@ -95,7 +95,7 @@ impl World {
     /// Restarts a store without one of its log files, provided that the other replicas tolerate the loss.
     pub(super) fn lose_log_file(&mut self) {
         let id = self.random_node(Node::is_store);
-        if !self.bears_loss_of(id) {
+        if !self.tolerates_loss_of(id) {
             return;
         }
         self.crash_for(id);
@@ -116,7 +116,7 @@ impl World {
         let mut others = self.voters(&status);
         others.retain(|&id| id != leader);
         let &[damaged, behind] = &others[..] else { return };
-        if !self.bears_loss_of(damaged) {
+        if !self.tolerates_loss_of(damaged) {
             return;
         }
         let strikes = self.kernel.now + self.kernel.rng.random_range(300 * MILLISECOND..3 * SECOND);
@@ -126,7 +126,7 @@ impl World {
 
     pub(super) fn bad_luck_strikes(&mut self, group: GroupId, [leader, damaged, behind]: [NodeId; 3]) {
         let leads = self.leading(group).is_some_and(|(id, _)| id == leader);
-        if !self.chaos || !leads || !self.bears_loss_of(damaged) || !self.up[behind.0] {
+        if !self.chaos || !leads || !self.tolerates_loss_of(damaged) || !self.up[behind.0] {
             return;
         }
         let node = &mut self.nodes[damaged.0];
@@ -143,7 +143,7 @@ impl World {
 
     /// Returns whether every group of this node's kind has at least three healthy voters and has fully
     /// recovered from any earlier loss.
-    fn bears_loss_of(&mut self, id: NodeId) -> bool {
+    fn tolerates_loss_of(&mut self, id: NodeId) -> bool {
         let Some(kind) = self.nodes[id.0].kind() else { return false };
         let Some(map) = self.map() else { return false };
         let shrinks = map.groups.iter().any(|place| place.wanted.len() < 3);

@@ -15,7 +15,7 @@ use rand::{Rng, RngCore};
 use super::bucket::SharedBucket;
 use super::folders::SharedFolders;
 use super::segments::Segments;
-use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
+use super::{Cluster, NodeContext, Process, RegistryConnection, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer};
 
@@ -23,20 +23,20 @@ use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SEC
 const DISK_BYTES: u64 = 256 << 20;
 
 pub(crate) struct BlockHost {
-    pub me: Me,
+    pub me: NodeContext,
     pub cluster: Cluster,
     pub disks: Vec<Disk>,
     pub bucket: Option<SharedBucket>,
     pub folders: SharedFolders,
     /// Number of accepted requests that modify a disk or the bucket.
     pub changes: u64,
-    line: RegistryLine,
+    line: RegistryConnection,
     /// Disk writes in progress.
-    writing: BTreeMap<u64, Writing>,
+    writing: BTreeMap<u64, PendingDiskWrite>,
     /// Bucket writes in progress.
-    putting: BTreeMap<u64, Putting>,
+    putting: BTreeMap<u64, PendingBucketWrite>,
     /// Operations on backup files in progress.
-    filing: BTreeMap<u64, Filing>,
+    filing: BTreeMap<u64, PendingFileOp>,
 }
 
 pub(crate) struct Disk {
@@ -54,7 +54,7 @@ pub(crate) struct Disk {
     pub damaged: BTreeSet<BlockId>,
 }
 
-struct Writing {
+struct PendingDiskWrite {
     from: NodeId,
     tag: u64,
     disk: usize,
@@ -62,7 +62,7 @@ struct Writing {
     place: Location,
 }
 
-struct Putting {
+struct PendingBucketWrite {
     from: NodeId,
     tag: u64,
     bucket: SharedBucket,
@@ -70,7 +70,7 @@ struct Putting {
     bytes: Bytes,
 }
 
-struct Filing {
+struct PendingFileOp {
     from: NodeId,
     tag: u64,
     place: BlockServiceId,
@@ -92,8 +92,8 @@ pub(crate) fn new_identity(kernel: &mut Kernel, cluster: &Cluster, failure_domai
 }
 
 impl BlockHost {
-    pub fn new(me: Me, cluster: Cluster, disks: usize, kernel: &mut Kernel) -> BlockHost {
-        let line = RegistryLine::new(&me, &cluster);
+    pub fn new(me: NodeContext, cluster: Cluster, disks: usize, kernel: &mut Kernel) -> BlockHost {
+        let line = RegistryConnection::new(&me, &cluster);
         let mut host = BlockHost {
             me,
             cluster,
@@ -181,7 +181,7 @@ impl BlockHost {
             let is_early = self.cluster.bug == Some(Bug::ProofBeforePut);
             let proof = is_early.then(|| Bytes::copy_from_slice(&admission.proof));
             self.putting
-                .insert(number, Putting { from: request.from, tag: request.tag, bucket, admission, bytes });
+                .insert(number, PendingBucketWrite { from: request.from, tag: request.tag, bucket, admission, bytes });
             self.next_step(kernel, number);
             return Ok(proof);
         }
@@ -214,7 +214,7 @@ impl BlockHost {
             disk.segments.placed(&disk.identity, admission.block, place);
             return Ok(Some(Bytes::copy_from_slice(&admission.proof)));
         }
-        let writing = Writing { from, tag, disk: at, admission, place };
+        let writing = PendingDiskWrite { from, tag, disk: at, admission, place };
         self.writing.insert(number, writing);
         self.next_step(kernel, number);
         Ok(None)
@@ -231,11 +231,11 @@ impl BlockHost {
     }
 
     fn go_on(&mut self, kernel: &mut Kernel, number: u64) {
-        if let Some(Filing { from, tag, place, op }) = self.filing.remove(&number) {
+        if let Some(PendingFileOp { from, tag, place, op }) = self.filing.remove(&number) {
             let reply = self.serve_file(place, op);
             return self.me.reply(kernel, from, tag, Rpc::Backup, vec![encode(&reply)]);
         }
-        if let Some(Putting { from, tag, bucket, admission, bytes }) = self.putting.remove(&number) {
+        if let Some(PendingBucketWrite { from, tag, bucket, admission, bytes }) = self.putting.remove(&number) {
             let stored = bucket.borrow_mut().put(admission.block, bytes);
             let reply =
                 write_reply(self.now(kernel), stored.map(|()| Bytes::copy_from_slice(&admission.proof)));
@@ -257,13 +257,13 @@ impl BlockHost {
     // ---- backups ----
 
     /// Queues an operation on a backup file, to run in the disk's next step.
-    fn begin_filing(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<(), BlockError> {
+    fn begin_file_op(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<(), BlockError> {
         let message: pb::BackupFilesRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
         check_header(message.header.as_ref(), self.cluster.id)?;
         let place = BlockServiceId(message.block_service);
         let number = kernel.tag();
         let op = message.op.ok_or(BlockError::Malformed)?;
-        self.filing.insert(number, Filing { from: request.from, tag: request.tag, place, op });
+        self.filing.insert(number, PendingFileOp { from: request.from, tag: request.tag, place, op });
         self.next_step(kernel, number);
         Ok(())
     }
@@ -490,7 +490,7 @@ impl Process for BlockHost {
                 vec![encode(&pb::CheckBlocksReply { header, error, results })]
             }
             Rpc::Backup => {
-                let Err(error) = self.begin_filing(kernel, &request) else { return Ok(()) };
+                let Err(error) = self.begin_file_op(kernel, &request) else { return Ok(()) };
                 vec![encode(&file_refusal(error))]
             }
             Rpc::Shard | Rpc::Crossdir | Rpc::Registry | Rpc::Probe => return Ok(()),

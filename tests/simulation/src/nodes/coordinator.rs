@@ -28,23 +28,23 @@ use eggs_wire_core::replies;
 use prost::Message;
 
 use super::{
-    Asking, BEGUN, Cluster, Me, Process, RegistryLine, decode, encode, go_on, node_at, purge_check,
-    reply_header, request_header, whole_map, wishing,
+    PendingRequest, START_REQUESTS_TAG, Cluster, NodeContext, Process, RegistryConnection, decode, encode, go_on, node_at, purge_check,
+    reply_header, request_header, whole_map, encode_attempt,
 };
 use crate::bug::Bug;
 use crate::client::port::Port;
 use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, SECOND, Timer};
-use crate::store::{Offered, Store, Turned, Waiter};
+use crate::store::{ProposalOutcome, Store, TurnOutput, Waiter};
 
 pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
 /// Timeout for a request to one replica of a shard.
 const ATTEMPT_TIMEOUT: u64 = 2 * SECOND;
 
 pub(crate) struct Coordinator {
-    pub me: Me,
+    pub me: NodeContext,
     cluster: Cluster,
     pub store: Store<CrossdirMachine>,
-    line: RegistryLine,
+    line: RegistryConnection,
     /// The transaction driver. Only the leader has one.
     pub driver: Option<Driver>,
     /// Whether this store has become leader and is waiting for its takeover to be logged before it creates a
@@ -55,7 +55,7 @@ pub(crate) struct Coordinator {
     /// confirmed.
     confirming: BTreeMap<ReadTicket, Vec<(TransactionId, Waiter)>>,
     /// Transaction steps in flight to the shards.
-    steps: Vec<Asking<Stepped>>,
+    steps: Vec<PendingRequest<StepResult>>,
     /// Deadlines of waiting callers.
     deadlines: BTreeMap<u64, (Awaited, Waiter)>,
     /// Whether the coordinator has received a cluster map.
@@ -69,22 +69,22 @@ pub(crate) struct Coordinator {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Asked {
+enum SimulatedStepRequest {
     Write(u64),
     Stat(u64),
 }
 
 /// The result of a step, with the time on the shard's clock.
-struct Stepped {
-    asked: Asked,
+struct StepResult {
+    asked: SimulatedStepRequest,
     received: Received<ShardAnswer>,
     time: Time,
 }
 
 impl Coordinator {
-    pub fn new(kernel: &mut Kernel, me: Me, cluster: Cluster) -> Coordinator {
+    pub fn new(kernel: &mut Kernel, me: NodeContext, cluster: Cluster) -> Coordinator {
         let store = Store::new(kernel, &cluster, |id| (id == GROUP).then_some(CrossdirMachine));
-        let line = RegistryLine::new(&me, &cluster);
+        let line = RegistryConnection::new(&me, &cluster);
         Coordinator {
             me,
             cluster,
@@ -175,7 +175,7 @@ impl Coordinator {
         {
             return Ok(Some(Answer::Error(error)));
         }
-        let op = if self.cluster.bug == Some(Bug::UndeleteShares) { as_another_directory(op) } else { op };
+        let op = if self.cluster.bug == Some(Bug::UndeleteShares) { disguise_directory(op) } else { op };
         self.made += 1;
         let shard = place(&op, placing, &mut self.balance, self.made);
         let room = Room::of(&op, shard, &self.full, self.store.is_almost_full);
@@ -184,13 +184,13 @@ impl Coordinator {
             prepare(view, &op, waiter.session, waiter.sequence, LEVEL, shard).map(|command| encode(&command))
         })?;
         match offered {
-            Offered::Proposed => {
+            ProposalOutcome::Proposed => {
                 self.store.go_on(kernel, &self.me);
                 Ok(None)
             }
-            Offered::Refused(error) => Ok(Some(Answer::Error(error))),
-            Offered::NotLeader => Ok(Some(self.not_leader())),
-            Offered::Busy | Offered::Repeated(_) => refused(CrossdirError::Busy),
+            ProposalOutcome::Refused(error) => Ok(Some(Answer::Error(error))),
+            ProposalOutcome::NotLeader => Ok(Some(self.not_leader())),
+            ProposalOutcome::Busy | ProposalOutcome::Repeated(_) => refused(CrossdirError::Busy),
         }
     }
 
@@ -201,8 +201,8 @@ impl Coordinator {
 
     fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let (early, rest) = self.store.turn(kernel, &self.me)?;
-        self.told(kernel, early)?;
-        self.told(kernel, rest?)?;
+        self.handle_turn_output(kernel, early)?;
+        self.handle_turn_output(kernel, rest?)?;
         if let Some((waiter, read)) = self.store.answer_log_read(kernel, &self.me)? {
             self.answer(kernel, waiter, read.reply.map_or_else(|| self.not_leader(), Answer::ReadLog));
         }
@@ -210,7 +210,7 @@ impl Coordinator {
     }
 
     /// Handles the output of one half of a turn.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), String> {
+    fn handle_turn_output(&mut self, kernel: &mut Kernel, turned: TurnOutput<Effect>) -> Result<(), String> {
         if let Some((_, role)) = turned.roles.last() {
             self.resign(kernel);
             if matches!(role, Role::Leader { .. }) {
@@ -309,15 +309,15 @@ impl Coordinator {
             match output {
                 Output::SendWrite { shard, mut op, tag } => {
                     if self.cluster.bug == Some(Bug::UndeleteShares) {
-                        as_it_is(&mut op);
+                        undisguise_directory(&mut op);
                     }
                     let write =
                         pb::shard_request::Op::Write(pb::Write { ops: vec![op], ..Default::default() });
-                    self.ask(kernel, shard, write, Asked::Write(tag));
+                    self.ask(kernel, shard, write, SimulatedStepRequest::Write(tag));
                 }
                 Output::SendStat { inode, tag } => {
                     let stat = pb::shard_request::Op::Stat(pb::Stat { inode: inode.0, at: 0 });
-                    self.ask(kernel, inode.shard(), stat, Asked::Stat(tag));
+                    self.ask(kernel, inode.shard(), stat, SimulatedStepRequest::Stat(tag));
                 }
                 Output::Propose(command) => self.store.propose(kernel, &self.me, GROUP, encode(&command))?,
                 Output::Replaced => {
@@ -346,7 +346,7 @@ impl Coordinator {
         }
     }
 
-    fn ask(&mut self, kernel: &mut Kernel, shard: ShardId, op: pb::shard_request::Op, asked: Asked) {
+    fn ask(&mut self, kernel: &mut Kernel, shard: ShardId, op: pb::shard_request::Op, asked: SimulatedStepRequest) {
         let now = self.now(kernel);
         let header = request_header(&self.cluster, now, true);
         let request =
@@ -356,9 +356,9 @@ impl Coordinator {
         let port = self.line.port.clone();
         self.steps.push(Box::pin(async move {
             let (received, time) = step(&port, shard, request, is_lost).await;
-            Stepped { asked, received, time }
+            StepResult { asked, received, time }
         }));
-        self.me.timer(kernel, 0, Timer::Expired(BEGUN));
+        self.me.timer(kernel, 0, Timer::Expired(START_REQUESTS_TAG));
     }
 
     /// Returns the directory attributes that the driver gets to see, altered by any planted bug.
@@ -466,11 +466,11 @@ impl Process for Coordinator {
             self.full = FullHosts::from_map(&map);
             self.store.follow(kernel, &self.me, &map)?;
         }
-        for Stepped { asked, received, time } in steps {
+        for StepResult { asked, received, time } in steps {
             self.store.clock.observe(time, wall);
             let input = match asked {
-                Asked::Write(tag) => Input::Write { tag, received: received.write() },
-                Asked::Stat(tag) => Input::Stat { tag, received: self.seen(received.stat()) },
+                SimulatedStepRequest::Write(tag) => Input::Write { tag, received: received.write() },
+                SimulatedStepRequest::Stat(tag) => Input::Stat { tag, received: self.seen(received.stat()) },
             };
             self.step(kernel, input)?;
         }
@@ -518,7 +518,7 @@ async fn step(
     };
     let attempt = |address: Arc<str>, pass_on| {
         let node = node_at(&address).filter(|_| !lost.replace(false));
-        let request = wishing(&request, pass_on);
+        let request = encode_attempt(&request, pass_on);
         let time = &time;
         async move {
             let parts = match node {
@@ -544,21 +544,21 @@ async fn step(
 
 /// A counter bit that no real directory id reaches. [`Bug::UndeleteShares`] sets it in the target of an
 /// undelete.
-const ANOTHER: u64 = 1 << 52;
+const DISGUISE_BIT: u64 = 1 << 52;
 
 /// Disguises the undeleted directory as a different one, so that other transactions' locks in the coordinator
 /// do not block the undelete.
-fn as_another_directory(op: Op) -> Op {
+fn disguise_directory(op: Op) -> Op {
     match op {
         Op::UndeleteInode(op) if InodeId(op.target).is_directory() => {
-            Op::UndeleteInode(pb::UndeleteInode { target: op.target | ANOTHER, ..op })
+            Op::UndeleteInode(pb::UndeleteInode { target: op.target | DISGUISE_BIT, ..op })
         }
         op => op,
     }
 }
 
 /// Restores the real directory id before the operation is sent to a shard.
-fn as_it_is(op: &mut pb::WriteOp) {
+fn undisguise_directory(op: &mut pb::WriteOp) {
     use pb::write_op::Op;
     let directory = match &mut op.op {
         Some(Op::ReviveDirectory(op)) => &mut op.directory,
@@ -569,5 +569,5 @@ fn as_it_is(op: &mut pb::WriteOp) {
         Some(Op::RemoveDirectory(op)) => &mut op.directory,
         _ => return,
     };
-    *directory &= !ANOTHER;
+    *directory &= !DISGUISE_BIT;
 }

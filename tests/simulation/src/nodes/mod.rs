@@ -97,7 +97,7 @@ impl Cluster {
 
 /// A node's identity and clocks for its current incarnation.
 #[derive(Debug, Clone)]
-pub(crate) struct Me {
+pub(crate) struct NodeContext {
     pub id: NodeId,
     /// Number of times that the node has started. Timers from earlier incarnations are ignored.
     pub life: u64,
@@ -109,7 +109,7 @@ pub(crate) struct Me {
     pub machine: usize,
 }
 
-impl Me {
+impl NodeContext {
     /// Converts simulation time to the node's monotonic clock.
     pub fn monotonic(&self, now: u64) -> u64 {
         let drifted = i128::from(now) * i128::from(1_000_000 + self.drift) / 1_000_000;
@@ -208,7 +208,7 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
 }
 
 /// Encodes a request for one attempt of [`ask`], setting its `pass_on` flag.
-pub(crate) fn wishing<R: Request + Message>(request: &R, pass_on: bool) -> Bytes {
+pub(crate) fn encode_attempt<R: Request + Message>(request: &R, pass_on: bool) -> Bytes {
     let mut request = request.clone();
     if let Some(header) = request.header() {
         header.pass_on = pass_on;
@@ -233,10 +233,10 @@ const ATTEMPT_TIMEOUT: u64 = SECOND;
 const ROUND_MAX: Duration = Duration::from_secs(30);
 
 /// An outgoing request in flight.
-pub(crate) type Asking<T> = Pin<Box<dyn Future<Output = T>>>;
+pub(crate) type PendingRequest<T> = Pin<Box<dyn Future<Output = T>>>;
 
 /// Polls all pending requests, and returns the results of those that have completed.
-pub(crate) fn go_on<T>(asking: &mut Vec<Asking<T>>) -> Vec<T> {
+pub(crate) fn go_on<T>(asking: &mut Vec<PendingRequest<T>>) -> Vec<T> {
     let mut ended = Vec::new();
     let mut context = Context::from_waker(Waker::noop());
     asking.retain_mut(|one| match one.as_mut().poll(&mut context) {
@@ -251,30 +251,30 @@ pub(crate) fn go_on<T>(asking: &mut Vec<Asking<T>>) -> Vec<T> {
 
 /// A daemon's connection to the registry, as in `eggs-daemon`. It sends the daemon's reports and fetches the
 /// cluster map.
-pub(crate) struct RegistryLine {
+pub(crate) struct RegistryConnection {
     /// The port for all of the daemon's outgoing requests.
     pub port: Port,
-    asking: Vec<Asking<Option<(Time, RegistryAnswer)>>>,
+    asking: Vec<PendingRequest<Option<(Time, RegistryAnswer)>>>,
     /// Whether the last request was answered.
     good: bool,
 }
 
-impl RegistryLine {
-    pub fn new(me: &Me, cluster: &Cluster) -> RegistryLine {
-        RegistryLine { port: daemon_port(me, cluster, 0), asking: Vec::new(), good: false }
+impl RegistryConnection {
+    pub fn new(me: &NodeContext, cluster: &Cluster) -> RegistryConnection {
+        RegistryConnection { port: daemon_port(me, cluster, 0), asking: Vec::new(), good: false }
     }
 
     /// Resets the connection when the node starts.
-    pub fn start(&mut self, kernel: &mut Kernel, me: &Me, cluster: &Cluster) {
+    pub fn start(&mut self, kernel: &mut Kernel, me: &NodeContext, cluster: &Cluster) {
         let port = daemon_port(me, cluster, kernel.rng.next_u64());
-        *self = RegistryLine { port, asking: Vec::new(), good: false };
+        *self = RegistryConnection { port, asking: Vec::new(), good: false };
     }
 
     /// Sends the reports and requests the map, unless earlier requests are still pending.
     pub fn ask(
         &mut self,
         kernel: &mut Kernel,
-        me: &Me,
+        me: &NodeContext,
         cluster: &Cluster,
         time: Time,
         ops: Vec<pb::registry_request::Op>,
@@ -288,17 +288,17 @@ impl RegistryLine {
             let request = pb::RegistryRequest { header, op: Some(op) };
             self.asking.push(Box::pin(async move { ask_registry(&port, request).await }));
         }
-        me.timer(kernel, 0, Timer::Expired(BEGUN));
+        me.timer(kernel, 0, Timer::Expired(START_REQUESTS_TAG));
     }
 
     /// Delivers a reply, or a timeout (`None`), to one of the daemon's requests. Returns false if no request
     /// is waiting for it.
     pub fn arrived(&self, tag: u64, parts: Option<Vec<Bytes>>) -> bool {
-        tag == BEGUN || self.port.arrived(tag, parts)
+        tag == START_REQUESTS_TAG || self.port.arrived(tag, parts)
     }
 
     /// Polls the pending requests. Returns the cluster map if it has arrived.
-    pub fn go_on(&mut self, kernel: &mut Kernel, me: &Me) -> Option<(Time, pb::ClusterMapReply)> {
+    pub fn go_on(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Option<(Time, pb::ClusterMapReply)> {
         self.port.set_now(kernel.now);
         let mut map = None;
         for answer in go_on(&mut self.asking) {
@@ -323,14 +323,14 @@ impl RegistryLine {
 /// belongs to another. It is not a simulated node: it always gives the same reply, instantly.
 const REMOVED: NodeId = NodeId(60_000);
 
-fn daemon_port(me: &Me, cluster: &Cluster, seed: u64) -> Port {
+fn daemon_port(me: &NodeContext, cluster: &Cluster, seed: u64) -> Port {
     let mut settings = cluster.clone();
     settings.registries.push(REMOVED);
     Port::new(me, &settings, seed)
 }
 
 /// Tag of the timer that starts new requests. No call uses this tag.
-pub(crate) const BEGUN: u64 = 0;
+pub(crate) const START_REQUESTS_TAG: u64 = 0;
 
 /// Tries each replica of the registry at most once. Returns `None` if none of them answers.
 async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time, RegistryAnswer)> {
@@ -342,7 +342,7 @@ async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time
         renewal: Duration::ZERO,
     };
     let attempt = |address: Arc<str>, pass_on| {
-        let parts = vec![wishing(&request, pass_on)];
+        let parts = vec![encode_attempt(&request, pass_on)];
         let node = node_at(&address);
         let asked = node.filter(|&node| node != REMOVED);
         let asked = asked.map(|node| port.call(node, Rpc::Registry, parts, ATTEMPT_TIMEOUT));

@@ -17,10 +17,10 @@ use eggs_shuckle_core::{
 };
 use prost::Message;
 
-use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
+use super::{Cluster, NodeContext, Process, RegistryConnection, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, Rpc, SECOND, Timer};
-use crate::store::{Offered, Store, Turned, Waiter};
+use crate::store::{ProposalOutcome, Store, TurnOutput, Waiter};
 
 pub(crate) const GROUP: GroupId = GroupId::SHUCKLE;
 
@@ -28,18 +28,18 @@ pub(crate) const GROUP: GroupId = GroupId::SHUCKLE;
 pub(crate) const REPLACE_AFTER: Duration = Duration::from_secs(25);
 
 pub(crate) struct Registry {
-    pub me: Me,
+    pub me: NodeContext,
     cluster: Cluster,
     pub store: Store<RegistryMachine>,
-    line: RegistryLine,
+    line: RegistryConnection,
     /// Health tracking. Only the leader has it.
     health: Option<Health>,
     /// Requests waiting for the other replicas to confirm that this store is still the leader.
-    reading: Vec<(ReadTicket, Waiter, Reading)>,
+    reading: Vec<(ReadTicket, Waiter, RegistryLeaderRead)>,
 }
 
 /// A request that only a confirmed leader may answer.
-enum Reading {
+enum RegistryLeaderRead {
     /// Lists the snapshots. Holds the time at which the request arrived.
     Pins(Time),
     Pass(pb::GetPass),
@@ -49,9 +49,9 @@ enum Reading {
 }
 
 impl Registry {
-    pub fn new(kernel: &mut Kernel, me: Me, cluster: Cluster) -> Registry {
+    pub fn new(kernel: &mut Kernel, me: NodeContext, cluster: Cluster) -> Registry {
         let store = Store::new(kernel, &cluster, |id| (id == GROUP).then_some(RegistryMachine));
-        let line = RegistryLine::new(&me, &cluster);
+        let line = RegistryConnection::new(&me, &cluster);
         Registry { me, cluster, store, line, health: None, reading: Vec::new() }
     }
 
@@ -83,7 +83,7 @@ impl Registry {
     }
 
     /// Returns the registry's monotonic time.
-    fn even(&self, kernel: &Kernel) -> Time {
+    fn monotonic_time(&self, kernel: &Kernel) -> Time {
         Time(u64::try_from(self.me.now(kernel).monotonic.as_nanos()).unwrap_or(u64::MAX))
     }
 
@@ -120,12 +120,12 @@ impl Registry {
         match op {
             Op::ListPins(_) => {
                 let now = self.store.read_time(GROUP, wall)?;
-                self.read(kernel, waiter, Reading::Pins(now))
+                self.read(kernel, waiter, RegistryLeaderRead::Pins(now))
             }
-            Op::GetPass(op) => self.read(kernel, waiter, Reading::Pass(op)),
-            Op::ReadRegistry(op) => self.read(kernel, waiter, Reading::Rows(op)),
+            Op::GetPass(op) => self.read(kernel, waiter, RegistryLeaderRead::Pass(op)),
+            Op::ReadRegistry(op) => self.read(kernel, waiter, RegistryLeaderRead::Rows(op)),
             op => {
-                let now = self.even(kernel);
+                let now = self.monotonic_time(kernel);
                 match self.health.as_mut() {
                     Some(health) if passed_on => health.passed_on(&op, now),
                     Some(health) => health.came_directly(&op),
@@ -145,7 +145,7 @@ impl Registry {
         op: &Op,
         write: WriteId,
     ) -> Result<Option<Answer>, String> {
-        let now = self.even(kernel);
+        let now = self.monotonic_time(kernel);
         let wall = self.me.wall(kernel);
         let bug = self.cluster.bug;
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else {
@@ -169,11 +169,11 @@ impl Registry {
         let offered = self.store.write(GROUP, session, sequence, wall, Some(waiter), |_, _| prepared);
         self.store.go_on(kernel, &self.me);
         Ok(match offered? {
-            Offered::Proposed => None,
-            Offered::Repeated(first) => Some(result_of(first)),
-            Offered::Refused(error) => self.read(kernel, waiter, Reading::Refusal(error))?,
-            Offered::Busy => Some(Answer::Error(RegistryError::Busy.bare())),
-            Offered::NotLeader => Some(self.not_leader()),
+            ProposalOutcome::Proposed => None,
+            ProposalOutcome::Repeated(first) => Some(result_of(first)),
+            ProposalOutcome::Refused(error) => self.read(kernel, waiter, RegistryLeaderRead::Refusal(error))?,
+            ProposalOutcome::Busy => Some(Answer::Error(RegistryError::Busy.bare())),
+            ProposalOutcome::NotLeader => Some(self.not_leader()),
         })
     }
 
@@ -182,7 +182,7 @@ impl Registry {
         &mut self,
         kernel: &mut Kernel,
         waiter: Waiter,
-        reading: Reading,
+        reading: RegistryLeaderRead,
     ) -> Result<Option<Answer>, String> {
         match self.store.read(kernel, &self.me, GROUP) {
             None => Ok(Some(self.not_leader())),
@@ -195,13 +195,13 @@ impl Registry {
     }
 
     /// Computes the answer from rows that are at least as new as the request.
-    fn result(&self, reading: &Reading) -> Result<Answer, String> {
+    fn result(&self, reading: &RegistryLeaderRead) -> Result<Answer, String> {
         let Some(view) = self.store.view(GROUP) else { return Ok(self.not_leader()) };
         let answer = match reading {
-            Reading::Pins(now) => list_pins(view, *now).map(Answer::ListPins),
-            Reading::Rows(op) => read_rows(view, op).map(Answer::RegistryRows),
-            Reading::Refusal(error) => Ok(Answer::Error(error.clone())),
-            Reading::Pass(op) => get_pass(view, op).map(|pass| match pass {
+            RegistryLeaderRead::Pins(now) => list_pins(view, *now).map(Answer::ListPins),
+            RegistryLeaderRead::Rows(op) => read_rows(view, op).map(Answer::RegistryRows),
+            RegistryLeaderRead::Refusal(error) => Ok(Answer::Error(error.clone())),
+            RegistryLeaderRead::Pass(op) => get_pass(view, op).map(|pass| match pass {
                 Ok(pass) => Answer::Pass(signed(&pass, &self.cluster.pass_key())),
                 Err(error) => Answer::Error(error),
             }),
@@ -211,7 +211,7 @@ impl Registry {
 
     /// Makes the leader's own decisions. Runs about once a second.
     fn plan(&mut self, kernel: &mut Kernel) -> Result<(), String> {
-        let now = self.even(kernel);
+        let now = self.monotonic_time(kernel);
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else { return Ok(()) };
         let next = health.next_command(view, now).map_err(|error| error.to_string())?;
         let Some(command) = next.and_then(|next| next.command) else { return Ok(()) };
@@ -238,12 +238,12 @@ impl Registry {
 
     fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let (early, rest) = self.store.turn(kernel, &self.me)?;
-        self.told(kernel, early)?;
-        self.told(kernel, rest?)
+        self.handle_turn_output(kernel, early)?;
+        self.handle_turn_output(kernel, rest?)
     }
 
     /// Handles the output of one half of a turn.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), String> {
+    fn handle_turn_output(&mut self, kernel: &mut Kernel, turned: TurnOutput<Infallible>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             let Some(waiter) = waiter else { continue };
             let result = match answer.applied {
@@ -269,7 +269,7 @@ impl Registry {
             let leads = matches!(role, Role::Leader { .. });
             let health = || {
                 let shards = self.cluster.shards as u16;
-                let health = Health::new(self.even(kernel), STALE_AFTER);
+                let health = Health::new(self.monotonic_time(kernel), STALE_AFTER);
                 health.with_replace_after(REPLACE_AFTER).with_shards(shards)
             };
             self.health = leads.then(health);
@@ -282,7 +282,7 @@ impl Registry {
 
     /// Returns this registry's cluster map, if it is the leader.
     pub fn map(&self, kernel: &Kernel) -> Option<pb::ClusterMapReply> {
-        let mut map = self.health.as_ref()?.map(self.store.view(GROUP)?, self.even(kernel), false).ok()?;
+        let mut map = self.health.as_ref()?.map(self.store.view(GROUP)?, self.monotonic_time(kernel), false).ok()?;
         if self.cluster.bug == Some(Bug::PassesStay) {
             map.access.iter_mut().for_each(|access| access.removed.clear());
         }

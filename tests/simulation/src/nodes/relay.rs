@@ -16,7 +16,7 @@ use crate::world::{Node, World, with_store};
 const ANSWER_MAX: u64 = 15 * SECOND;
 
 /// A request whose sender asked for it to be forwarded to the leader.
-pub(crate) struct Passing {
+pub(crate) struct ForwardedRequest {
     /// The request as received, with the forwarding flag cleared.
     request: Envelope,
     group: GroupId,
@@ -56,7 +56,7 @@ impl World {
             let here = Envelope { from: me, tag: self.kernel.tag(), ..envelope.clone() };
             let until = self.kernel.now + ANSWER_MAX;
             self.passing
-                .insert((me, here.tag), Passing { request: envelope, group, life, until, leader: None });
+                .insert((me, here.tag), ForwardedRequest { request: envelope, group, life, until, leader: None });
             return Some(here);
         }
         let Some(passing) = self.passing.remove(&(me, envelope.tag)) else { return Some(envelope) };
@@ -70,7 +70,7 @@ impl World {
             let tag = self.kernel.tag();
             self.passed_for.insert(passing.request.from);
             self.kernel.send(Envelope { from: me, to: leader, tag, rpc: envelope.rpc, reply: false, parts });
-            self.passing.insert((me, tag), Passing { leader: Some(leader), ..passing });
+            self.passing.insert((me, tag), ForwardedRequest { leader: Some(leader), ..passing });
             return None;
         }
         let Envelope { from, tag, rpc, .. } = passing.request;
@@ -84,7 +84,7 @@ impl World {
 
     /// Hands forwarded requests back to the store's own handler if the store no longer follows the leader
     /// that they were sent to.
-    pub(crate) fn give_up_passing(&mut self, node: NodeId) {
+    pub(crate) fn cancel_stale_forwards(&mut self, node: NodeId) {
         let life = self.nodes[node.0].me().life;
         let now = self.kernel.now;
         let waiting = self.passing.range((node, 0)..=(node, u64::MAX));

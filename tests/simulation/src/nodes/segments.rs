@@ -140,7 +140,7 @@ impl Segments {
     /// Adds a block to the index once it is durable.
     pub fn placed(&mut self, identity: &Identity, block: BlockId, place: Location) {
         self.arriving.remove(&(place.segment, place.offset));
-        self.tell(identity, Entry::Put { block, place });
+        self.append_to_journal(identity, Entry::Put { block, place });
         if let Some(before) = self.index.put(block, place) {
             self.mark_erased(identity, ToErase { block, place: before });
         }
@@ -157,7 +157,7 @@ impl Segments {
         self.files.write(&path(segment), end, &seal)?;
         self.files.sync(&path(segment));
         self.index.seal(segment);
-        self.tell(identity, Entry::Sealed { segment });
+        self.append_to_journal(identity, Entry::Sealed { segment });
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl Segments {
         let _ = self.files.write(&path(place.segment), place.offset, &header);
     }
 
-    fn tell(&mut self, identity: &Identity, entry: Entry) {
+    fn append_to_journal(&mut self, identity: &Identity, entry: Entry) {
         if self.next_entry == 0 {
             let _ = self.files.write(JOURNAL, 0, &journal::head(identity.service));
             self.next_entry = 1;
@@ -189,14 +189,14 @@ impl Segments {
         let Some(End::At(end)) = end else {
             self.files.remove(JOURNAL);
             self.next_entry = 0;
-            return self.look_through(identity, Recovery::default());
+            return self.scan_unsealed_segments(identity, Recovery::default());
         };
         self.files.truncate(JOURNAL, end as u32);
         self.next_entry = end / ENTRY_BYTES as u64;
-        self.look_through(identity, recovery);
+        self.scan_unsealed_segments(identity, recovery);
     }
 
-    fn look_through(&mut self, identity: &Identity, mut recovery: Recovery) {
+    fn scan_unsealed_segments(&mut self, identity: &Identity, mut recovery: Recovery) {
         let there: BTreeSet<u32> = self.files.paths().iter().filter_map(|path| number(path)).collect();
         recovery.found(&there);
         let before: BTreeSet<BlockId> = recovery.index.blocks().map(|(block, _)| block).collect();
@@ -235,7 +235,7 @@ impl Segments {
         }
         let late: Vec<_> = self.index.blocks().filter(|(block, _)| !before.contains(block)).collect();
         for (block, place) in late {
-            self.tell(identity, Entry::Put { block, place });
+            self.append_to_journal(identity, Entry::Put { block, place });
         }
     }
 
@@ -244,7 +244,7 @@ impl Segments {
     pub fn erase(&mut self, identity: &Identity, block: BlockId) {
         let Some(place) = self.index.remove(block) else { return };
         self.mark_erased(identity, ToErase { block, place });
-        self.tell(identity, Entry::Erased { block, place });
+        self.append_to_journal(identity, Entry::Erased { block, place });
         self.files.sync(JOURNAL);
     }
 

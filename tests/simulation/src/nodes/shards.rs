@@ -23,28 +23,28 @@ use eggs_proto::{ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_shard_core::leases::Effect;
 use eggs_shard_core::read_mode::{Next, Present, ReadKind};
 use eggs_shard_core::schema::META_KEY;
-use eggs_shard_core::shared_holds::Admission;
+use eggs_shard_core::shared_holds::SharedHoldAdmission;
 use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
 
-use super::{Cluster, Me, Process, RegistryLine, decode, encode, purge_check, reply_header, whole_map};
+use super::{Cluster, NodeContext, Process, RegistryConnection, decode, encode, purge_check, reply_header, whole_map};
 use crate::bug::backups::lacks_clock;
 use crate::bug::{Bug, BuggyShard};
 use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, Timer};
 use crate::release::Release;
-use crate::store::{Offered, Store, Turned, Waiter};
+use crate::store::{ProposalOutcome, Store, TurnOutput, Waiter};
 
 pub(crate) struct ShardStore {
-    pub me: Me,
+    pub me: NodeContext,
     cluster: Cluster,
     pub store: Store<BuggyShard>,
     /// The block services, as last reported by the registry.
     services: eggs_shard_core::Cluster,
-    line: RegistryLine,
+    line: RegistryConnection,
     joined: bool,
     /// Reads of the current state that are waiting for leadership to be confirmed.
-    reads: Reads<Reading>,
+    reads: Reads<PendingShardRead>,
     /// Historical reads that must be retried.
     parked: Vec<(Waiter, ShardId, Op)>,
     /// Groups whose clock is being advanced by an empty command.
@@ -61,7 +61,7 @@ pub(crate) struct ShardStore {
 }
 
 /// A read of groups that this store leads, with the result of its last execution.
-struct Reading {
+struct PendingShardRead {
     waiter: Waiter,
     shard: ShardId,
     op: Op,
@@ -71,14 +71,14 @@ struct Reading {
     shared: Option<pb::Shared>,
 }
 
-impl Reading {
-    fn new(waiter: Waiter, shard: ShardId, op: Op, share: Option<pb::Share>) -> Reading {
-        Reading { waiter, shard, op, share, found: None, shared: None }
+impl PendingShardRead {
+    fn new(waiter: Waiter, shard: ShardId, op: Op, share: Option<pb::Share>) -> PendingShardRead {
+        PendingShardRead { waiter, shard, op, share, found: None, shared: None }
     }
 }
 
 /// A write that is not proposed yet.
-struct Writing {
+struct PendingShardWrite {
     waiter: Waiter,
     shard: ShardId,
     header: pb::RequestHeader,
@@ -93,17 +93,17 @@ struct Groups<'a> {
     store: &'a mut Store<BuggyShard>,
     services: &'a eggs_shard_core::Cluster,
     readers: &'a mut readers::Readers,
-    leader: readers::Leader,
-    me: &'a Me,
+    leader: readers::LeaderContext,
+    me: &'a NodeContext,
     kernel: &'a mut Kernel,
 }
 
-impl Readable<Reading> for Groups<'_> {
+impl Readable<PendingShardRead> for Groups<'_> {
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
         self.store.read(self.kernel, self.me, group).ok_or(ProposeError::NotLeader)
     }
 
-    fn run(&mut self, read: &mut Reading) -> BTreeSet<GroupId> {
+    fn run(&mut self, read: &mut PendingShardRead) -> BTreeSet<GroupId> {
         let seen = RefCell::new(BTreeSet::new());
         let now = self.store.read_time(read.shard.into(), self.me.wall(self.kernel));
         let granted = self.grant(read);
@@ -123,7 +123,7 @@ impl Readable<Reading> for Groups<'_> {
 }
 
 impl Groups<'_> {
-    fn grant(&mut self, read: &mut Reading) -> Result<(), TableError> {
+    fn grant(&mut self, read: &mut PendingShardRead) -> Result<(), TableError> {
         let group = read.shard.into();
         let (Some(share), Some(view)) = (&read.share, self.store.view(group)) else { return Ok(()) };
         let has_applied_all = self.store.replicas().is_some_and(|replicas| replicas.has_applied_all(group));
@@ -137,9 +137,9 @@ fn storage(error: impl std::fmt::Display) -> String {
 }
 
 impl ShardStore {
-    pub fn new(kernel: &mut Kernel, me: Me, cluster: Cluster, release: Release) -> ShardStore {
+    pub fn new(kernel: &mut Kernel, me: NodeContext, cluster: Cluster, release: Release) -> ShardStore {
         let bug = cluster.bug;
-        let line = RegistryLine::new(&me, &cluster);
+        let line = RegistryConnection::new(&me, &cluster);
         let program = Arc::new(AtomicU32::new(release.level()));
         let here = Arc::clone(&program);
         let store = Store::new(kernel, &cluster, move |id: GroupId| {
@@ -273,7 +273,7 @@ impl ShardStore {
         match op {
             Op::Write(write) => {
                 let came = self.me.now(kernel).monotonic;
-                self.write(kernel, Writing { waiter, shard, header, authorized, write, checked, came })
+                self.write(kernel, PendingShardWrite { waiter, shard, header, authorized, write, checked, came })
             }
             Op::ReadLog(op) => Ok(match self.store.read_log(kernel, &self.me, shard.into(), op, waiter) {
                 Ok(()) => None,
@@ -281,11 +281,11 @@ impl ShardStore {
                 Err(_) => Some(self.not_leader(shard)),
             }),
             read if self.keep(kernel, waiter, shard, &read) => Ok(None),
-            read => self.read(kernel, Reading::new(waiter, shard, read, share)),
+            read => self.read(kernel, PendingShardRead::new(waiter, shard, read, share)),
         }
     }
 
-    fn read(&mut self, kernel: &mut Kernel, mut read: Reading) -> Result<Option<Answer>, String> {
+    fn read(&mut self, kernel: &mut Kernel, mut read: PendingShardRead) -> Result<Option<Answer>, String> {
         let shard = read.shard;
         let present = match eggs_shard_core::read_kind(&read.op) {
             ReadKind::Present(present) => present,
@@ -320,9 +320,9 @@ impl ShardStore {
     fn go_on(
         &mut self,
         kernel: &mut Kernel,
-        read: Waiting<Reading>,
+        read: Waiting<PendingShardRead>,
         groups: Vec<GroupId>,
-    ) -> Option<Ended<Reading>> {
+    ) -> Option<Ended<PendingShardRead>> {
         let mut reads = std::mem::take(&mut self.reads);
         let ended = reads.go_on(read, groups, &mut self.groups(kernel));
         self.reads = reads;
@@ -330,7 +330,7 @@ impl ShardStore {
     }
 
     /// Answers a read that is no longer waiting for consensus.
-    fn end(&mut self, kernel: &mut Kernel, Ended { mut read, result }: Ended<Reading>) -> Result<(), String> {
+    fn end(&mut self, kernel: &mut Kernel, Ended { mut read, result }: Ended<PendingShardRead>) -> Result<(), String> {
         let waiter = read.waiter;
         let shard = read.shard;
         let shared = read.shared.take().filter(|_| result.is_ok());
@@ -346,7 +346,7 @@ impl ShardStore {
         Ok(())
     }
 
-    fn found(&self, read: Reading) -> Result<Answer, String> {
+    fn found(&self, read: PendingShardRead) -> Result<Answer, String> {
         read.found.unwrap_or_else(|| Ok(self.not_leader(read.shard))).map_err(storage)
     }
 
@@ -397,8 +397,8 @@ impl ShardStore {
         Ok(())
     }
 
-    fn write(&mut self, kernel: &mut Kernel, writing: Writing) -> Result<Option<Answer>, String> {
-        let Writing { waiter, shard, ref header, authorized, ref write, ref checked, .. } = writing;
+    fn write(&mut self, kernel: &mut Kernel, writing: PendingShardWrite) -> Result<Option<Answer>, String> {
+        let PendingShardWrite { waiter, shard, ref header, authorized, ref write, ref checked, .. } = writing;
         let leader = self.leader(kernel);
         let session = SessionId(header.session);
         let wall = self.me.wall(kernel);
@@ -433,7 +433,7 @@ impl ShardStore {
             checked.iter().for_each(|checked| eggs_shard_core::locked::guard(&mut command, checked));
             let admitted = self.readers.admit((shard, view), &mut command, write.reader, leader);
             admission = admitted.map_err(|error| ShardError::Internal.with(error))?;
-            if matches!(admission, Some(Admission::Wait(_))) {
+            if matches!(admission, Some(SharedHoldAdmission::Wait(_))) {
                 return Err(ShardError::Busy.bare());
             }
             let command = encode(&command);
@@ -446,22 +446,22 @@ impl ShardStore {
             self.store.clock = heard;
         }
         match (admission, &offered) {
-            (Some(Admission::Wait(until)), _) => return Ok(self.hold_back(kernel, writing, until)),
-            (Some(Admission::Propose(flight)), Offered::Proposed) => self.readers.proposed(waiter, flight),
+            (Some(SharedHoldAdmission::Wait(until)), _) => return Ok(self.hold_back(kernel, writing, until)),
+            (Some(SharedHoldAdmission::Propose(flight)), ProposalOutcome::Proposed) => self.readers.proposed(waiter, flight),
             _ => {}
         }
         match offered {
-            Offered::Proposed => {
+            ProposalOutcome::Proposed => {
                 self.store.go_on(kernel, &self.me);
                 if self.cluster.bug == Some(Bug::AckBeforeCommit) {
                     return Ok(chosen.and_then(|(now, command)| self.guess(shard, header, now, command)));
                 }
                 Ok(None)
             }
-            Offered::Repeated(reply) => Ok(Some(self.signed(reply))),
-            Offered::Refused(error) => Ok(Some(Answer::Error(error))),
-            Offered::NotLeader => Ok(Some(self.not_leader(shard))),
-            Offered::Busy => Ok(Some(Answer::Error(ShardError::Busy.bare()))),
+            ProposalOutcome::Repeated(reply) => Ok(Some(self.signed(reply))),
+            ProposalOutcome::Refused(error) => Ok(Some(Answer::Error(error))),
+            ProposalOutcome::NotLeader => Ok(Some(self.not_leader(shard))),
+            ProposalOutcome::Busy => Ok(Some(Answer::Error(ShardError::Busy.bare()))),
         }
     }
 
@@ -488,8 +488,8 @@ impl ShardStore {
 
     fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let (early, rest) = self.store.turn(kernel, &self.me)?;
-        self.told(kernel, early)?;
-        self.told(kernel, rest?)?;
+        self.handle_turn_output(kernel, early)?;
+        self.handle_turn_output(kernel, rest?)?;
         if let Some((waiter, read)) = self.store.answer_log_read(kernel, &self.me)? {
             let refusal = pb::Error { leader: self.store.hint(read.group), ..ShardError::NotLeader.bare() };
             self.answer(kernel, waiter, read.reply.map_or(Answer::Error(refusal), Answer::ReadLog));
@@ -498,7 +498,7 @@ impl ShardStore {
     }
 
     /// Handles the output of one half of a turn.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), String> {
+    fn handle_turn_output(&mut self, kernel: &mut Kernel, turned: TurnOutput<Effect>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             self.settling.remove(&answer.group);
             if let Applied::Ran(outcome) = &answer.applied {

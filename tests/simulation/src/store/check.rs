@@ -8,7 +8,7 @@ use eggs_machine::{Machine, Table};
 
 use super::{StateAfter, Store};
 use crate::kernel::Kernel;
-use crate::nodes::Me;
+use crate::nodes::NodeContext;
 use crate::oracle::LogEnds;
 
 /// Maximum size of the entries read in one inspection of a log.
@@ -42,7 +42,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Checks that the state rebuilt from only the snapshot and log has the same hash as the state being
     /// served.
-    pub fn rebuild_equals(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
+    pub fn rebuild_equals(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<(), String> {
         let before = self.hashes();
         self.crash(kernel, me, StateAfter::Lost);
         self.open_without_workers(kernel, me)?;

@@ -20,7 +20,7 @@ use super::jobs::SHORT_RUN_BYTES;
 use crate::bug::Bug;
 use crate::kernel::Kernel;
 use crate::log_files;
-use crate::nodes::Me;
+use crate::nodes::NodeContext;
 
 /// Snapshot rate limit in bytes per second, low enough that even the small snapshots of a run arrive piece by
 /// piece.
@@ -46,19 +46,19 @@ pub(crate) enum StateAfter {
 impl<M: Machine + Clone + 'static> Store<M> {
     /// Opens the store from its log. If the log is damaged, the store is discarded and comes back empty with
     /// a new id.
-    pub fn open(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
+    pub fn open(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<(), String> {
         // The seeds recorded for planted bugs come from runs without workers.
         self.has_workers = self.bug.is_none() && kernel.chance(500);
         self.open_stores(kernel, me, self.is_of_shards())
     }
 
     /// Like [`Store::open`], but opens all groups immediately, without workers.
-    pub(super) fn open_without_workers(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
+    pub(super) fn open_without_workers(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<(), String> {
         self.has_workers = false;
         self.open_stores(kernel, me, false)
     }
 
-    fn open_stores(&mut self, kernel: &mut Kernel, me: &Me, may_be_large: bool) -> Result<(), String> {
+    fn open_stores(&mut self, kernel: &mut Kernel, me: &NodeContext, may_be_large: bool) -> Result<(), String> {
         let Some((log, mut state, snapshots)) = self.stores.take() else { return Err("is open".to_owned()) };
         // Damage found by a deferred check terminates the process, and the next start then checks all groups
         // up front.
@@ -113,7 +113,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Crashes the store, keeping only durable data. `state_after` selects what remains of the state store.
-    pub fn crash(&mut self, kernel: &mut Kernel, me: &Me, state_after: StateAfter) {
+    pub fn crash(&mut self, kernel: &mut Kernel, me: &NodeContext, state_after: StateAfter) {
         self.waiting.clear();
         self.log_readers.clear();
         kernel.oracle.forget(self.id);

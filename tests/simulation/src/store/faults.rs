@@ -8,11 +8,11 @@ use rand::Rng;
 use super::Store;
 use crate::bug::Bug;
 use crate::kernel::Kernel;
-use crate::nodes::Me;
+use crate::nodes::NodeContext;
 
 impl<M: Machine + Clone + 'static> Store<M> {
     /// Handles space being freed on the store's full disk.
-    pub fn has_room(&mut self, kernel: &mut Kernel, me: &Me) {
+    pub fn has_room(&mut self, kernel: &mut Kernel, me: &NodeContext) {
         self.set_full(false);
         if let Some(replicas) = &mut self.replicas {
             replicas.retry_snapshots();
@@ -22,7 +22,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// Flips a bit in one of the last entries of a group's log while the store is open. Picks a random group
     /// if `group` is `None`.
-    pub fn flip_log(&mut self, kernel: &mut Kernel, me: &Me, group: Option<GroupId>) -> bool {
+    pub fn flip_log(&mut self, kernel: &mut Kernel, me: &NodeContext, group: Option<GroupId>) -> bool {
         let Some(replicas) = &self.replicas else { return false };
         let groups = replicas.log().groups_with_entries();
         if groups.is_empty() {
@@ -40,7 +40,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Removes a log file from a stopped store. Returns whether a file was removed.
-    pub fn lose_log_file(&mut self, kernel: &mut Kernel, me: &Me) -> bool {
+    pub fn lose_log_file(&mut self, kernel: &mut Kernel, me: &NodeContext) -> bool {
         let Some((log, ..)) = &self.stores else { return false };
         let mut files = log.files();
         if !files.lose(kernel.rng.random_range(0..3)) {

@@ -8,14 +8,14 @@ use eggs_proto::pb;
 use super::{Store, Waiter};
 use crate::bug::Bug;
 use crate::kernel::Kernel;
-use crate::nodes::Me;
+use crate::nodes::NodeContext;
 
 impl<M: Machine + Clone + 'static> Store<M> {
     /// Starts a log read. The reply comes from [`Store::answer_log_read`].
     pub fn read_log(
         &mut self,
         kernel: &mut Kernel,
-        me: &Me,
+        me: &NodeContext,
         group: GroupId,
         op: pb::ReadLog,
         waiter: Waiter,
@@ -31,7 +31,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn answer_log_read(
         &mut self,
         kernel: &mut Kernel,
-        me: &Me,
+        me: &NodeContext,
     ) -> Result<Option<(Waiter, LogAnswer)>, String> {
         let Some(replicas) = &mut self.replicas else { return Ok(None) };
         let answer = replicas.answer_log_read(me.now(kernel)).map_err(|error| error.to_string())?;

@@ -6,7 +6,7 @@ use eggs_machine::Machine;
 use super::Store;
 use crate::bug::Bug;
 use crate::kernel::{Kernel, MILLISECOND};
-use crate::nodes::Me;
+use crate::nodes::NodeContext;
 
 /// Disk capacity, small enough that the writes of a run can use up the ballast.
 const CAPACITY: u64 = 256 << 10;
@@ -31,10 +31,10 @@ pub(super) struct Space {
 
 impl<M: Machine + Clone + 'static> Store<M> {
     /// Simulates another program filling all free space on the disk, or releasing it again.
-    pub fn take_disk(&mut self, takes: bool, kernel: &mut Kernel, me: &Me) {
-        self.look_at_disk();
+    pub fn take_disk(&mut self, takes: bool, kernel: &mut Kernel, me: &NodeContext) {
+        self.update_disk_space();
         self.space.left = takes.then_some(self.space.disk.stored + self.space.ballast);
-        self.look_at_disk();
+        self.update_disk_space();
         if !takes && let Some(replicas) = &mut self.replicas {
             replicas.retry_snapshots();
             self.go_on(kernel, me);
@@ -42,7 +42,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Keeps or releases the ballast, and makes writes fail if they would not fit.
-    pub(super) fn look_at_disk(&mut self) {
+    pub(super) fn update_disk_space(&mut self) {
         let (Some(replicas), space) = (&mut self.replicas, &mut self.space) else { return };
         let needs = replicas.needs();
         space.log += needs.log_bytes.saturating_sub(std::mem::replace(&mut space.needed, needs.log_bytes));
@@ -67,7 +67,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// Takes the next step to free space. Rebuilding the state requires the store to stop.
-    pub(super) fn free_space(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
+    pub(super) fn free_space(&mut self, kernel: &mut Kernel, me: &NodeContext) -> Result<(), String> {
         let (Some(replicas), space) = (&mut self.replicas, &mut self.space) else { return Ok(()) };
         let is_freeing = space.disk.is_tight() || space.freeing.goes_on();
         replicas.hold_at_most(if is_freeing { 0 } else { CAPACITY }, me.now(kernel).monotonic);

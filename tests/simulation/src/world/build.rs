@@ -21,7 +21,7 @@ use crate::nodes::bucket::Bucket;
 use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
 use crate::nodes::shards::ShardStore;
-use crate::nodes::{Cluster, Me};
+use crate::nodes::{Cluster, NodeContext};
 use crate::release::Release;
 use crate::trace::Trace;
 use crate::violation::{Check, Violation};
@@ -55,7 +55,7 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
     // in its first seconds.
     let at_once = (Release::V0_1, Release::Today);
     // Clients change directories alone only after that switch.
-    if !options.faults || options.bug.is_some_and(Bug::is_of_directories) {
+    if !options.faults || options.bug.is_some_and(Bug::is_local_directory_bug) {
         return at_once;
     }
     // These need today's level, so most of their runs have it from the start.
@@ -87,7 +87,7 @@ impl World {
         // As an hour is to a minute.
         let grace = if kernel.chance(750) { 3 * SECOND } else { 120 * SECOND };
         let keep = [0, 2 * SECOND, 10 * SECOND, 30 * SECOND].choose(&mut kernel.rng).copied().unwrap_or(0);
-        let steps_lost = if options.bug.is_some_and(Bug::is_of_directories) {
+        let steps_lost = if options.bug.is_some_and(Bug::is_local_directory_bug) {
             300
         } else if options.faults && (options.workload == WorkloadKind::Needs || kernel.chance(200)) {
             150
@@ -243,14 +243,14 @@ impl World {
         Ok(())
     }
 
-    fn me(&mut self, machine: usize) -> Me {
+    fn me(&mut self, machine: usize) -> NodeContext {
         let skew = self.kernel.rng.random_range(-self.skew_max..=self.skew_max);
-        Me { id: NodeId(self.nodes.len()), life: 0, skew, drift: 0, machine }
+        NodeContext { id: NodeId(self.nodes.len()), life: 0, skew, drift: 0, machine }
     }
 
-    fn me_on(&mut self, machine: usize) -> Me {
+    fn me_on(&mut self, machine: usize) -> NodeContext {
         let (skew, drift) = self.clocks[machine];
-        Me { id: NodeId(self.nodes.len()), life: 0, skew, drift, machine }
+        NodeContext { id: NodeId(self.nodes.len()), life: 0, skew, drift, machine }
     }
 
     fn add_janitor(&mut self, machine: usize, number: usize) {
@@ -262,11 +262,11 @@ impl World {
     fn add_client(
         &mut self,
         machine: usize,
-        task: impl Fn(&Me, Port, Rc<Common>) -> Task + 'static,
+        task: impl Fn(&NodeContext, Port, Rc<Common>) -> Task + 'static,
     ) -> NodeId {
         let me = self.me(machine);
         let common = Rc::clone(&self.common);
-        let program = Rc::new(move |me: &Me, port| task(me, port, Rc::clone(&common)));
+        let program = Rc::new(move |me: &NodeContext, port| task(me, port, Rc::clone(&common)));
         self.add(Node::Client(Box::new(Client::new(me, self.cluster.clone(), program))));
         NodeId(self.nodes.len() - 1)
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use eggs_proto::pb::Amount;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_shard_core::quota::{Charge, Purse, Spender, Verdict};
-use eggs_shuckle_core::credit::Keeper;
+use eggs_shard_core::quota::{Charge, Purse, Spender, QuotaVerdict};
+use eggs_shuckle_core::credit::QuotaKeeper;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -54,7 +54,7 @@ struct World {
     rng: ChaCha8Rng,
     bug: Option<Bug>,
     now: Time,
-    keeper: Keeper,
+    keeper: QuotaKeeper,
     spenders: [Spender; HOSTS],
     used: u64,
     /// Changes that are logged: their instant, when they are applied, and their bytes.
@@ -153,7 +153,7 @@ impl World {
         }
         if write.answer.is_none() {
             match self.spenders[host].spend(std::slice::from_ref(&write.charge), &write.purse, self.now) {
-                Ok(verdicts) => return self.end(writer, &write, verdicts == [Verdict::Admitted]),
+                Ok(verdicts) => return self.end(writer, &write, verdicts == [QuotaVerdict::Admitted]),
                 Err(wanted) => {
                     let answer = self.ask(&wanted, write.asked_at);
                     write.answer = Some((wanted, answer, self.within(600)));
@@ -194,7 +194,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<World, &'static str> {
         rng: ChaCha8Rng::seed_from_u64(seed),
         bug,
         now,
-        keeper: Keeper::new(now),
+        keeper: QuotaKeeper::new(now),
         spenders: Default::default(),
         used: 0,
         logged: Vec::new(),
@@ -217,7 +217,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<World, &'static str> {
         }
         if !has_holders && world.rng.random_bool(0.003) {
             let leads_since = if bug == Some(Bug::ForgetsFormerCredit) { Time::ZERO } else { world.now };
-            world.keeper = Keeper::new(leads_since);
+            world.keeper = QuotaKeeper::new(leads_since);
         }
     }
     Ok(world)

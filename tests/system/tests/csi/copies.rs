@@ -17,7 +17,7 @@ fn stored_bytes(driver: &Driver) -> u64 {
 
 /// Reads a file of a volume as its node would: with its login, at the path and instant of its context.
 fn read(driver: &Driver, volume: &pb::Volume, file: &str) -> Vec<u8> {
-    let source = volume::Source::of(&volume.volume_id, &volume.volume_context).unwrap();
+    let source = volume::VolumeMountSource::of(&volume.volume_id, &volume.volume_context).unwrap();
     let at = source.at.map(|at| format!("--at {at}")).unwrap_or_default();
     driver.user_of(volume).ok(&format!("cat {at} {}/{file}", source.path)).stdout
 }

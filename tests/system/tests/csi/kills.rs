@@ -1,7 +1,7 @@
 //! The controller is killed in the middle of its work. The stand-in for Kubernetes holds it at a known step.
 
 use eggs_csi::controller::call;
-use eggs_csi::grpc::{Caller, Code};
+use eggs_csi::grpc::{UnixGrpcClient, Code};
 use eggs_csi::pb;
 use eggs_csi::pb::volume_capability::access_mode::Mode;
 use eggs_tests::{TOO_LONG, until};
@@ -13,7 +13,7 @@ use super::{Driver, MIB, claim_from, deletion_of_snapshot};
 fn cut_off(driver: &mut Driver, request: &pb::CreateVolumeRequest) {
     let before = driver.api.unanswered();
     driver.api.set_fault(Some(("POST", Fault::Silence)));
-    let caller = Caller::new(&driver.socket());
+    let caller = UnixGrpcClient::new(&driver.socket());
     let sent = request.clone();
     let first = driver.runtime.spawn(async move { caller.call::<()>(call::CREATE_VOLUME, &sent).await });
     until("the controller writes the Secret", TOO_LONG, || (driver.api.unanswered() > before).then_some(()));

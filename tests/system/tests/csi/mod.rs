@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_client::Client;
 use eggs_csi::controller::call;
-use eggs_csi::grpc::{Caller, Message, Status};
+use eggs_csi::grpc::{UnixGrpcClient, Message, Status};
 use eggs_csi::pb::volume_capability::access_mode::Mode;
 use eggs_csi::pb::volume_content_source::{self, SnapshotSource, VolumeSource};
 use eggs_csi::{pb, volume};
@@ -70,7 +70,7 @@ impl Driver {
         path: &'static str,
         request: &impl Message,
     ) -> Result<A, Status> {
-        self.runtime.block_on(Caller::new(&self.socket()).call(path, request))
+        self.runtime.block_on(UnixGrpcClient::new(&self.socket()).call(path, request))
     }
 
     /// Makes a call twice, and once more after a kill. All three must succeed, with the same reply.

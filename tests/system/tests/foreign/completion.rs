@@ -12,7 +12,7 @@ use eggs_tests::{Ctl, TOO_LONG, Up, binary, run, scratch};
 
 /// Returns the completions that `eggsctl` prints. `words` has the command line and, optionally, the suffix
 /// that the shell will replace.
-fn answer(ctl: &Ctl, words: &[&str]) -> Vec<String> {
+fn completions(ctl: &Ctl, words: &[&str]) -> Vec<String> {
     let outcome = ctl.run(["complete", "--"].iter().chain(words)).ok();
     outcome.text().lines().map(str::to_owned).collect()
 }
@@ -29,18 +29,18 @@ fn names_in_the_cluster_are_completed() {
     }
     let all = ["only", "/data/$x", "/data/*", "/data/a b", "/data/below/", "/data/it's", "/data/other/"];
     assert_eq!(
-        answer(&ctl, &["eggsctl ls /data/"]),
+        completions(&ctl, &["eggsctl ls /data/"]),
         all,
         "without what takes more than a line, or is no text"
     );
-    assert_eq!(answer(&ctl, &["eggsctl ls /d"]), ["only", "/data/", "/documents/"]);
-    assert_eq!(answer(&ctl, &["eggsctl ls '/data/a "]), ["only", "/data/a b"]);
-    assert_eq!(answer(&ctl, &["eggsctl ls /nothing/"]), ["only"]);
-    assert_eq!(answer(&ctl, &["eggsctl put file /da"]), ["files", "/data/"]);
-    assert_eq!(answer(&ctl, &["eggsctl sync . eggs:/da"]), ["only", "eggs:/data/"]);
-    assert_eq!(answer(&ctl, &["eggsctl sync . eggs:/da", "/da"]), ["only", "/data/"]);
-    assert_eq!(answer(&ctl, &["eggsctl drain "]).len(), 2, "one host");
-    assert_eq!(answer(&ctl, &["eggsctl disk forget "]).len(), 9, "eight disks");
+    assert_eq!(completions(&ctl, &["eggsctl ls /d"]), ["only", "/data/", "/documents/"]);
+    assert_eq!(completions(&ctl, &["eggsctl ls '/data/a "]), ["only", "/data/a b"]);
+    assert_eq!(completions(&ctl, &["eggsctl ls /nothing/"]), ["only"]);
+    assert_eq!(completions(&ctl, &["eggsctl put file /da"]), ["files", "/data/"]);
+    assert_eq!(completions(&ctl, &["eggsctl sync . eggs:/da"]), ["only", "eggs:/data/"]);
+    assert_eq!(completions(&ctl, &["eggsctl sync . eggs:/da", "/da"]), ["only", "/data/"]);
+    assert_eq!(completions(&ctl, &["eggsctl drain "]).len(), 2, "one host");
+    assert_eq!(completions(&ctl, &["eggsctl disk forget "]).len(), 9, "eight disks");
     for line in ["eggsctl ls --he", "eggsctl l", "eggsctl put fi", "eggsctl man /d"] {
         let nothing = ctl.run(["complete", "--", line]).code(1);
         assert!(nothing.stdout.is_empty() && nothing.stderr.is_empty(), "{nothing:?}");
@@ -58,10 +58,10 @@ fn names_in_the_cluster_are_completed() {
     ctl.ok("rmdir /documents/old");
     ctl.ok("mv /documents/moved /data/moved");
     let deleted = ["only", "/documents/gone", "/documents/old", "/documents/new/"];
-    assert_eq!(answer(&ctl, &["eggsctl undelete /documents/"]), deleted);
-    assert_eq!(answer(&ctl, &["eggsctl purge /documents/g"]), ["only", "/documents/gone"]);
-    assert_eq!(answer(&ctl, &["eggsctl undelete /doc"]), ["only", "/documents/"]);
-    assert_eq!(answer(&ctl, &["eggsctl undelete /x --to /documents/t"]), ["only", "/documents/there"]);
+    assert_eq!(completions(&ctl, &["eggsctl undelete /documents/"]), deleted);
+    assert_eq!(completions(&ctl, &["eggsctl purge /documents/g"]), ["only", "/documents/gone"]);
+    assert_eq!(completions(&ctl, &["eggsctl undelete /doc"]), ["only", "/documents/"]);
+    assert_eq!(completions(&ctl, &["eggsctl undelete /x --to /documents/t"]), ["only", "/documents/there"]);
 
     // When there are more names than a shell can show, the shell must not mistake the common prefix of the
     // first names for the common prefix of all of them.
@@ -71,7 +71,7 @@ fn names_in_the_cluster_are_completed() {
         fs::write(many.join(format!("file-{number:04}")), b"").unwrap();
     }
     ctl.ok("put -r many /many");
-    let names = answer(&ctl, &["eggsctl ls /many/f"]);
+    let names = completions(&ctl, &["eggsctl ls /many/f"]);
     assert_eq!((names.len(), names.last().map(String::as_str)), (1002, Some("/many/f...")));
     up.stop();
 }
@@ -164,7 +164,7 @@ fn a_shell_never_waits_long() {
     for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for line in ["eggsctl ls /da", "eggsctl drain "] {
             let started = Instant::now();
-            assert_eq!(answer(&Ctl::new(address), &[line]), ["only"]);
+            assert_eq!(completions(&Ctl::new(address), &[line]), ["only"]);
             assert!(started.elapsed() < usual, "{line}: {:?}", started.elapsed());
         }
     }

@@ -4,7 +4,7 @@ use eggs_tests::{Ctl, Hosts, HostsConfig, bytes, scratch, seed};
 
 const SIZE: usize = 1_000_000;
 
-fn is_there(ctl: &Ctl) {
+fn assert_file_intact(ctl: &Ctl) {
     assert!(ctl.ok("cat /a/b/file").stdout == bytes(SIZE, 1));
     ctl.assert_clean();
 }
@@ -27,7 +27,7 @@ fn all_hosts_move_at_once_and_then_one_after_the_other() {
         hosts.spawn_host(host);
     }
     hosts.wait_until_whole();
-    is_there(&hosts.ctl());
+    assert_file_intact(&hosts.ctl());
 
     // Restart each host immediately, so that the registry has only just seen it at its old address.
     for host in 0..hosts.count() {
@@ -36,6 +36,6 @@ fn all_hosts_move_at_once_and_then_one_after_the_other() {
         hosts.launch_host(host);
         hosts.wait_until_whole();
     }
-    is_there(&hosts.ctl());
+    assert_file_intact(&hosts.ctl());
     hosts.ctl().ok("mkdir /a/c");
 }

@@ -32,7 +32,7 @@ type Names = BTreeMap<String, Node>;
 
 /// One writer's record of the expected state.
 #[derive(Debug, Clone, Default)]
-struct Notes {
+struct WriterRecord {
     names: Names,
     /// The operation in flight, and the names as they will be once it completes.
     in_flight: Option<(String, Names)>,
@@ -57,7 +57,7 @@ enum Step {
 }
 
 impl Step {
-    fn choose(home: &str, notes: &mut Notes, rng: &mut ChaCha8Rng) -> Step {
+    fn choose(home: &str, notes: &mut WriterRecord, rng: &mut ChaCha8Rng) -> Step {
         notes.next += 1;
         let number = notes.next;
         let directories: Vec<&String> =
@@ -163,7 +163,7 @@ fn is_below(path: &str, directory: &str) -> bool {
 }
 
 /// Modifies the writer's directory until the task is dropped.
-async fn write(client: Client, home: String, mut rng: ChaCha8Rng, notes: Arc<Mutex<Notes>>) {
+async fn write(client: Client, home: String, mut rng: ChaCha8Rng, notes: Arc<Mutex<WriterRecord>>) {
     loop {
         let step = {
             let mut notes = notes.lock().unwrap();
@@ -218,7 +218,7 @@ async fn found(client: &Client, home: &str, expected: [&Names; 2]) -> Names {
 }
 
 /// Compares the cluster with the writer's record, then updates the record to the state found.
-async fn verify(client: &Client, home: &str, notes: &Mutex<Notes>) {
+async fn verify(client: &Client, home: &str, notes: &Mutex<WriterRecord>) {
     let mut known = notes.lock().unwrap().clone();
     let (step, after) = known.in_flight.take().unwrap_or_else(|| (String::new(), known.names.clone()));
     let names = found(client, home, [&known.names, &after]).await;
@@ -249,7 +249,7 @@ fn kills_lose_nothing() {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
-    let notes: Vec<Arc<Mutex<Notes>>> = (0..WRITERS).map(|_| Arc::default()).collect();
+    let notes: Vec<Arc<Mutex<WriterRecord>>> = (0..WRITERS).map(|_| Arc::default()).collect();
     let homes: Vec<String> = (0..WRITERS).map(|n| format!("/w{n}")).collect();
     let mut chance = rng("rounds");
     let acknowledged = || notes.iter().map(|notes| notes.lock().unwrap().acknowledged).sum::<usize>();

@@ -23,7 +23,7 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Refusal {
 }
 
 /// Repeatedly deletes, undeletes and purges entries in the worker's own directories, and checks every result.
-async fn revolve(client: Client, n: usize, done: Arc<AtomicBool>, rounds: Arc<AtomicUsize>) {
+async fn cycle_deletions(client: Client, n: usize, done: Arc<AtomicBool>, rounds: Arc<AtomicUsize>) {
     let left = format!("/left-{n}");
     let right = format!("/right-{n}");
     let [l, r] = [left.clone(), right.clone()];
@@ -77,7 +77,7 @@ fn whoever_is_killed_each_undelete_and_purge_happens_once() {
     let rounds = Arc::new(AtomicUsize::new(0));
     let workers: Vec<_> = runtime.block_on(async {
         let client = daemons.client().await;
-        let work = |n| tokio::spawn(revolve(client.clone(), n, Arc::clone(&done), Arc::clone(&rounds)));
+        let work = |n| tokio::spawn(cycle_deletions(client.clone(), n, Arc::clone(&done), Arc::clone(&rounds)));
         (0..4).map(work).collect()
     });
     let mut rng = rng("killer");

@@ -11,7 +11,7 @@ use eggs_tests::{Ctl, Outcome, TOO_LONG, Up, assert_same_tree, program, run, scr
 /// is too long.
 const CHAIN_BYTES: usize = 2500;
 /// Directories that `mkdir -p` makes in one request.
-const AT_ONCE: usize = 250;
+const DIRECTORIES_PER_MKDIR: usize = 250;
 /// File size, too large to be stored inline in the metadata.
 const BYTES: usize = 10_000;
 
@@ -41,17 +41,17 @@ fn done(up: &Up, words: &str) -> Outcome {
 /// Creates a chain of directories below `root`, and returns the deepest one.
 fn chain(ctl: &Ctl, root: &str) -> String {
     let mut path = root.to_owned();
-    for _ in 0..depth() / AT_ONCE {
-        path.push_str(&format!("/{}", name()).repeat(AT_ONCE));
+    for _ in 0..depth() / DIRECTORIES_PER_MKDIR {
+        path.push_str(&format!("/{}", name()).repeat(DIRECTORIES_PER_MKDIR));
         ctl.run(["mkdir", "-p", &path]).ok();
     }
     path
 }
 
 /// A local tree that is removed on drop, without recursing as deep as the tree.
-struct Local(PathBuf);
+struct LocalDeepTree(PathBuf);
 
-impl Drop for Local {
+impl Drop for LocalDeepTree {
     fn drop(&mut self) {
         let _ = Command::new("rm").arg("-rf").arg(&self.0).status();
     }
@@ -101,7 +101,7 @@ fn every_command_walks_a_tree_deeper_than_paths() {
     done(&up, "restripe /a --wait");
     assert_eq!(verified("/a")["blocks"], 2);
 
-    let local = Local(folder.path().join("out"));
+    let local = LocalDeepTree(folder.path().join("out"));
     done(&up, &format!("get -r /a {}", local.0.display()));
     done(&up, &format!("put -r {} /again", local.0.display()));
     assert_eq!(verified("/again")["files"], 1);
@@ -119,7 +119,7 @@ fn every_command_walks_a_tree_deeper_than_paths() {
 fn local_trees_go_in_and_come_back() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let [local, back] = ["local", "back"].map(|name| Local(folder.path().join(name)));
+    let [local, back] = ["local", "back"].map(|name| LocalDeepTree(folder.path().join(name)));
     local_chain(&local.0);
     done(&up, &format!("put -r {} /in", local.0.display()));
     done(&up, &format!("get -r /in {}", back.0.display()));

@@ -144,7 +144,7 @@ fn three_disks_are_too_many_and_it_says_so() {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Harm {
+enum BlockDamage {
     /// Flips one bit in the block's data.
     Flip,
     /// Flips one bit in the block's checksums.
@@ -156,7 +156,7 @@ enum Harm {
     Wipe,
 }
 
-fn harm(block: &StoredBlock, kind: Harm, rng: &mut impl rand::Rng) {
+fn harm(block: &StoredBlock, kind: BlockDamage, rng: &mut impl rand::Rng) {
     let file = fs::File::options().read(true).write(true).open(&block.file).unwrap();
     let Extent { offset, data_at, end } = block.extent;
     let mut flip = |from: u32, to: u32| {
@@ -169,11 +169,11 @@ fn harm(block: &StoredBlock, kind: Harm, rng: &mut impl rand::Rng) {
         file.write_all_at(&vec![0; length as usize], u64::from(from)).unwrap();
     };
     match kind {
-        Harm::Flip => flip(data_at, data_at + block.size),
-        Harm::FlipSums => flip(block.extent.sums_at(), block.extent.sums_at() + 4),
-        Harm::Half => zero(data_at + block.size / 2, block.size - block.size / 2),
-        Harm::Zero => zero(data_at + (block.size - 100) / 2, 100),
-        Harm::Wipe => zero(offset, end - offset),
+        BlockDamage::Flip => flip(data_at, data_at + block.size),
+        BlockDamage::FlipSums => flip(block.extent.sums_at(), block.extent.sums_at() + 4),
+        BlockDamage::Half => zero(data_at + block.size / 2, block.size - block.size / 2),
+        BlockDamage::Zero => zero(data_at + (block.size - 100) / 2, 100),
+        BlockDamage::Wipe => zero(offset, end - offset),
     }
 }
 
@@ -196,7 +196,7 @@ fn damaged_blocks_are_read_around_and_reported() {
         assert!(blocks.len() > 5, "{} blocks", blocks.len());
         for (block, kind) in blocks
             .iter()
-            .zip([Harm::Flip, Harm::FlipSums, Harm::Half, Harm::Zero, Harm::Wipe, Harm::Flip].iter().cycle())
+            .zip([BlockDamage::Flip, BlockDamage::FlipSums, BlockDamage::Half, BlockDamage::Zero, BlockDamage::Wipe, BlockDamage::Flip].iter().cycle())
         {
             harm(block, *kind, &mut rng);
             harmed += 1;
@@ -231,7 +231,7 @@ fn damaged_blocks_are_read_around_and_reported() {
 }
 
 /// Returns the problems that the cluster reports.
-fn said(daemons: &Daemons) -> String {
+fn health_reasons(daemons: &Daemons) -> String {
     json(daemons.shuckle(), "/api/v1/status")["health"]["reasons"].to_string()
 }
 
@@ -250,12 +250,12 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     fs::create_dir(&disk).unwrap();
     daemons.launch("blockd-a");
     until("it is missed", TOO_LONG, || {
-        said(&daemons).contains("disk-1 (it is not formatted, and disk 0x").then_some(())
+        health_reasons(&daemons).contains("disk-1 (it is not formatted, and disk 0x").then_some(())
     });
     assert!(
-        said(&daemons).contains("is it mounted?") && said(&daemons).contains("1 disk lost"),
+        health_reasons(&daemons).contains("is it mounted?") && health_reasons(&daemons).contains("1 disk lost"),
         "{}",
-        said(&daemons)
+        health_reasons(&daemons)
     );
     ctl.run_with(["put", "-", "/g"], &bytes(3_000_000, 2)).ok();
     assert!(ctl.ok("cat /f").stdout == bytes(3_000_000, 1));
@@ -298,24 +298,24 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     remove_folder(&disk);
     let _running = start(&daemons);
     until("the third is missed", TOO_LONG, || {
-        said(&daemons).contains("there is no such directory, and disk").then_some(())
+        health_reasons(&daemons).contains("there is no such directory, and disk").then_some(())
     });
     assert!(!disk.exists());
 }
 
 /// A small file system, unmounted when dropped.
-struct Small(PathBuf);
+struct SmallTmpfs(PathBuf);
 
-impl Small {
-    fn mount(at: &Path, bytes: u64) -> Small {
+impl SmallTmpfs {
+    fn mount(at: &Path, bytes: u64) -> SmallTmpfs {
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(at);
         eggs_tests::run(&mut mount, b"", TOO_LONG).ok();
-        Small(at.to_owned())
+        SmallTmpfs(at.to_owned())
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallTmpfs {
     fn drop(&mut self) {
         let _ = std::process::Command::new("umount").arg("-l").arg(&self.0).status();
     }
@@ -333,9 +333,9 @@ fn a_full_disk_is_passed_by() {
     let aside = folder.path().join("aside");
     fs::rename(&disks, &aside).unwrap();
     fs::create_dir(&disks).unwrap();
-    let _others = Small::mount(&disks, ROOM);
+    let _others = SmallTmpfs::mount(&disks, ROOM);
     fs::create_dir(&disk).unwrap();
-    let _small = Small::mount(&disk, ROOM);
+    let _small = SmallTmpfs::mount(&disk, ROOM);
     let copy = std::process::Command::new("cp").arg("-a").arg(aside.join(".")).arg(&disks).status().unwrap();
     assert!(copy.success());
 

@@ -99,7 +99,7 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
         runtime.block_on(writer).unwrap();
     }
     // Files that were being written when bits were flipped have not been verified yet.
-    mended(&daemons);
+    wait_until_repaired(&daemons);
     // The writers remove their oldest files, so a damaged file may have gone without a repair. Now only the
     // janitor can help.
     until("a flipped bit damages a file", TOO_LONG, || {
@@ -109,7 +109,7 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
         let report: serde_json::Value = serde_json::from_slice(&verified.stdout).ok()?;
         (report["files_wrong"].as_u64()? > 0).then_some(())
     });
-    mended(&daemons);
+    wait_until_repaired(&daemons);
     daemons.ctl().assert_clean();
     let acknowledged = lock(&acknowledged).clone();
     let written = written.load(Ordering::Relaxed);
@@ -168,7 +168,7 @@ async fn write(
 
 /// Waits until every block of every file is present and correct. The verification itself reports damaged
 /// blocks, which are then repaired.
-fn mended(daemons: &Daemons) {
+fn wait_until_repaired(daemons: &Daemons) {
     until("everything is whole again", 2 * TOO_LONG, || {
         (daemons.ctl().run(["verify", "-r", "/"]).code == Some(0)).then_some(())
     });
@@ -177,7 +177,7 @@ fn mended(daemons: &Daemons) {
 /// Waits until everything is repaired and the writers make progress again.
 fn whole(daemons: &Daemons, written: &AtomicU64) {
     let before = written.load(Ordering::Relaxed);
-    mended(daemons);
+    wait_until_repaired(daemons);
     until("files go on being written", TOO_LONG, || (written.load(Ordering::Relaxed) > before).then_some(()));
 }
 

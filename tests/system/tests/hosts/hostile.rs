@@ -253,23 +253,23 @@ fn call_with<R: Message + Default>(connection: &mut Connection, path: &str, requ
 
 /// Identifiers of the cluster under test.
 #[derive(Debug, Clone)]
-struct Known {
+struct TargetClusterIds {
     cluster: Vec<u8>,
     services: Vec<u64>,
 }
 
-fn known(ctl_address: SocketAddr) -> Known {
+fn known(ctl_address: SocketAddr) -> TargetClusterIds {
     runtime().block_on(async {
         let options = eggs_client::Options::new(ctl_address.to_string());
         let client = eggs_client::Client::connect(options).await.expect("connect");
         let map = client.cluster_map().await.expect("map");
         let services = map.block_services.iter().map(|service| service.id).collect();
-        Known { cluster: client.cluster_id().0.to_vec(), services }
+        TargetClusterIds { cluster: client.cluster_id().0.to_vec(), services }
     })
 }
 
 /// Sends random well-formed requests. Each must get a reply, and a rejection must come as an error message.
-fn throw_requests(target: Target, paths: &[&str], known: &Known, count: usize) {
+fn throw_requests(target: Target, paths: &[&str], known: &TargetClusterIds, count: usize) {
     let mut requests = Requests { rng: rng(&format!("requests {paths:?}")), cluster: known.cluster.clone() };
     let mut connection = Connection::open(target.address);
     for n in 0..count {
@@ -299,7 +299,7 @@ fn throw_requests(target: Target, paths: &[&str], known: &Known, count: usize) {
 }
 
 /// Opens random store-to-store streams. They lack the secret, so each must be closed, most with a reason.
-fn throw_streams(target: Target, known: &Known, count: usize) {
+fn throw_streams(target: Target, known: &TargetClusterIds, count: usize) {
     let mut requests = Requests { rng: rng("streams"), cluster: known.cluster.clone() };
     let mut farewells = 0;
     for n in 0..count {
@@ -319,7 +319,7 @@ fn throw_streams(target: Target, known: &Known, count: usize) {
 }
 
 /// Checks that a request with a single defect gets the matching error.
-fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAddr, known: &Known) {
+fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAddr, known: &TargetClusterIds) {
     let header = pb::RequestHeader {
         version: PROTOCOL_VERSION,
         cluster_id: known.cluster.clone().into(),
@@ -415,7 +415,7 @@ const CLOSED: Operations = [
 ];
 /// The registry's `GetPass` and `Join`. Anyone may request them, but the requests in this test carry no login
 /// or invitation.
-const WAYS_IN: [u32; 2] = [21, 26];
+const ADMISSION_OPERATIONS: [u32; 2] = [21, 26];
 
 /// Encodes the request with an empty operation of that number. Returns `None` if no such operation exists.
 fn with_operation<M: Message + Default>(
@@ -431,7 +431,7 @@ fn with_operation<M: Message + Default>(
 
 /// Sends every operation without the secret and with a wrong one. Asserts that all are refused except those
 /// in `allowed`.
-fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, allowed: &Operations) {
+fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &TargetClusterIds, allowed: &Operations) {
     let [mut shards, mut coordinator, mut registry] = [shard, crossdir, registry].map(Connection::open);
     for secret in [&b""[..], &[1; 32], &[0; 4096]] {
         let header = Some(pb::RequestHeader {
@@ -482,7 +482,7 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, a
                 found[1].extend((!refused(code, CrossdirError::Unauthorized.code())).then_some(number));
             }
             let request = pb::RegistryRequest { header: header.clone(), op: None };
-            let is_known = |request: pb::RegistryRequest| request.op.is_some() && !WAYS_IN.contains(&number);
+            let is_known = |request: pb::RegistryRequest| request.op.is_some() && !ADMISSION_OPERATIONS.contains(&number);
             if let Some(bytes) = with_operation(&request, number, is_known) {
                 let reply: pb::RegistryReply = call_with(&mut registry, REGISTRY, &bytes);
                 let code = match reply.result {

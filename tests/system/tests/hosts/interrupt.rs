@@ -14,13 +14,13 @@ const FULL_BYTES: u64 = 60_000;
 const FILES: usize = 1500;
 
 /// A command whose output is not read unless the test reads it. Killed when dropped.
-struct Unread(Child);
+struct UndrainedCommand(Child);
 
-impl Unread {
-    fn start(ctl: &Ctl, words: &str) -> Unread {
+impl UndrainedCommand {
+    fn start(ctl: &Ctl, words: &str) -> UndrainedCommand {
         let mut command = ctl.command(words.split_whitespace());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Unread(command.spawn().unwrap())
+        UndrainedCommand(command.spawn().unwrap())
     }
 
     /// Sends a signal, and returns the exit code.
@@ -30,7 +30,7 @@ impl Unread {
     }
 }
 
-impl Drop for Unread {
+impl Drop for UndrainedCommand {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -52,7 +52,7 @@ fn a_signal_ends_a_command_whose_reader_stands_still() {
     // `find` writes in a thread of the runtime, and the others in the main thread.
     for words in ["cat /big", "get /big /dev/stdout", "ls /tree", "ls --json /tree", "find /tree"] {
         for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
-            let mut command = Unread::start(&ctl, words);
+            let mut command = UndrainedCommand::start(&ctl, words);
             let output = command.0.stdout.take().unwrap();
             until(&format!("the output of {words} fills the pipe"), TOO_LONG, || {
                 (ioctl_fionread(&output).unwrap() >= FULL_BYTES).then_some(())
@@ -69,7 +69,7 @@ fn a_signal_ends_a_command_that_asks() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     ctl.run_with(["put", "-", "/f"], b"1").ok();
-    let mut command = Unread::start(&ctl, "rm -i /f");
+    let mut command = UndrainedCommand::start(&ctl, "rm -i /f");
     let expected = b"eggsctl: rm: remove /f? [y/N] ";
     let mut question = [0; 30];
     command.0.stderr.as_mut().unwrap().read_exact(&mut question).unwrap();

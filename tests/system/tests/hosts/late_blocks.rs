@@ -36,7 +36,7 @@ async fn one_by_one(client: &Client, prefix: &str) -> Vec<Published> {
     files
 }
 
-async fn at_once(client: &Client, prefix: &str) -> Vec<Published> {
+async fn put_batch(client: &Client, prefix: &str) -> Vec<Published> {
     let file = |n| SmallFile {
         name: format!("{prefix}-{n}").into(),
         contents: Bytes::from(contents(n)),
@@ -83,15 +83,15 @@ fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
     runtime.block_on(one_by_one(&writer, "before"));
     PARTS.into_iter().for_each(|part| hosts.process(2, part).hold());
     runtime.block_on(async {
-        let (single, batch) = tokio::join!(one_by_one(&writer, "frozen"), at_once(&batcher, "frozen-batch"));
+        let (single, batch) = tokio::join!(one_by_one(&writer, "frozen"), put_batch(&batcher, "frozen-batch"));
         assert!(placed_twice(&writer, &single, &frozen).await <= 1);
         placed_twice(&batcher, &batch, &frozen).await;
-        assert_eq!(placed_twice(&batcher, &at_once(&batcher, "next-batch").await, &frozen).await, 0);
+        assert_eq!(placed_twice(&batcher, &put_batch(&batcher, "next-batch").await, &frozen).await, 0);
     });
     PARTS.into_iter().for_each(|part| hosts.process(2, part).signal(Signal::CONT));
     let mut rounds = 0..;
     until("the host gets blocks again", TOO_LONG, || {
-        let file = runtime.block_on(at_once(&writer, &format!("after-{}", rounds.next()?)))[0].inode;
+        let file = runtime.block_on(put_batch(&writer, &format!("after-{}", rounds.next()?)))[0].inode;
         runtime
             .block_on(blocks(&writer, file))
             .into_iter()
@@ -117,14 +117,14 @@ fn a_client_that_never_reaches_a_host_tries_it_once() {
     let (client, away) = until("the shards place blocks on the host", TOO_LONG, || {
         let client = connect();
         let away = runtime.block_on(disks_at(&client, &address));
-        let files = runtime.block_on(at_once(&client, &format!("first-{}", rounds.next()?)));
+        let files = runtime.block_on(put_batch(&client, &format!("first-{}", rounds.next()?)));
         (away.len() == 4 && runtime.block_on(placed_twice(&client, &files, &away)) > 0)
             .then_some((client, away))
     });
     let other = connect();
     runtime.block_on(async {
         assert_eq!(placed_twice(&other, &one_by_one(&other, "single").await, &away).await, 1);
-        let files = at_once(&client, "next").await;
+        let files = put_batch(&client, "next").await;
         assert_eq!(placed_twice(&client, &files, &away).await, 0);
 
         // A repair avoids the host too, although its failure domain has no block of the span.

@@ -61,7 +61,7 @@ impl Holder {
     }
 }
 
-fn hear(process: &Process, words: &str) {
+fn wait_for_output(process: &Process, words: &str) {
     process.wait_for(words, TOO_LONG, |line| line.contains(words).then_some(()));
 }
 
@@ -140,7 +140,7 @@ fn holders_that_die_or_stand_still_lose_their_locks() {
     assert!(next[0].number > killed.number && next[1].number > stopped.number);
     stopped.process.signal(Signal::CONT);
     stopped.ends_with(Some(1));
-    hear(&stopped.process, "lost while the command ran");
+    wait_for_output(&stopped.process, "lost while the command ran");
     is_taken(&ctl, "/s");
     // This lock was taken first, so it has survived only through renewals.
     runtime.block_on(alive.release()).unwrap();
@@ -159,15 +159,15 @@ fn an_outage_ends_commands_and_costs_no_lock() {
     let watch = Process::spawn("watch", &mut ctl.command(["key", "watch", "/k"]));
     let guard = runtime.block_on(client.lock("/guard").lifetime(Duration::from_secs(10)).take()).unwrap();
     let mut worker = Holder::start(&ctl, &format!("key put {BRIEF} /k v"));
-    hear(&watch, "put\t/k");
+    wait_for_output(&watch, "put\t/k");
     hosts.kill_all();
     // The worker tries to release its key for one lease lifetime, so both leases are past their deadlines by
     // the time it exits.
     worker.ends_with(Some(1));
-    hear(&worker.process, "told");
+    wait_for_output(&worker.process, "told");
     assert!(!guard.is_held());
     (0..3).for_each(|host| hosts.spawn_host(host));
-    hear(&watch, "rm\t/k");
+    wait_for_output(&watch, "rm\t/k");
     runtime.block_on(client.make("/guard").replace(Replace::File).fence(guard.fence()).file("x")).unwrap();
     runtime.block_on(guard.release()).unwrap();
     is_taken(&ctl, "/patient");
@@ -183,7 +183,7 @@ fn keys_are_set_compared_watched_and_expire() {
     ctl.ok("mkdir /d");
     let first = ctl.ok("key put --if-absent /d/a one").text();
     let watch = Process::spawn("watch", &mut ctl.command(["key", "watch", "--json", "/d/"]));
-    hear(&watch, first.trim());
+    wait_for_output(&watch, first.trim());
     ctl.refused("key put --if-absent /d/a two", &["key exists"]);
     let second =
         ctl.run_with(["key", "put", "--json", "--if", first.trim(), "/d/a", "-"], b"\xff\0").ok().json();
@@ -191,9 +191,9 @@ fn keys_are_set_compared_watched_and_expire() {
     ctl.run_with(["key", "put", "/d/a", "-"], &[0; 4097]).refused(&["at most 4096 bytes"]);
     assert_eq!(ctl.ok("key get /d/a").stdout, b"\xff\0");
     assert_eq!(ctl.ok("key ls --json /d").json()[0]["number"], second["number"]);
-    hear(&watch, r#""value_hex":"ff00""#);
+    wait_for_output(&watch, r#""value_hex":"ff00""#);
     ctl.ok("key put --ttl 1s /d/a brief");
-    hear(&watch, r#""removed":true"#);
+    wait_for_output(&watch, r#""removed":true"#);
 
     Holder::start(&ctl, "key put /d/a mine").stop();
     ctl.refused("key get /d/a", &["no such key"]);

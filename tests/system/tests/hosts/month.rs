@@ -25,7 +25,7 @@ const LATE: Duration = Duration::from_secs(30);
 const MEASURED: Duration = Duration::from_secs(1);
 /// Fixed allowance for disk overhead. The disks also contain block headers and partial pages of erased
 /// blocks, so the test allows 50% extra plus this amount.
-const ROOM_MORE: u64 = 64 << 20;
+const DISK_OVERHEAD_BYTES: u64 = 64 << 20;
 
 /// A version of a document.
 struct Version {
@@ -128,7 +128,7 @@ fn disks_end_as_full_as_what_is_kept_needs() {
             let kept = month.kept(keep);
             let seconds = began.elapsed().as_secs();
             println!("{seconds:>5} s: {:>5} MiB on the disks, {:>5} MiB are kept", room >> 20, kept >> 20);
-            assert!(room <= most(&month) / 2 * 3 + ROOM_MORE, "after {seconds} s");
+            assert!(room <= most(&month) / 2 * 3 + DISK_OVERHEAD_BYTES, "after {seconds} s");
         }
     }
     let most = most(&month);

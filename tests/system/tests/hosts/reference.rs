@@ -62,9 +62,9 @@ fn option_name(part: &str) -> Option<&str> {
 
 /// The options that the page has described so far, each with the command under which it appears.
 #[derive(Default)]
-struct Described(BTreeMap<String, String>);
+struct DescribedOptions(BTreeMap<String, String>);
 
-impl Described {
+impl DescribedOptions {
     /// Returns the help of a command, with links in place of the options that were described earlier.
     fn section(&mut self, command: &str, help: &str) -> String {
         let parts = parts(help);
@@ -102,7 +102,7 @@ impl Described {
 #[test]
 fn an_option_with_the_same_description_becomes_a_link() {
     let help = |about: &str| format!("Does it\n\nOptions:\n  -a, --at <TIME>\n          {about}\n");
-    let mut described = Described::default();
+    let mut described = DescribedOptions::default();
     assert!(described.section("x ls", &help("When")).contains(&help("When")));
     assert!(described.section("x rm", &help("Until")).contains(&help("Until")));
     let again = described.section("x cat", &help("When"));
@@ -111,7 +111,7 @@ fn an_option_with_the_same_description_becomes_a_link() {
 
 fn reference() -> String {
     let mut text = TOP.to_owned();
-    let mut described = Described::default();
+    let mut described = DescribedOptions::default();
     let mut waiting: Vec<String> = PROGRAMS.iter().rev().map(|name| (*name).to_owned()).collect();
     while let Some(command) = waiting.pop() {
         let help = help_of(&command);

@@ -28,7 +28,7 @@ fn load(hosts: &Hosts, runtime: &tokio::runtime::Runtime, root: &str) -> Load {
 }
 
 /// Waits until the load has had more than 50 further operations acknowledged.
-fn goes_on(load: &Load, what: &str) {
+fn wait_for_load_progress(load: &Load, what: &str) {
     let before = load.acknowledged();
     until(what, TOO_LONG, || (load.acknowledged() > before + 50).then_some(()));
 }
@@ -44,10 +44,10 @@ fn each_host_is_killed_under_load() {
     let load = load(&hosts, &runtime, "/load");
     for host in 0..3 {
         let name = hosts.name(host);
-        goes_on(&load, "work");
+        wait_for_load_progress(&load, "work");
         load.phase(format!("kill: {name}"));
         hosts.kill_host(host);
-        goes_on(&load, &format!("work without {name}"));
+        wait_for_load_progress(&load, &format!("work without {name}"));
         // Reads and writes of file contents work without this host's disks.
         assert!(ctl.ok("cat /large").stdout == bytes(3_000_000, 1));
         let new = format!("/large-{host}");
@@ -85,13 +85,13 @@ fn a_host_with_empty_directories_comes_back_as_another_and_is_healed() {
     let ctl = hosts.ctl();
     let runtime = runtime();
     let load = load(&hosts, &runtime, "/load");
-    goes_on(&load, "work");
+    wait_for_load_progress(&load, "work");
     let before = REPLICATED.map(|part| hosts.store(1, part));
     hosts.kill_host(1);
     for part in REPLICATED {
         remove_folder(hosts.data(1, part));
     }
-    goes_on(&load, "work without host-2");
+    wait_for_load_progress(&load, "work without host-2");
     hosts.launch_host(1);
     hosts.wait_until_whole();
     for (part, before) in REPLICATED.iter().zip(before) {
@@ -100,7 +100,7 @@ fn a_host_with_empty_directories_comes_back_as_another_and_is_healed() {
     // The host holds its replicas again, so any other host may now fail.
     for host in [0, 2] {
         hosts.kill_host(host);
-        goes_on(&load, &format!("work without {}", hosts.name(host)));
+        wait_for_load_progress(&load, &format!("work without {}", hosts.name(host)));
         hosts.launch_host(host);
         hosts.wait_until_whole();
     }
@@ -131,7 +131,7 @@ fn a_damaged_log_is_put_aside_and_healed() {
     let runtime = runtime();
     let load = load(&hosts, &runtime, "/load");
     for part in ["shard", "crossdir", "shuckle"] {
-        goes_on(&load, "work");
+        wait_for_load_progress(&load, "work");
         let before = hosts.store(2, part);
         hosts.kill_host(2);
         damage(&hosts.data(2, part).join("log"));
@@ -143,7 +143,7 @@ fn a_damaged_log_is_put_aside_and_healed() {
     }
     for host in [0, 1] {
         hosts.kill_host(host);
-        goes_on(&load, &format!("work without {}", hosts.name(host)));
+        wait_for_load_progress(&load, &format!("work without {}", hosts.name(host)));
         hosts.launch_host(host);
         hosts.wait_until_whole();
     }
@@ -495,7 +495,7 @@ fn shards_are_moved_by_hand_and_a_host_is_drained() {
 
     // Drain one host under load. The host can then be stopped.
     change("drain host-2");
-    goes_on(&load, "work after the drain");
+    wait_for_load_progress(&load, "work after the drain");
     let map = runtime.block_on(async { hosts.client().await.cluster_map().await.unwrap() });
     let drained: Vec<u64> =
         map.stores.iter().filter(|store| store.host == "host-2").map(|store| store.id).collect();
@@ -505,7 +505,7 @@ fn shards_are_moved_by_hand_and_a_host_is_drained() {
         assert_eq!(group.voters.len(), 3, "{group:?}");
     }
     hosts.stop_host(1);
-    goes_on(&load, "work without the drained host");
+    wait_for_load_progress(&load, "work without the drained host");
     hosts.launch_host(1);
     change("drain --undo host-2");
     hosts.wait_until_whole();

@@ -21,7 +21,7 @@ const STOPPED_AT: u64 = 8 << 20;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A cluster, and a user with a separate state directory.
-struct World {
+struct ResumeFixture {
     up: Up,
     runtime: Runtime,
     client: Client,
@@ -37,21 +37,21 @@ fn large(number: u64) -> Vec<u8> {
     contents
 }
 
-impl World {
+impl ResumeFixture {
     /// Starts a cluster with 4 MiB spans, so that a copy makes visible progress early.
-    fn start() -> World {
+    fn start() -> ResumeFixture {
         let folder = scratch();
         let up = Up::start(&folder.path().join("data"));
         up.ctl().ok("policy set / span=4M:4+2");
         let runtime = runtime();
         let client = runtime.block_on(up.client());
-        World { up, runtime, client, folder }
+        ResumeFixture { up, runtime, client, folder }
     }
 
     /// Starts a cluster in which `cp` copies all bytes instead of sharing them, so that it can be
     /// interrupted.
-    fn without_sharing() -> World {
-        let world = World::start();
+    fn without_sharing() -> ResumeFixture {
+        let world = ResumeFixture::start();
         let root = || world.runtime.block_on(world.client.directory("/")).unwrap();
         until("the new cluster shares", LIMIT, || root().shares_contents().then_some(()));
         world.up.ctl().ok("policy set / share=off");
@@ -149,7 +149,7 @@ fn resumed_at(outcome: &Outcome) -> f64 {
 
 #[test]
 fn a_put_goes_on_where_it_was_killed_or_told_to_end() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     let contents = large(1);
     fs::write(world.path("big"), &contents).unwrap();
     fs::set_permissions(world.path("big"), Permissions::from_mode(0o640)).unwrap();
@@ -179,7 +179,7 @@ fn a_put_goes_on_where_it_was_killed_or_told_to_end() {
 
 #[test]
 fn a_put_begins_again_when_its_source_has_changed_or_the_cluster_has_forgotten_it() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     let mut contents = large(2);
     fs::write(world.path("big"), &contents).unwrap();
     world.send("put big /big").kill();
@@ -208,7 +208,7 @@ fn a_put_begins_again_when_its_source_has_changed_or_the_cluster_has_forgotten_i
 
 #[test]
 fn the_space_of_an_interrupted_put_can_be_given_back() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     fs::write(world.path("big"), large(8)).unwrap();
     let mut put = world.send("put big /big");
     world.run("rm --unfinished /big").refused(&["/big", "in progress"]);
@@ -222,7 +222,7 @@ fn the_space_of_an_interrupted_put_can_be_given_back() {
 
 #[test]
 fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
-    let world = World::without_sharing();
+    let world = ResumeFixture::without_sharing();
     let contents = large(10);
     fs::write(world.path("big"), &contents).unwrap();
     fs::set_permissions(world.path("big"), Permissions::from_mode(0o640)).unwrap();
@@ -266,7 +266,7 @@ fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
 
 #[test]
 fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
-    let world = World::without_sharing();
+    let world = ResumeFixture::without_sharing();
     let old = large(11);
     let new = large(12);
     fs::write(world.path("big"), &old).unwrap();
@@ -297,7 +297,7 @@ fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
 
 #[test]
 fn a_get_goes_on_where_it_was_killed() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     let contents = large(3);
     fs::write(world.path("big"), &contents).unwrap();
     world.run("put big /big").ok();
@@ -336,7 +336,7 @@ fn a_get_goes_on_where_it_was_killed() {
 
 #[test]
 fn a_tree_is_as_it_should_be_after_a_second_run() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     let tree = world.path("tree");
     fs::create_dir_all(tree.join("below")).unwrap();
     fs::write(tree.join("below/big"), large(5)).unwrap();
@@ -375,7 +375,7 @@ fn a_tree_is_as_it_should_be_after_a_second_run() {
 
 #[test]
 fn a_sync_goes_on_both_ways() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(6);
     fs::write(world.path("here/big"), &contents).unwrap();
@@ -394,7 +394,7 @@ fn a_sync_goes_on_both_ways() {
 
 #[test]
 fn a_sync_within_the_cluster_goes_on() {
-    let world = World::without_sharing();
+    let world = ResumeFixture::without_sharing();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(13);
     fs::write(world.path("here/big"), &contents).unwrap();
@@ -421,7 +421,7 @@ fn a_sync_within_the_cluster_goes_on() {
 /// are shut down.
 #[test]
 fn a_slow_sync_ends_when_it_is_told_to() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     fs::create_dir(world.path("here")).unwrap();
     fs::write(world.path("here/one"), large(9)).unwrap();
     fs::copy(world.path("here/one"), world.path("here/two")).unwrap();
@@ -438,7 +438,7 @@ fn a_slow_sync_ends_when_it_is_told_to() {
 /// While three of eight disks are offline, nothing can be stored and hardly anything can be read.
 #[test]
 fn a_copy_goes_on_after_too_many_disks_were_away() {
-    let world = World::start();
+    let world = ResumeFixture::start();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(7);
     fs::write(world.path("here/big"), &contents).unwrap();

@@ -14,7 +14,7 @@ const NEW_HOSTS: [&str; 4] = ["blockd-c", "blockd-d", "blockd-e", "blockd-f"];
 
 /// Uses `stat` to count the under-spread spans of `files`, all their spans that have blocks, and those
 /// blocks.
-fn counted(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
+fn count_spans(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
     let mut under_spread = 0;
     let mut spans = 0;
     let mut blocks = 0;
@@ -60,7 +60,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
     let ctl = daemons.ctl().with_secret(daemons.secret()).in_folder(folder.path());
     ctl.ok("put -r source /data");
-    let (near, all, blocks) = counted(&ctl, &files);
+    let (near, all, blocks) = count_spans(&ctl, &files);
     assert!(near == all && all > 0, "two failure domains are too few for any of {all}: {near}");
 
     daemons.launch("janitor-spread");
@@ -85,7 +85,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     NEW_HOSTS.into_iter().for_each(|host| daemons.launch(host));
     let task = wait_until_propagated(&daemons, &ctl, (0, all));
     assert_eq!(task["bytes_done"], task["bytes_total"], "{task}");
-    assert_eq!(counted(&ctl, &files), (0, all, blocks));
+    assert_eq!(count_spans(&ctl, &files), (0, all, blocks));
     let metrics = get(daemons.address("janitor-spread"), "/metrics").body;
     assert!(metrics.lines().any(|line| line == "eggs_janitor_under_spread_spans 0"), "{metrics}");
     assert!(metrics.contains("eggs_janitor_spread_blocks_total"), "{metrics}");
@@ -116,7 +116,7 @@ fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
     let contents = bytes(1 << 20, 1);
     let put = || {
         ctl.run_with(["put", "-", "/data/file"], &contents).ok();
-        counted(&ctl, &files).0
+        count_spans(&ctl, &files).0
     };
     until("all hosts take blocks", LIMIT, || (put() == 0).then_some(()));
     daemons.launch("janitor-patient");
@@ -127,6 +127,6 @@ fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
     });
     assert_eq!(put(), 1, "five failure domains are too few");
     daemons.launch(NEW_HOSTS[0]);
-    until("the file is spread", LIMIT, || (counted(&ctl, &files).0 == 0).then_some(()));
+    until("the file is spread", LIMIT, || (count_spans(&ctl, &files).0 == 0).then_some(()));
     daemons.stop("janitor-patient");
 }

@@ -30,7 +30,7 @@ fn host_without_the_root(map: &pb::ClusterMapReply) -> Option<String> {
 }
 
 /// Waits until two hosts have shards. Returns the name of one, and the path of a new directory on the other.
-async fn away_from_a_host(client: &Client) -> (String, String) {
+async fn host_and_directory_elsewhere(client: &Client) -> (String, String) {
     let began = std::time::Instant::now();
     let (name, map) = loop {
         let map = client.cluster_map().await.unwrap();
@@ -60,7 +60,7 @@ fn du_gives_stored_totals_while_a_host_stands_still() {
     let runtime = runtime();
     let client = runtime.block_on(hosts.client());
     runtime.block_on(until_upgraded(&client));
-    let (name, top) = runtime.block_on(away_from_a_host(&client));
+    let (name, top) = runtime.block_on(host_and_directory_elsewhere(&client));
     runtime.block_on(async {
         client.make(format!("{top}/own")).file(vec![0; 700]).await.unwrap();
         for directory in 0..DIRECTORIES {
@@ -96,7 +96,7 @@ fn a_quota_counts_new_files_while_another_host_stands_still() {
     let runtime = runtime();
     let client = runtime.block_on(hosts.client());
     runtime.block_on(until_upgraded(&client));
-    let (name, top) = runtime.block_on(away_from_a_host(&client));
+    let (name, top) = runtime.block_on(host_and_directory_elsewhere(&client));
     for tree in ["limited", "new"] {
         runtime.block_on(client.mkdir_all(format!("{top}/{tree}/below"))).unwrap();
         runtime.block_on(async {

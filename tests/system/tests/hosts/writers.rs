@@ -67,7 +67,7 @@ impl Cluster {
 }
 
 /// Returns the pending files that, as far as the cluster knows, still have a writer.
-async fn in_writing(client: &Client) -> Vec<pb::EdenFile> {
+async fn pending_files(client: &Client) -> Vec<pb::EdenFile> {
     let mut files = Vec::new();
     for shard in ShardId::all() {
         files.extend(client.eden_files(shard.0).await.unwrap().into_iter().filter(|file| !file.expired));
@@ -77,7 +77,7 @@ async fn in_writing(client: &Client) -> Vec<pb::EdenFile> {
 
 fn wait_until_writing(client: &Client, runtime: &tokio::runtime::Runtime, bytes: u64) {
     until("files are being written", LIMIT, || {
-        let files = runtime.block_on(in_writing(client));
+        let files = runtime.block_on(pending_files(client));
         (files.iter().map(|file| file.size).sum::<u64>() >= bytes).then_some(())
     });
 }
@@ -87,7 +87,7 @@ fn wait_until_written(client: &Client, runtime: &tokio::runtime::Runtime) {
     let upkeep = Upkeep::new(client);
     let verdicts = async || {
         let mut expect = Vec::new();
-        for file in in_writing(client).await {
+        for file in pending_files(client).await {
             for blocks in upkeep
                 .spans_in_writing(InodeId(file.file))
                 .await
@@ -127,7 +127,7 @@ fn a_command_that_is_told_to_end_leaves_nothing_in_writing() {
         wait_until_writing(&client, &runtime, 2 << 20);
         put.signal(signal);
         assert_eq!(code(&mut put), Some(expected), "{}", put.said());
-        assert_eq!(runtime.block_on(in_writing(&client)), [], "the command has ended: it is known by now");
+        assert_eq!(runtime.block_on(pending_files(&client)), [], "the command has ended: it is known by now");
     }
 }
 
@@ -152,7 +152,7 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
     wait_until_writing(&client, &runtime, 4 << 20);
     put.signal(Signal::TERM);
     assert_eq!(code(&mut put), Some(143), "{}", put.said());
-    assert_eq!(runtime.block_on(in_writing(&client)), []);
+    assert_eq!(runtime.block_on(pending_files(&client)), []);
 }
 
 /// This test uses the real clock. The state machines involved are tested on virtual time
@@ -165,7 +165,7 @@ fn a_silent_writer_is_kept() {
     let client = runtime.block_on(cluster.client());
     let mut silent = runtime.block_on(client.create("/silent", &CreateOptions::default())).unwrap();
     runtime.block_on(silent.write(&bytes(3 << 20 | 1, 1))).unwrap();
-    let deadline = || Duration::from_nanos(runtime.block_on(in_writing(&client))[0].deadline);
+    let deadline = || Duration::from_nanos(runtime.block_on(pending_files(&client))[0].deadline);
     // Spans that are still being stored extend the deadline by a few seconds. Only the keepalive extends it
     // by minutes.
     let extended = deadline() + KEEP_AFTER / 2;
@@ -214,7 +214,7 @@ fn a_disk_is_emptied_without_waiting_for_writers() {
     wait_until_written(&client, &runtime);
     put.kill();
     let names = |files: Vec<pb::EdenFile>| files.into_iter().map(|file| file.note).collect::<Vec<_>>();
-    let mut left = names(runtime.block_on(in_writing(&client)));
+    let mut left = names(runtime.block_on(pending_files(&client)));
     left.sort();
     assert_eq!(left, ["/killed", "/silent"], "it may be resumed");
 
@@ -226,7 +226,7 @@ fn a_disk_is_emptied_without_waiting_for_writers() {
         assert_eq!(runtime.block_on(blocks_of_writers(&client, service)), 0);
         remove_folder(folder);
     }
-    assert_eq!(runtime.block_on(in_writing(&client)).len(), 2, "what was sent is kept");
+    assert_eq!(runtime.block_on(pending_files(&client)).len(), 2, "what was sent is kept");
     runtime.block_on(silent.write(&contents[3 << 20 | 1..])).unwrap();
     runtime.block_on(silent.finish()).unwrap();
     let found = runtime.block_on(async { client.open("/silent").await?.read_all(1 << 30).await }).unwrap();

@@ -20,14 +20,14 @@ const LATE: &str = "--meta-ttl 1h --write-delay 1h --rename-delay 1h";
 
 /// A scratch folder with a `backing` directory. Commands run in the folder, and all their mounts there are
 /// removed along with it.
-struct Scene {
+struct ChaosFixture {
     folder: TempDir,
     watchdogs: Vec<Watchdog>,
 }
 
-impl Scene {
-    fn new() -> Scene {
-        let scene = Scene { folder: scratch(), watchdogs: Vec::new() };
+impl ChaosFixture {
+    fn new() -> ChaosFixture {
+        let scene = ChaosFixture { folder: scratch(), watchdogs: Vec::new() };
         scene.directory("backing");
         scene
     }
@@ -98,7 +98,7 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for ChaosFixture {
     fn drop(&mut self) {
         let _ = self.command("umount --mount-base .").output();
     }

@@ -19,7 +19,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
 
 /// The id of an unprivileged user.
-const SOMEBODY: u32 = 65534;
+const UNPRIVILEGED_ID: u32 = 65534;
 const SPARSE_BYTES: u64 = 300 << 20;
 
 /// Creates a folder that resembles a home directory, with all kinds of names, modes, owners, times, links and
@@ -110,25 +110,25 @@ fn a_home_comes_back_as_it_was() {
     let theirs = folder.path().join("theirs");
     let program = folder.path().join("eggsctl");
     fs::create_dir(&theirs).unwrap();
-    chown(&theirs, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
+    chown(&theirs, Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID)).unwrap();
     fs::copy(binary("eggsctl"), &program).unwrap();
     let login = theirs.join("login");
     fs::write(&login, ctl.add_user("somebody", "reader")).unwrap();
     fs::set_permissions(&login, Permissions::from_mode(0o600)).unwrap();
-    chown(&login, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
+    chown(&login, Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID)).unwrap();
     let mut get = Command::new(&program);
     get.args(["get", "-r", "/home", "back"])
         .current_dir(&theirs)
         .env("EGGS_SHUCKLE", up.address().to_string())
         .env("EGGS_LOGIN_FILE", &login);
-    run(get.uid(SOMEBODY).gid(SOMEBODY), b"", TOO_LONG).ok();
+    run(get.uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID), b"", TOO_LONG).ok();
     let back = theirs.join("back");
     let files = files_below(&back);
     assert_eq!(files.len(), files_below(&there).len());
     for path in files {
         let found = path.symlink_metadata().unwrap();
         let source = there.join(path.strip_prefix(&back).unwrap());
-        assert_eq!((found.uid(), found.mode() & 0o6000), (SOMEBODY, 0), "{}", path.display());
+        assert_eq!((found.uid(), found.mode() & 0o6000), (UNPRIVILEGED_ID, 0), "{}", path.display());
         assert!(
             !found.is_file() || fs::read(&path).unwrap() == fs::read(source).unwrap(),
             "{}",
@@ -206,7 +206,7 @@ fn what_runs_as_its_owner_does_not_run_as_who_copies_it() {
     let ctl = up.ctl().in_folder(folder.path());
     let program = folder.path().join("program");
     fs::write(&program, "#!/bin/true").unwrap();
-    chown(&program, Some(SOMEBODY), Some(0)).unwrap();
+    chown(&program, Some(UNPRIVILEGED_ID), Some(0)).unwrap();
     fs::set_permissions(&program, Permissions::from_mode(0o6755)).unwrap();
     ctl.ok("put program /program");
     ctl.ok("mkdir /d");

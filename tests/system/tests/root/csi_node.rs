@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use eggs_csi::grpc::{Caller, Code, Status};
+use eggs_csi::grpc::{UnixGrpcClient, Code, Status};
 use eggs_csi::pb::volume_capability::access_mode::Mode;
 use eggs_csi::pb::volume_capability::{AccessType, MountVolume};
 use eggs_csi::{pb, volume};
@@ -34,7 +34,7 @@ struct Node {
 /// returns `Unavailable`.
 macro_rules! call {
     ($node:expr, $name:literal, $request:expr => $reply:ty) => {{
-        let caller = Caller::new(&$node.path("csi.sock"));
+        let caller = UnixGrpcClient::new(&$node.path("csi.sock"));
         let runtime = runtime();
         let request = $request;
         let once = || {
@@ -343,7 +343,7 @@ fn without_a_cluster_old_pods_can_go_and_new_ones_wait() {
     node.unpublish("a", "pod").unwrap();
     node.unstage("a").unwrap();
     node.assert_nothing_is_left();
-    let caller = Caller::new(&node.path("csi.sock"));
+    let caller = UnixGrpcClient::new(&node.path("csi.sock"));
     let request = node.staging("b", "", &["grace=1s"]);
     let answer = runtime().block_on(caller.call::<()>("/csi.v1.Node/NodeStageVolume", &request));
     assert_eq!(answer.unwrap_err().code(), Code::Unavailable);

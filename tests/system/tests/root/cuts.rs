@@ -237,7 +237,7 @@ fn hosts_are_cut(loss: Loss) {
         janitor.arg("--secret-file").arg(hosts.secret());
         let _janitor = hosts.on_host(from, || Process::spawn("janitor", &mut janitor));
         until("a janitor", TOO_LONG, || cluster.map().janitor.filter(|janitor| janitor.alive));
-        the_cut_is_named(hosts, from, to);
+        until_cut_is_reported(hosts, from, to);
     });
     until("the cut is gone", TOO_LONG, || cluster.map().cuts.is_empty().then_some(()));
     cluster.finish(load);
@@ -245,7 +245,7 @@ fn hosts_are_cut(loss: Loss) {
 
 /// Waits until the cut is reported. That only happens once it has lasted longer than a host may be
 /// unresponsive.
-fn the_cut_is_named(hosts: &Hosts, from: usize, to: usize) {
+fn until_cut_is_reported(hosts: &Hosts, from: usize, to: usize) {
     let ctl = hosts.ctl();
     let words = format!("{} does not reach {}", hosts.name(from), hosts.name(to));
     let names_only_the_cut = |said: &String| {

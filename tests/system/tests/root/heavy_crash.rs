@@ -47,7 +47,7 @@ const VERIFY_MAX: Duration = Duration::from_secs(600);
 
 /// The way in which the cluster is crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum CrashKind {
     Kill,
     /// A kill after which the file system also loses all unsynced data.
     PowerCut,
@@ -55,14 +55,14 @@ enum End {
 
 /// The files acknowledged to one writer in its directories, numbered from 0.
 #[derive(Debug, Default)]
-struct Written {
+struct WriterProgress {
     writer: String,
     per_directory: u64,
     file_bytes: usize,
     acknowledged: AtomicU64,
 }
 
-impl Written {
+impl WriterProgress {
     /// Returns the directory that holds file `number`.
     fn directory(&self, number: u64) -> String {
         format!("{}-{}", self.writer, number / self.per_directory)
@@ -71,22 +71,22 @@ impl Written {
 
 #[test]
 fn one_replica_starts_after_a_kill_under_heavy_load() {
-    rounds(&[], "one replica", SPREAD, End::Kill);
+    rounds(&[], "one replica", SPREAD, CrashKind::Kill);
 }
 
 #[test]
 fn three_replicas_start_after_a_kill_under_heavy_load() {
-    rounds(&["--replicas", "3"], "three replicas", SPREAD, End::Kill);
+    rounds(&["--replicas", "3"], "three replicas", SPREAD, CrashKind::Kill);
 }
 
 #[test]
 fn large_directories_are_there_after_a_kill_and_leave_the_log_short() {
-    rounds(&[], "large directories", TOGETHER, End::Kill);
+    rounds(&[], "large directories", TOGETHER, CrashKind::Kill);
 }
 
 #[test]
 fn one_replica_loses_nothing_in_a_power_cut() {
-    rounds(&[], "one replica without power", SPREAD, End::PowerCut);
+    rounds(&[], "one replica without power", SPREAD, CrashKind::PowerCut);
 }
 
 /// Short blocks are written through the page cache, and long ones bypass it. The metadata is on another file
@@ -121,7 +121,7 @@ fn blocks_of_every_length_outlive_a_power_cut() {
 
 #[test]
 fn three_replicas_lose_nothing_in_a_power_cut() {
-    rounds(&["--replicas", "3"], "three replicas without power", SPREAD, End::PowerCut);
+    rounds(&["--replicas", "3"], "three replicas without power", SPREAD, CrashKind::PowerCut);
 }
 
 /// All shards write in the same turns, and each must find its own log entries without reading the other
@@ -171,11 +171,11 @@ fn small_file(number: u64, length: usize) -> SmallFile {
     SmallFile { name, contents, ..SmallFile::default() }
 }
 
-fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
+fn rounds(options: &[&str], name: &str, per_directory: u64, end: CrashKind) {
     let asked = std::env::var("EGGS_TEST_ROUNDS").ok().and_then(|text| text.parse().ok());
     let rounds = asked.unwrap_or(1);
-    let is_small_disk = asked.is_none() || end == End::PowerCut;
-    let file_bytes = if end == End::PowerCut { SMALL_FILE_BYTES } else { FILE_BYTES };
+    let is_small_disk = asked.is_none() || end == CrashKind::PowerCut;
+    let file_bytes = if end == CrashKind::PowerCut { SMALL_FILE_BYTES } else { FILE_BYTES };
     // Only the large-directory case needs a second purge to show that the log stays short.
     let purges = if !is_small_disk || per_directory == TOGETHER { PURGES } else { 1 };
     seed();
@@ -198,7 +198,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let writer = format!("/round-{round}-writer-{writer}");
-                let mine = Arc::new(Written { writer, per_directory, file_bytes, ..Written::default() });
+                let mine = Arc::new(WriterProgress { writer, per_directory, file_bytes, ..WriterProgress::default() });
                 written.push(Arc::clone(&mine));
                 let client = runtime.block_on(up.client());
                 runtime.spawn(write(client, mine))
@@ -208,7 +208,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
         let moment = Duration::from_millis(chance.random_range(0..2000));
         std::thread::sleep(moment);
         up.kill();
-        if let (End::PowerCut, Some(disk)) = (end, disk) {
+        if let (CrashKind::PowerCut, Some(disk)) = (end, disk) {
             cut_power(disk, &data);
         }
         let load = started.elapsed();
@@ -224,7 +224,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
         let up = Up::start_with(&data, options);
         let ready = again.elapsed();
         for written in &*written {
-            runtime.block_on(async { look(&up.client().await, written).await });
+            runtime.block_on(async { check_acknowledged(&up.client().await, written).await });
         }
         up.ctl().assert_clean();
         // After a cluster's last round, verify that the files of all its rounds still exist.
@@ -258,7 +258,7 @@ fn cut_power(disk: &SlowDisk, data: &Path) {
 }
 
 /// Fills the writer's own directories until the cluster is gone.
-async fn write(client: Client, written: Arc<Written>) {
+async fn write(client: Client, written: Arc<WriterProgress>) {
     loop {
         let first = written.acknowledged.load(Ordering::Relaxed);
         let path = written.directory(first);
@@ -277,7 +277,7 @@ async fn write(client: Client, written: Arc<Written>) {
 }
 
 /// Checks that every acknowledged name exists, and that the last files have the right contents.
-async fn look(client: &Client, written: &Written) {
+async fn check_acknowledged(client: &Client, written: &WriterProgress) {
     let acknowledged = written.acknowledged.load(Ordering::Relaxed);
     for first in (0..acknowledged).step_by(written.per_directory as usize) {
         let directory = written.directory(first);

@@ -52,7 +52,7 @@ use eggs_tests::{
 use rustix::fs::{RenameFlags, XattrFlags, getxattr, removexattr, renameat_with, setxattr, statvfs};
 
 /// A duration longer than a mount caches names and attributes.
-const BELIEVED: Duration = Duration::from_millis(1200);
+const CACHE_EXPIRY_WAIT: Duration = Duration::from_millis(1200);
 
 fn names(directory: &Path) -> Vec<String> {
     let name = |entry: std::io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string().unwrap();
@@ -179,10 +179,10 @@ fn names_are_changed_here_and_elsewhere() {
     // A saved file keeps its inode number, once the shards of a new cluster track file identities.
     until("a number that stays", TOO_LONG, || {
         ctl.run_with(["put", "-", "/h"], b"1").ok();
-        std::thread::sleep(BELIEVED);
+        std::thread::sleep(CACHE_EXPIRY_WAIT);
         let first = fs::metadata(at("h")).unwrap();
         ctl.run_with(["put", "-", "/h"], b"22").ok();
-        std::thread::sleep(BELIEVED);
+        std::thread::sleep(CACHE_EXPIRY_WAIT);
         let saved = fs::metadata(at("h")).unwrap();
         assert_eq!((first.len(), saved.len()), (1, 2));
         (saved.ino() == first.ino()).then_some(())

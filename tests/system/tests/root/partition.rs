@@ -13,7 +13,7 @@ const HOSTS: usize = 3;
 const CLIENTS: usize = 16;
 /// Duration of a fault. Elections take a fraction of this time, and clients with short timeouts give up
 /// within it.
-const LASTS: Duration = Duration::from_millis(2500);
+const FAULT_DURATION: Duration = Duration::from_millis(2500);
 const CALM: Duration = Duration::from_millis(700);
 /// Number of shards per host whose leadership is transferred in one fault.
 const TRANSFERS: usize = 20;
@@ -53,7 +53,7 @@ const ROUND: [Fault; 12] = [
     Fault::Network(2, Cut::Mute),
 ];
 /// Number of faults after which every kind has occurred and every host has been killed.
-const AT_LEAST: usize = 8;
+const MIN_FAULTS: usize = 8;
 
 impl Fault {
     fn name(self) -> String {
@@ -92,7 +92,7 @@ fn hosts_are_killed_and_cut_off_under_a_mixed_load() {
 
     let until = Instant::now() + Duration::from_secs(seconds());
     for (count, fault) in ROUND.into_iter().cycle().enumerate() {
-        if count >= AT_LEAST && Instant::now() > until {
+        if count >= MIN_FAULTS && Instant::now() > until {
             break;
         }
         run(&mut hosts, &network, &load, fault);
@@ -124,13 +124,13 @@ fn run(hosts: &mut Hosts, network: &Network, load: &Load, fault: Fault) {
     match fault {
         Fault::Kill(host) => {
             hosts.kill_host(host);
-            goes_on(load, fault);
+            assert_progress_during(load, fault);
             load.phase(format!("back after {}", fault.name()));
             hosts.launch_host(host);
         }
         Fault::Network(host, cut) => {
             network.cut(host, cut);
-            goes_on(load, fault);
+            assert_progress_during(load, fault);
             load.phase(format!("back after {}", fault.name()));
             network.heal(host);
         }
@@ -145,15 +145,15 @@ fn run(hosts: &mut Hosts, network: &Network, load: &Load, fault: Fault) {
     std::thread::sleep(CALM);
 }
 
-/// Lets the fault last for `LASTS`, and checks that some clients get replies during it.
-fn goes_on(load: &Load, fault: Fault) {
+/// Lets the fault last for `FAULT_DURATION`, and checks that some clients get replies during it.
+fn assert_progress_during(load: &Load, fault: Fault) {
     let begun = Instant::now();
-    std::thread::sleep(LASTS / 2);
+    std::thread::sleep(FAULT_DURATION / 2);
     let before = load.acknowledged();
     until(&format!("answers during {}", fault.name()), TOO_LONG, || {
         (load.acknowledged() > before + CLIENTS as u64).then_some(())
     });
-    std::thread::sleep(LASTS.saturating_sub(begun.elapsed()));
+    std::thread::sleep(FAULT_DURATION.saturating_sub(begun.elapsed()));
 }
 
 /// Rotates leadership: each host transfers some of the shards that it leads to the next host. No host ends up
@@ -176,5 +176,5 @@ fn transfer(hosts: &Hosts, offset: usize) {
             }
         }
     });
-    std::thread::sleep(LASTS / 2);
+    std::thread::sleep(FAULT_DURATION / 2);
 }

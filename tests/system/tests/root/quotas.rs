@@ -19,10 +19,10 @@ const LIMIT: u64 = 4 << 20;
 const SIZE: usize = 60 << 10;
 
 /// A function that writes a file into `/limited` through one interface. Its error is the rejection message.
-type Door<'a> = &'a (dyn Fn(&str) -> Result<(), String> + Sync);
+type WriteFileFn<'a> = &'a (dyn Fn(&str) -> Result<(), String> + Sync);
 
 /// Writes files until the quota rejects one, and returns how many were written.
-fn fill(door: Door<'_>, writer: usize) -> u64 {
+fn fill(door: WriteFileFn<'_>, writer: usize) -> u64 {
     for count in 0..2 * LIMIT / SIZE as u64 {
         if let Err(refusal) = door(&format!("{writer}-{count}")) {
             assert!(refusal.to_lowercase().contains("quota"), "writer {writer}: {refusal}");
@@ -88,7 +88,7 @@ fn sixteen_writers_through_all_doors_meet_one_quota() {
         let answer = browser.send("PUT", &format!("/files/content?path=/limited/{name}"), Some(&contents));
         if answer.status == 200 { Ok(()) } else { Err(String::from_utf8_lossy(&answer.body).into_owned()) }
     };
-    let doors: [Door<'_>; 5] = [&library, &command, &program, &s3, &dashboard];
+    let doors: [WriteFileFn<'_>; 5] = [&library, &command, &program, &s3, &dashboard];
     let counts: Vec<u64> = thread::scope(|scope| {
         let writers = (0..16)
             .map(|writer| scope.spawn(move || fill(doors[writer % doors.len()], writer)))

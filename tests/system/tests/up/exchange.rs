@@ -45,7 +45,7 @@ async fn assert_both(client: &Client, inodes: &[(InodeId, InodeId)], at: Time) {
     }
 }
 
-async fn exchange_to_and_fro(client: Client, (one, other): (&'static str, &'static str)) {
+async fn exchange_repeatedly(client: Client, (one, other): (&'static str, &'static str)) {
     let mut now = (client.resolve(one).await.unwrap(), client.resolve(other).await.unwrap());
     for n in 0..EXCHANGES {
         let (a, b) = if n % 3 == 0 { (other, one) } else { (one, other) };
@@ -93,7 +93,7 @@ fn no_name_is_ever_missing_or_has_the_others_target_too() {
             })
         };
         let exchanging: Vec<_> =
-            PAIRS.iter().map(|pair| tokio::spawn(exchange_to_and_fro(client.clone(), *pair))).collect();
+            PAIRS.iter().map(|pair| tokio::spawn(exchange_repeatedly(client.clone(), *pair))).collect();
         for exchanges in exchanging {
             exchanges.await.unwrap();
         }

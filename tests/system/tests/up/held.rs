@@ -54,7 +54,7 @@ transactions!(Mkdir MkdirPath Rmdir Move Exchange UndeleteInode PurgeInode ListT
 
 /// Operations that neither read nor change a directory's current names, or that only the holder of a
 /// delegation sends.
-const MEET_NO_HOLD: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces ListLoans GetLoanStates \
+const UNAFFECTED_BY_HOLDS: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces ListLoans GetLoanStates \
     AwaitChange TestLock GetPlaces GetTotals ListChildren ListUntold Status \
     ExtendEden CertifyEarly ReplaceBlocks AbandonEden ExpireEden MarkLink Lend ReturnLoans TrustLoans \
     TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove \
@@ -63,7 +63,7 @@ const MEET_NO_HOLD: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces 
 /// Operations that must also succeed, but do not have to recall the delegation.
 const NEED_NO_RECALL: [&str; 6] = ["Stat", "ListKeys", "PutKey", "RemoveKey", "Purge", "across PurgeInode"];
 /// How long a client caches what it has learned about the placement of new directories.
-const PLACING_FRESH: Duration = Duration::from_secs(10);
+const PLACEMENT_CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// Changes a directory until a change is queued, which shows that the client has a write delegation for it.
 pub(crate) async fn hold(holder: &Client, directory: &Directory) {
@@ -201,7 +201,7 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "TakeHold" => second_holder(up, &path).await?,
         "across Mkdir" => {
             held.make("new").directory().await?;
-            assert!(asked(up) > transactions || began.elapsed() > PLACING_FRESH, "the shard has made it");
+            assert!(asked(up) > transactions || began.elapsed() > PLACEMENT_CACHE_TTL, "the shard has made it");
         }
         // The library first looks up the missing names. That walk conflicts with the delegation, and the
         // coordinator is not contacted.
@@ -238,7 +238,7 @@ fn every_operation_waits_for_a_holder() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let reads = READS.iter().filter(|(_, role)| *role != "DAEMON").map(|(name, _)| name);
-    let may_meet = |name: &&&str| !MEET_NO_HOLD.split(' ').any(|it| it == name.trim_start_matches("across "));
+    let may_meet = |name: &&&str| !UNAFFECTED_BY_HOLDS.split(' ').any(|it| it == name.trim_start_matches("across "));
     let mut failed = Vec::new();
     runtime().block_on(async {
         let client = up.client().await;

@@ -30,7 +30,7 @@ async fn fill(client: &Client, top: &str) {
 
 /// Returns everything that a listing, `stat` and `open` report about a directory, including some names that
 /// may not exist.
-async fn look(client: &Client, top: &str) -> Vec<String> {
+async fn observe(client: &Client, top: &str) -> Vec<String> {
     let options = ListOptions { attributes: true, ..ListOptions::default() };
     let entries = client.list(top, options).await.unwrap().all().await.unwrap();
     let mut seen = vec![format!("{:?}", client.stat(top).await.unwrap().mtime)];
@@ -47,11 +47,11 @@ async fn look(client: &Client, top: &str) -> Vec<String> {
     seen
 }
 
-async fn until_nothing_is_asked(reader: &Client, top: &str) {
+async fn until_served_from_cache(reader: &Client, top: &str) {
     let began = Instant::now();
     loop {
         let before = reads(reader);
-        look(reader, top).await;
+        observe(reader, top).await;
         if reads(reader) == before {
             return;
         }
@@ -98,12 +98,12 @@ fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
         reader.share_directories("reader");
         for (who, writer) in [("own", &reader), ("other", &other)] {
             for (top, what) in tops(who) {
-                until_nothing_is_asked(&reader, &top).await;
+                until_served_from_cache(&reader, &top).await;
                 change(writer, &top, what).await;
-                assert_eq!(look(&reader, &top).await, look(&other, &top).await, "{top}");
+                assert_eq!(observe(&reader, &top).await, observe(&other, &top).await, "{top}");
             }
         }
-        until_nothing_is_asked(&reader, "/d/own chmod").await;
+        until_served_from_cache(&reader, "/d/own chmod").await;
         let opened = reader.open("/d/own chmod/3").await.unwrap();
         assert_eq!(opened.read_all(100).await.unwrap(), "text");
         reader.end_shared_holds().await;

@@ -21,7 +21,7 @@ pub fn close_under_load(hosts: &Hosts, network: &Network, runtime: &Runtime) {
     let options = LoadOptions { shuckle, clients: CLIENTS, root, login: Some(login) };
     let tap = network.tap(&[NAME]);
     let load = Load::start(runtime, &options);
-    goes_on(&load);
+    wait_for_progress(&load);
     stranger.ok("ls /new");
 
     load.phase("close");
@@ -30,14 +30,14 @@ pub fn close_under_load(hosts: &Hosts, network: &Network, runtime: &Runtime) {
         let said = stranger.run(["ls", "/new"]);
         (said.code == Some(1) && said.stderr.contains("eggsctl login")).then_some(())
     });
-    goes_on(&load);
+    wait_for_progress(&load);
     let report = load.finish(runtime);
     println!("\n{}", report.table());
     report.assert_right();
     assert_eq!(tap.finish(), [BTreeSet::new()], "hosts and clients encrypt");
 }
 
-fn goes_on(load: &Load) {
+fn wait_for_progress(load: &Load) {
     let before = load.acknowledged();
     until("work of clients with a login", TOO_LONG, || (load.acknowledged() > before + 100).then_some(()));
 }

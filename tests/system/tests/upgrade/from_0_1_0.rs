@@ -30,7 +30,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         upgrade.install(2, None);
         upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 7"; 9]);
-        upgrade.goes_on();
+        upgrade.wait_for_progress();
         upgrade.compare_replicas();
         upgrade.finish();
     });

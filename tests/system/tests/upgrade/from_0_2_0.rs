@@ -36,7 +36,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 3"; 9], "until here every host can go back");
         upgrade.install(2, None);
         until_placeholders_work(&upgrade.hosts, &upgrade.runtime);
-        upgrade.goes_on();
+        upgrade.wait_for_progress();
         let mut hosts = upgrade.finish();
         an_earlier_version_is_refused(&mut hosts, old);
         runtime().block_on(async { until_upgraded(&hosts.client().await).await });

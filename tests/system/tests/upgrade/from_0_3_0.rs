@@ -50,7 +50,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 4"; 9], "until here every host can go back");
         upgrade.install(2, None);
         upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
-        upgrade.goes_on();
+        upgrade.wait_for_progress();
         fill(&old_ctl, "/after");
 
         let mut hosts = upgrade.finish();

@@ -46,7 +46,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 5"; 9], "until here every host can go back");
         upgrade.install(2, None);
         upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
-        upgrade.goes_on();
+        upgrade.wait_for_progress();
         fill(&ctl, "/fitted");
         fill(&old_ctl, "/after");
 

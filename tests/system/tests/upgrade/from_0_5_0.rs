@@ -47,7 +47,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         upgrade.compare_replicas();
         upgrade.install(0, None);
         upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
-        upgrade.goes_on();
+        upgrade.wait_for_progress();
         fill(&ctl, "/upgraded");
         fill(&old_ctl, "/after");
 

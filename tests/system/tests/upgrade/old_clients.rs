@@ -25,12 +25,12 @@ pub struct OldClients {
     rounds: Arc<AtomicU64>,
     /// Lock for pausing the clients. Each client holds a read guard during a round.
     gate: Arc<RwLock<()>>,
-    clients: Vec<JoinHandle<Known>>,
+    clients: Vec<JoinHandle<AcknowledgedState>>,
 }
 
 /// The acknowledged state of each path, and the commands that failed.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct AcknowledgedState {
     /// Expected contents by path. `None` means that the file was removed or moved away.
     files: BTreeMap<String, Option<Contents>>,
     pub failures: Vec<String>,
@@ -45,7 +45,7 @@ impl OldClients {
         let start = |number: u64| {
             let home = format!("{root}/{number}");
             ctl.ok(&format!("mkdir -p {home}"));
-            let mut client = OldClient { ctl: ctl.clone(), home, number, known: Known::default() };
+            let mut client = OldClient { ctl: ctl.clone(), home, number, known: AcknowledgedState::default() };
             let stop = Arc::clone(&stop);
             let rounds = Arc::clone(&rounds);
             let gate = Arc::clone(&gate);
@@ -78,9 +78,9 @@ impl OldClients {
     }
 
     /// Stops the clients, and returns their combined results.
-    pub fn finish(mut self) -> Known {
+    pub fn finish(mut self) -> AcknowledgedState {
         self.stop.store(true, Ordering::Relaxed);
-        let mut all = Known::default();
+        let mut all = AcknowledgedState::default();
         for client in std::mem::take(&mut self.clients) {
             let known = client.join().expect("a client");
             all.files.extend(known.files);
@@ -97,7 +97,7 @@ impl Drop for OldClients {
     }
 }
 
-impl Known {
+impl AcknowledgedState {
     pub fn count(&self) -> usize {
         self.files.len()
     }
@@ -129,7 +129,7 @@ struct OldClient {
     ctl: Ctl,
     home: String,
     number: u64,
-    known: Known,
+    known: AcknowledgedState,
 }
 
 impl OldClient {

@@ -13,11 +13,11 @@ use crate::retry::PAUSE_MAX;
 use crate::search::STRANGERS_MAX;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
-const ANOTHER_AFTER: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// How a mock replica responds to a request, after a delay of one millisecond.
 #[derive(Debug, Clone, Copy)]
-enum Reply {
+enum MockReplicaBehavior {
     Answers(u32),
     /// The replica leads, but is busy until this instant.
     AnswersFrom(Duration, u32),
@@ -45,18 +45,18 @@ enum Reply {
 }
 
 /// Mock replicas, and a virtual clock that jumps to the next pending wake-up time.
-struct World {
+struct MockCluster {
     now: Cell<Duration>,
     waited_for: RefCell<BTreeSet<Duration>>,
     leaders: RefCell<Leaders>,
-    replies: RefCell<BTreeMap<&'static str, Reply>>,
+    replies: RefCell<BTreeMap<&'static str, MockReplicaBehavior>>,
     /// The replicas that were asked, in order.
     asked: RefCell<Vec<String>>,
     renewals: Cell<u32>,
 }
 
 struct Sleep {
-    world: Rc<World>,
+    world: Rc<MockCluster>,
     until: Duration,
 }
 
@@ -72,7 +72,7 @@ impl Future for Sleep {
     }
 }
 
-impl Link for Rc<World> {
+impl Link for Rc<MockCluster> {
     type Sleep = Sleep;
 
     fn now(&self) -> Duration {
@@ -92,16 +92,16 @@ impl Link for Rc<World> {
     }
 
     fn probe(&self, address: Arc<str>) {
-        if matches!(self.replies.borrow().get(&*address), Some(Reply::Answers(_))) {
+        if matches!(self.replies.borrow().get(&*address), Some(MockReplicaBehavior::Answers(_))) {
             self.leaders.borrow_mut().reached(&address);
         }
     }
 }
 
 /// Creates registry replicas at `a:1`, `b:1` and so on, which are tried in this order.
-fn world(replies: &[(&'static str, Reply)]) -> Rc<World> {
+fn world(replies: &[(&'static str, MockReplicaBehavior)]) -> Rc<MockCluster> {
     let addresses: Vec<String> = replies.iter().map(|(address, _)| (*address).to_owned()).collect();
-    Rc::new(World {
+    Rc::new(MockCluster {
         now: Cell::new(Duration::ZERO),
         waited_for: RefCell::default(),
         leaders: RefCell::new(Leaders::new(&addresses, 0)),
@@ -111,47 +111,47 @@ fn world(replies: &[(&'static str, Reply)]) -> Rc<World> {
     })
 }
 
-async fn attempt(world: Rc<World>, address: Arc<str>, pass_on: bool) -> Outcome<u32> {
+async fn attempt(world: Rc<MockCluster>, address: Arc<str>, pass_on: bool) -> Outcome<u32> {
     world.asked.borrow_mut().push(address.to_string());
     let reply = world.replies.borrow().get(&*address).copied();
     world.sleep(MILLISECOND).await;
     match reply {
-        Some(Reply::Answers(answer)) => Outcome::Done(answer),
-        Some(Reply::AnswersFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
-        Some(Reply::AnswersFrom(..)) => Outcome::Later("busy".to_owned()),
-        Some(Reply::OverloadedUntil(at, _)) if world.now.get() < at => Outcome::Overloaded("wait".to_owned()),
-        Some(Reply::OverloadedUntil(_, Some(answer))) => Outcome::Done(answer),
-        Some(Reply::OverloadedUntil(_, None)) => std::future::pending().await,
-        Some(Reply::AnswersAfter(pause, answer)) => {
+        Some(MockReplicaBehavior::Answers(answer)) => Outcome::Done(answer),
+        Some(MockReplicaBehavior::AnswersFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
+        Some(MockReplicaBehavior::AnswersFrom(..)) => Outcome::Later("busy".to_owned()),
+        Some(MockReplicaBehavior::OverloadedUntil(at, _)) if world.now.get() < at => Outcome::Overloaded("wait".to_owned()),
+        Some(MockReplicaBehavior::OverloadedUntil(_, Some(answer))) => Outcome::Done(answer),
+        Some(MockReplicaBehavior::OverloadedUntil(_, None)) => std::future::pending().await,
+        Some(MockReplicaBehavior::AnswersAfter(pause, answer)) => {
             world.sleep(pause).await;
             Outcome::Done(answer)
         }
-        Some(Reply::LeadsFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
-        Some(Reply::LeadsFrom(..)) => Outcome::Elsewhere(None, "not me".to_owned()),
-        Some(Reply::Names(leader)) => Outcome::Elsewhere(leader.map(str::to_owned), "not me".to_owned()),
-        Some(Reply::Relays(_, answer)) if pass_on => Outcome::Passed(answer, StoreId(1)),
-        Some(Reply::Relays(leader, _)) => Outcome::Elsewhere(Some(leader.to_owned()), "not me".to_owned()),
-        Some(Reply::Silent) => std::future::pending().await,
-        Some(Reply::SilentFrom(at)) if world.now.get() >= at => std::future::pending().await,
-        Some(Reply::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
-        Some(Reply::BackAt(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
-        Some(Reply::Denies) => Outcome::Refused(1),
-        Some(Reply::Refuses) => Outcome::Hopeless(0, "nonsense".to_owned()),
-        Some(Reply::BackAt(..)) | None => Outcome::Gone("unreachable".to_owned()),
+        Some(MockReplicaBehavior::LeadsFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
+        Some(MockReplicaBehavior::LeadsFrom(..)) => Outcome::Elsewhere(None, "not me".to_owned()),
+        Some(MockReplicaBehavior::Names(leader)) => Outcome::Elsewhere(leader.map(str::to_owned), "not me".to_owned()),
+        Some(MockReplicaBehavior::Relays(_, answer)) if pass_on => Outcome::Passed(answer, StoreId(1)),
+        Some(MockReplicaBehavior::Relays(leader, _)) => Outcome::Elsewhere(Some(leader.to_owned()), "not me".to_owned()),
+        Some(MockReplicaBehavior::Silent) => std::future::pending().await,
+        Some(MockReplicaBehavior::SilentFrom(at)) if world.now.get() >= at => std::future::pending().await,
+        Some(MockReplicaBehavior::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
+        Some(MockReplicaBehavior::BackAt(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
+        Some(MockReplicaBehavior::Denies) => Outcome::Refused(1),
+        Some(MockReplicaBehavior::Refuses) => Outcome::Hopeless(0, "nonsense".to_owned()),
+        Some(MockReplicaBehavior::BackAt(..)) | None => Outcome::Gone("unreachable".to_owned()),
     }
 }
 
 /// Sends a request with the timeout `patience`, as clients do.
-fn run(world: &Rc<World>, patience: Duration) -> Result<u32, Unanswered> {
-    run_in(world, Strategy::Hedged(ANOTHER_AFTER), patience)
+fn run(world: &Rc<MockCluster>, patience: Duration) -> Result<u32, Unanswered> {
+    run_in(world, Strategy::Hedged(HEDGE_DELAY), patience)
 }
 
-fn run_in(world: &Rc<World>, strategy: Strategy, patience: Duration) -> Result<u32, Unanswered> {
+fn run_in(world: &Rc<MockCluster>, strategy: Strategy, patience: Duration) -> Result<u32, Unanswered> {
     run_renewed(world, strategy, patience, Duration::ZERO)
 }
 
 fn run_renewed(
-    world: &Rc<World>,
+    world: &Rc<MockCluster>,
     strategy: Strategy,
     patience: Duration,
     renewal: Duration,
@@ -164,10 +164,10 @@ fn run_renewed(
 }
 
 /// Tries one round of replicas, waiting up to ten seconds for a silent one, as daemons do.
-fn run_one_round(world: &Rc<World>) -> Result<u32, Unanswered> {
+fn run_one_round(world: &Rc<MockCluster>) -> Result<u32, Unanswered> {
     let question = Question {
         target: Target::Leader(GroupId::SHUCKLE),
-        manner: Strategy::Hedged(ANOTHER_AFTER),
+        manner: Strategy::Hedged(HEDGE_DELAY),
         until: world.now.get() + Duration::from_secs(10),
         renewal: Duration::ZERO,
     };
@@ -175,7 +175,7 @@ fn run_one_round(world: &Rc<World>) -> Result<u32, Unanswered> {
     drive(world, ask_until_refused(world, question, Duration::ZERO, || {}, attempt))
 }
 
-fn drive<T>(world: &Rc<World>, asking: impl Future<Output = T>) -> T {
+fn drive<T>(world: &Rc<MockCluster>, asking: impl Future<Output = T>) -> T {
     let mut asking = pin!(asking);
     loop {
         if let Poll::Ready(answer) = asking.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -186,7 +186,7 @@ fn drive<T>(world: &Rc<World>, asking: impl Future<Output = T>) -> T {
     }
 }
 
-fn asked(world: &Rc<World>) -> Vec<String> {
+fn asked(world: &Rc<MockCluster>) -> Vec<String> {
     world.asked.take()
 }
 
@@ -196,8 +196,8 @@ fn an_overloaded_leader_is_waited_for_beyond_the_timeout() {
     let over = Duration::from_secs(60);
     let ask_with = |answer, renewal| {
         let world =
-            world(&[("a:1", Reply::OverloadedUntil(over, answer)), ("b:1", Reply::Names(Some("a:1")))]);
-        (run_renewed(&world, Strategy::Hedged(ANOTHER_AFTER), timeout, renewal).ok(), world)
+            world(&[("a:1", MockReplicaBehavior::OverloadedUntil(over, answer)), ("b:1", MockReplicaBehavior::Names(Some("a:1")))]);
+        (run_renewed(&world, Strategy::Hedged(HEDGE_DELAY), timeout, renewal).ok(), world)
     };
     let (answer, slowed) = ask_with(Some(7), timeout);
     assert_eq!(answer, Some(7));
@@ -217,9 +217,9 @@ fn an_overloaded_leader_is_waited_for_beyond_the_timeout() {
 #[test]
 fn hints_are_followed_and_remembered() {
     let world = world(&[
-        ("a:1", Reply::Names(Some("c:1"))),
-        ("b:1", Reply::Names(Some("c:1"))),
-        ("c:1", Reply::Answers(7)),
+        ("a:1", MockReplicaBehavior::Names(Some("c:1"))),
+        ("b:1", MockReplicaBehavior::Names(Some("c:1"))),
+        ("c:1", MockReplicaBehavior::Answers(7)),
     ]);
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "c:1"]);
@@ -230,15 +230,15 @@ fn hints_are_followed_and_remembered() {
 
 #[test]
 fn a_silent_replica_delays_a_request_and_no_more() {
-    let world = world(&[("a:1", Reply::Silent), ("b:1", Reply::Answers(7))]);
+    let world = world(&[("a:1", MockReplicaBehavior::Silent), ("b:1", MockReplicaBehavior::Answers(7))]);
     assert_eq!(run(&world, 10 * LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
-    assert_eq!(world.now.get(), ANOTHER_AFTER + MILLISECOND);
+    assert_eq!(world.now.get(), HEDGE_DELAY + MILLISECOND);
 }
 
 #[test]
 fn a_busy_leader_is_asked_again_after_pauses() {
-    let world = world(&[("a:1", Reply::AnswersFrom(LONG_SILENCE, 7)), ("b:1", Reply::Names(Some("a:1")))]);
+    let world = world(&[("a:1", MockReplicaBehavior::AnswersFrom(LONG_SILENCE, 7)), ("b:1", MockReplicaBehavior::Names(Some("a:1")))]);
     assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 7);
     assert!(world.now.get() < 2 * LONG_SILENCE, "{:?}", world.now.get());
     assert!(asked(&world).len() < 30);
@@ -250,9 +250,9 @@ fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
     let never = Duration::MAX;
     for (back_at, elected_at) in [(at, never), (never, at)] {
         let world = world(&[
-            ("a:1", Reply::BackAt(back_at, 7)),
-            ("b:1", Reply::Names(Some("a:1"))),
-            ("c:1", Reply::LeadsFrom(elected_at, 7)),
+            ("a:1", MockReplicaBehavior::BackAt(back_at, 7)),
+            ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
+            ("c:1", MockReplicaBehavior::LeadsFrom(elected_at, 7)),
         ]);
         assert_eq!(run(&world, 2 * at).unwrap(), 7);
         assert!(world.now.get() < at + PAUSE_MAX, "{:?}", world.now.get());
@@ -264,14 +264,14 @@ fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
 /// user.
 #[test]
 fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
-    let world = world(&[("a:1", Reply::SilentFrom(LONG_SILENCE + LONG_SILENCE / 2))]);
+    let world = world(&[("a:1", MockReplicaBehavior::SilentFrom(LONG_SILENCE + LONG_SILENCE / 2))]);
     assert_eq!(run(&world, 2 * LONG_SILENCE).unwrap_err().why().unwrap(), "a:1: not me");
 }
 
 #[test]
 fn without_an_answer_every_replica_is_named_with_its_words() {
     // `c:1` is not in the settings, and is unreachable.
-    let world = world(&[("a:1", Reply::Names(Some("c:1"))), ("b:1", Reply::Silent)]);
+    let world = world(&[("a:1", MockReplicaBehavior::Names(Some("c:1"))), ("b:1", MockReplicaBehavior::Silent)]);
     let unanswered = run(&world, 3 * LONG_SILENCE).unwrap_err();
     let said: Vec<(&str, &str)> =
         unanswered.said.iter().map(|(address, words)| (&**address, words.as_str())).collect();
@@ -286,7 +286,7 @@ fn without_an_answer_every_replica_is_named_with_its_words() {
 #[test]
 fn the_words_about_an_unreachable_replica_say_most() {
     let world =
-        world(&[("a:1", Reply::Names(None)), ("b:1", Reply::Names(None)), ("c:1", Reply::Names(None))]);
+        world(&[("a:1", MockReplicaBehavior::Names(None)), ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Names(None))]);
     let why = || run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err().why();
     assert_eq!(why().as_deref(), Some("c:1: not me"));
     world.replies.borrow_mut().remove("b:1");
@@ -297,35 +297,35 @@ fn the_words_about_an_unreachable_replica_say_most() {
 
 #[test]
 fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
-    let refuses = ("a:1", Reply::Refuses);
-    let answers = ("b:1", Reply::Answers(7));
+    let refuses = ("a:1", MockReplicaBehavior::Refuses);
+    let answers = ("b:1", MockReplicaBehavior::Answers(7));
     for strategy in
-        [Strategy::Hedged(ANOTHER_AFTER), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once]
+        [Strategy::Hedged(HEDGE_DELAY), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once]
     {
-        let ask = |replies: &[(&'static str, Reply)]| run_in(&world(replies), strategy, LONG_SILENCE);
+        let ask = |replies: &[(&'static str, MockReplicaBehavior)]| run_in(&world(replies), strategy, LONG_SILENCE);
         assert_eq!(ask(&[refuses]).unwrap(), 0);
-        assert_eq!(ask(&[refuses, ("b:1", Reply::Refuses)]).unwrap(), 0);
+        assert_eq!(ask(&[refuses, ("b:1", MockReplicaBehavior::Refuses)]).unwrap(), 0);
         assert_eq!(ask(&[refuses, answers]).unwrap(), 7);
-        ask(&[refuses, ("b:1", Reply::Names(None))]).unwrap_err();
-        ask(&[refuses, ("b:1", Reply::Names(None)), ("c:1", Reply::Refuses)]).unwrap_err();
+        ask(&[refuses, ("b:1", MockReplicaBehavior::Names(None))]).unwrap_err();
+        ask(&[refuses, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Refuses)]).unwrap_err();
     }
 }
 
 /// A host was removed, and its address now belongs to another cluster.
 #[test]
 fn a_replica_of_another_cluster_is_not_taken_for_the_leader_during_an_election() {
-    let world = world(&[("a:1", Reply::Names(None)), ("b:1", Reply::Names(None)), ("c:1", Reply::Refuses)]);
+    let world = world(&[("a:1", MockReplicaBehavior::Names(None)), ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Refuses)]);
     run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world), ["a:1", "b:1", "c:1"]);
     assert_eq!(world.leaders.borrow().leader(GroupId::SHUCKLE), None);
-    world.replies.borrow_mut().insert("b:1", Reply::Answers(7));
+    world.replies.borrow_mut().insert("b:1", MockReplicaBehavior::Answers(7));
     assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
 }
 
 #[test]
 fn a_refusal_that_every_replica_gives_does_not_show_who_leads() {
-    let world = world(&[("a:1", Reply::Denies), ("b:1", Reply::Answers(7))]);
+    let world = world(&[("a:1", MockReplicaBehavior::Denies), ("b:1", MockReplicaBehavior::Answers(7))]);
     assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 1);
     assert_eq!(world.leaders.borrow().leader(GroupId::SHUCKLE), None);
 }
@@ -333,9 +333,9 @@ fn a_refusal_that_every_replica_gives_does_not_show_who_leads() {
 #[test]
 fn one_by_one_a_replica_that_was_elected_since_is_asked_again() {
     let world = world(&[
-        ("a:1", Reply::LeadsFrom(2 * MILLISECOND, 7)),
-        ("b:1", Reply::Names(Some("a:1"))),
-        ("c:1", Reply::Names(Some("a:1"))),
+        ("a:1", MockReplicaBehavior::LeadsFrom(2 * MILLISECOND, 7)),
+        ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
+        ("c:1", MockReplicaBehavior::Names(Some("a:1"))),
     ]);
     assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1", "a:1"]);
@@ -348,9 +348,9 @@ fn one_by_one_a_replica_that_was_elected_since_is_asked_again() {
 #[test]
 fn replicas_that_name_each_other_are_asked_a_few_times_or_with_pauses() {
     let world = world(&[
-        ("a:1", Reply::Names(Some("b:1"))),
-        ("b:1", Reply::Names(Some("a:1"))),
-        ("c:1", Reply::Names(None)),
+        ("a:1", MockReplicaBehavior::Names(Some("b:1"))),
+        ("b:1", MockReplicaBehavior::Names(Some("a:1"))),
+        ("c:1", MockReplicaBehavior::Names(None)),
     ]);
     assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err().said.len(), 3);
     assert_eq!(asked(&world), ["a:1", "b:1", "a:1", "b:1", "a:1", "b:1", "c:1"]);
@@ -362,12 +362,12 @@ fn replicas_that_name_each_other_are_asked_a_few_times_or_with_pauses() {
 
 #[test]
 fn one_by_one_a_replica_that_was_unreachable_just_now_is_waited_for() {
-    let world = world(&[("a:1", Reply::Answers(7))]);
+    let world = world(&[("a:1", MockReplicaBehavior::Answers(7))]);
     world.replies.borrow_mut().clear();
     for strategy in [Strategy::Once, Strategy::OneByOne(MILLISECOND, MILLISECOND)] {
         run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
         assert!(!world.leaders.borrow().is_trusted("a:1"));
-        world.replies.borrow_mut().insert("a:1", Reply::AnswersAfter(LONG_SILENCE, 7));
+        world.replies.borrow_mut().insert("a:1", MockReplicaBehavior::AnswersAfter(LONG_SILENCE, 7));
         assert_eq!(run_in(&world, strategy, 3 * LONG_SILENCE).unwrap(), 7);
         assert_eq!(asked(&world), ["a:1", "a:1"]);
         world.replies.borrow_mut().clear();
@@ -376,9 +376,9 @@ fn one_by_one_a_replica_that_was_unreachable_just_now_is_waited_for() {
 
 #[test]
 fn hints_that_lie_lead_nowhere_for_long() {
-    let world = world(&[("a:1", Reply::Names(Some("s:1")))]);
+    let world = world(&[("a:1", MockReplicaBehavior::Names(Some("s:1")))]);
     for (stranger, next) in [("s:1", "s:2"), ("s:2", "s:3"), ("s:3", "s:4"), ("s:4", "s:5")] {
-        world.replies.borrow_mut().insert(stranger, Reply::Names(Some(next)));
+        world.replies.borrow_mut().insert(stranger, MockReplicaBehavior::Names(Some(next)));
     }
     run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world).len(), 1 + STRANGERS_MAX);
@@ -386,20 +386,20 @@ fn hints_that_lie_lead_nowhere_for_long() {
 
 #[test]
 fn hints_that_are_no_addresses_are_not_followed() {
-    let world = world(&[("a:1", Reply::Names(Some("me@c:1"))), ("b:1", Reply::Answers(7))]);
+    let world = world(&[("a:1", MockReplicaBehavior::Names(Some("me@c:1"))), ("b:1", MockReplicaBehavior::Answers(7))]);
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
 }
 
-const MANNERS: [Strategy; 3] =
-    [Strategy::Hedged(ANOTHER_AFTER), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once];
+const STRATEGIES: [Strategy; 3] =
+    [Strategy::Hedged(HEDGE_DELAY), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once];
 
 /// CL-18. `b:1` is on the client's host, so it cannot reach the leader either.
 #[test]
 fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterwards() {
-    let cut_off = ("a:1", Reply::BackAt(Duration::MAX, 0));
-    let replicas = [cut_off, ("b:1", Reply::Names(None)), ("c:1", Reply::Relays("a:1", 7))];
-    for strategy in MANNERS {
+    let cut_off = ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 0));
+    let replicas = [cut_off, ("b:1", MockReplicaBehavior::Names(None)), ("c:1", MockReplicaBehavior::Relays("a:1", 7))];
+    for strategy in STRATEGIES {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let world = world(&order.map(|at| replicas[at]));
             let stores = vec![pb::StoreInfo { id: 1, address: "a:1".to_owned(), ..Default::default() }];
@@ -414,7 +414,7 @@ fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterward
             for _ in 0..3 {
                 assert_eq!(later(), (7, vec!["c:1".to_owned()]), "{strategy:?} {order:?}");
             }
-            world.replies.borrow_mut().insert("a:1", Reply::Answers(8));
+            world.replies.borrow_mut().insert("a:1", MockReplicaBehavior::Answers(8));
             // This request triggers a probe.
             later();
             assert_eq!(later(), (8, vec!["a:1".to_owned()]), "{strategy:?} {order:?}");
@@ -424,8 +424,8 @@ fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterward
 
 #[test]
 fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
-    for strategy in MANNERS {
-        let world = world(&[("c:1", Reply::Relays("a:1", 7))]);
+    for strategy in STRATEGIES {
+        let world = world(&[("c:1", MockReplicaBehavior::Relays("a:1", 7))]);
         assert_eq!(run_in(&world, strategy, LONG_SILENCE).unwrap(), 7);
         assert_eq!(asked(&world), ["c:1", "a:1", "c:1"]);
         assert_eq!(run_in(&world, strategy, LONG_SILENCE).unwrap(), 7);
@@ -435,17 +435,17 @@ fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
 
 #[test]
 fn a_leader_that_is_only_slow_gets_a_request_once_also_while_another_host_is_away() {
-    let away = ("a:1", Reply::BackAt(Duration::MAX, 0));
-    let world = world(&[away, ("b:1", Reply::Answers(8)), ("c:1", Reply::Relays("b:1", 7))]);
+    let away = ("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 0));
+    let world = world(&[away, ("b:1", MockReplicaBehavior::Answers(8)), ("c:1", MockReplicaBehavior::Relays("b:1", 7))]);
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 8);
-    world.replies.borrow_mut().insert("b:1", Reply::AnswersAfter(3 * LONG_SILENCE, 8));
+    world.replies.borrow_mut().insert("b:1", MockReplicaBehavior::AnswersAfter(3 * LONG_SILENCE, 8));
     assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 8);
 }
 
 #[test]
 fn a_round_waits_for_a_slow_leader_and_sends_it_one_request() {
-    let slow = Reply::AnswersAfter(Duration::from_secs(7), 1);
-    let world = world(&[("a:1", slow), ("b:1", Reply::Names(Some("a:1"))), ("c:1", Reply::Names(None))]);
+    let slow = MockReplicaBehavior::AnswersAfter(Duration::from_secs(7), 1);
+    let world = world(&[("a:1", slow), ("b:1", MockReplicaBehavior::Names(Some("a:1"))), ("c:1", MockReplicaBehavior::Names(None))]);
     assert_eq!(run_one_round(&world).unwrap(), 1);
     assert_eq!(world.asked.borrow().iter().filter(|address| *address == "a:1").count(), 1);
 }
@@ -453,14 +453,14 @@ fn a_round_waits_for_a_slow_leader_and_sends_it_one_request() {
 #[test]
 fn a_round_finds_the_successor_of_a_frozen_leader() {
     let elected_at = Duration::from_secs(1);
-    let world = world(&[("a:1", Reply::Silent), ("b:1", Reply::LeadsFrom(elected_at, 2))]);
+    let world = world(&[("a:1", MockReplicaBehavior::Silent), ("b:1", MockReplicaBehavior::LeadsFrom(elected_at, 2))]);
     assert_eq!(run_one_round(&world).unwrap(), 2);
-    assert!(world.now.get() < elected_at + ANOTHER_AFTER, "{:?}", world.now.get());
+    assert!(world.now.get() < elected_at + HEDGE_DELAY, "{:?}", world.now.get());
 }
 
 #[test]
 fn a_round_ends_when_no_replica_is_left_to_wait_for() {
-    let world = world(&[("a:1", Reply::BackAt(Duration::MAX, 1)), ("b:1", Reply::Names(None))]);
+    let world = world(&[("a:1", MockReplicaBehavior::BackAt(Duration::MAX, 1)), ("b:1", MockReplicaBehavior::Names(None))]);
     assert!(run_one_round(&world).is_err());
-    assert!(world.now.get() < ANOTHER_AFTER, "{:?}", world.now.get());
+    assert!(world.now.get() < HEDGE_DELAY, "{:?}", world.now.get());
 }

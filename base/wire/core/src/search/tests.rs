@@ -61,7 +61,7 @@ fn while_one_is_silent_another_is_asked() {
     // The follower names the silent replica as leader, so the search waits and later polls the follower
     // again.
     search.said("b", elsewhere("a"), PATIENCE, 1);
-    let again = PATIENCE + PATIENCE / ASKED_AGAIN;
+    let again = PATIENCE + PATIENCE / RECHECKS_PER_PATIENCE;
     assert_eq!(next(&mut search, &places, PATIENCE), Next::Wait(again));
     assert_eq!(next(&mut search, &places, again), ask("b"));
     search.said("b", elsewhere("c"), again, 1);

@@ -8,8 +8,8 @@ use eggs_trees::path::IN_CLUSTER;
 
 /// A description of the word to complete at the end of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
-    pub kind: Kind,
+pub struct CompletionRequest {
+    pub kind: CompletionKind,
     /// The beginning of the word that is not part of the name: `eggs:`, `--to=`.
     pub lead: String,
     /// The part of the name that was typed so far.
@@ -21,7 +21,7 @@ pub struct Asked {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum CompletionKind {
     Path,
     /// A deleted name, or a directory.
     Deleted,
@@ -38,7 +38,7 @@ pub enum Kind {
 
 /// Determines what to complete at the end of `line`. Returns `None` if no cluster name is valid there. `root`
 /// must be built.
-pub fn asked(root: &Command, line: &str) -> Option<Asked> {
+pub fn asked(root: &Command, line: &str) -> Option<CompletionRequest> {
     let words = words(line);
     let (last, before) = words.split_last()?;
     // Variables may be set before the program.
@@ -73,22 +73,22 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
         }
         None => (operand(command, operands)?, 0),
     };
-    let files = kind == Kind::Path && matches!(command.get_name(), "put" | "get") && operands > 0;
+    let files = kind == CompletionKind::Path && matches!(command.get_name(), "put" | "get") && operands > 0;
     match kind {
-        Kind::Path | Kind::Deleted if last[lead..].starts_with(IN_CLUSTER) => lead += IN_CLUSTER.len(),
-        Kind::Path if command.get_name() == "sync" => return None,
+        CompletionKind::Path | CompletionKind::Deleted if last[lead..].starts_with(IN_CLUSTER) => lead += IN_CLUSTER.len(),
+        CompletionKind::Path if command.get_name() == "sync" => return None,
         // The word is a subcommand, or a local file whose path may be relative.
-        Kind::Path
+        CompletionKind::Path
             if !last[lead..].starts_with('/') && (command.has_subcommands() || files && !last.is_empty()) =>
         {
             return None;
         }
-        Kind::Group => lead += last[lead..].rfind(',').map_or(0, |comma| comma + 1),
-        Kind::Path | Kind::Deleted | Kind::Host | Kind::Disk | Kind::Snapshot | Kind::Moment | Kind::User => {
+        CompletionKind::Group => lead += last[lead..].rfind(',').map_or(0, |comma| comma + 1),
+        CompletionKind::Path | CompletionKind::Deleted | CompletionKind::Host | CompletionKind::Disk | CompletionKind::Snapshot | CompletionKind::Moment | CompletionKind::User => {
         }
     }
     let (lead, typed) = last.split_at(lead);
-    Some(Asked { kind, lead: lead.to_owned(), typed: typed.to_owned(), files, shuckle })
+    Some(CompletionRequest { kind, lead: lead.to_owned(), typed: typed.to_owned(), files, shuckle })
 }
 
 /// The option at the end of a word, if its value is the next word.
@@ -106,7 +106,7 @@ fn open_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
 }
 
 /// Returns the kind of name that the operand at this index takes.
-fn operand(command: &Command, number: usize) -> Option<Kind> {
+fn operand(command: &Command, number: usize) -> Option<CompletionKind> {
     let mut many = false;
     command.get_positionals().enumerate().take(number + 1).find_map(|(first, argument)| {
         // After an argument that takes several values, the word may belong to any of the following ones.
@@ -116,20 +116,20 @@ fn operand(command: &Command, number: usize) -> Option<Kind> {
 }
 
 /// Returns the kind of name that value number `at` of an argument takes, based on its value name in the help.
-fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
+fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<CompletionKind> {
     let names = argument.get_value_names()?;
     match (names.get(at).or(names.last())?.as_str(), command.get_name()) {
-        ("PATH", "undelete" | "purge") => Some(Kind::Deleted),
+        ("PATH", "undelete" | "purge") => Some(CompletionKind::Deleted),
         ("PATH" | "NEWPATH" | "TARGET", _)
         | ("SRC" | "DST" | "STAGING", "cp" | "mv" | "publish" | "sync")
         | ("DST", "put")
-        | ("SRC", "get") => Some(Kind::Path),
-        ("HOST" | "FROM" | "TO", _) => Some(Kind::Host),
-        ("DISK", _) => Some(Kind::Disk),
-        ("USER", "grant" | "revoke" | "grants" | "add" | "list") => Some(Kind::User),
-        ("SHARD", _) => Some(Kind::Group),
-        ("SNAPSHOT", _) => Some(Kind::Snapshot),
-        _ if argument.get_value_parser().type_id() == TypeId::of::<Moment>() => Some(Kind::Moment),
+        | ("SRC", "get") => Some(CompletionKind::Path),
+        ("HOST" | "FROM" | "TO", _) => Some(CompletionKind::Host),
+        ("DISK", _) => Some(CompletionKind::Disk),
+        ("USER", "grant" | "revoke" | "grants" | "add" | "list") => Some(CompletionKind::User),
+        ("SHARD", _) => Some(CompletionKind::Group),
+        ("SNAPSHOT", _) => Some(CompletionKind::Snapshot),
+        _ if argument.get_value_parser().type_id() == TypeId::of::<Moment>() => Some(CompletionKind::Moment),
         _ => None,
     }
 }
@@ -194,40 +194,40 @@ mod tests {
     fn the_end_of_a_line_is_understood() {
         let root = root();
         for (line, kind, lead, typed) in [
-            ("eggsctl ls /da", Kind::Path, "", "/da"),
-            ("eggsctl ls ", Kind::Path, "", ""),
-            ("eggsctl ls -lR --sort size /a /b", Kind::Path, "", "/b"),
-            ("eggsctl -v --shuckle a:1 ls --timeout=3s /b", Kind::Path, "", "/b"),
-            ("A=b target/eggsctl ls -- /b", Kind::Path, "", "/b"),
-            ("eggsctl chmod 644 /a", Kind::Path, "", "/a"),
-            ("eggsctl cat -", Kind::Path, "none", ""),
-            ("eggsctl undelete --to /a", Kind::Path, "", "/a"),
-            ("eggsctl undelete /x --to=/a", Kind::Path, "--to=", "/a"),
-            ("eggsctl undelete -r --to /x /a", Kind::Deleted, "", "/a"),
-            ("eggsctl purge --yes /a", Kind::Deleted, "", "/a"),
-            ("eggsctl sync . eggs:/a", Kind::Path, "eggs:", "/a"),
-            ("eggsctl put f eggs:/a", Kind::Path, "eggs:", "/a"),
-            ("eggsctl undelete /x --to=eggs:/a", Kind::Path, "--to=eggs:", "/a"),
-            ("eggsctl sync . /a", Kind::Path, "none", ""),
-            ("eggsctl restripe /a", Kind::Path, "", "/a"),
-            ("eggsctl restripe ", Kind::Path, "none", ""),
-            ("eggsctl restripe l", Kind::Path, "none", ""),
-            ("eggsctl policy set /a", Kind::Path, "", "/a"),
-            ("eggsctl policy set /a sp", Kind::Path, "none", ""),
-            ("eggsctl find --name /a", Kind::Path, "none", ""),
-            ("eggsctl drain eg", Kind::Host, "", "eg"),
-            ("eggsctl disks drain --wait --host ", Kind::Host, "", ""),
-            ("eggsctl shard move-replica 0-15 a ", Kind::Host, "", ""),
-            ("eggsctl shard replicas 3,cro", Kind::Group, "3,", "cro"),
-            ("eggsctl disk forget 0x1 eggs1:/d", Kind::Disk, "", "eggs1:/d"),
-            ("eggsctl ls --at be", Kind::Moment, "", "be"),
-            ("eggsctl purge --before=be", Kind::Moment, "--before=", "be"),
-            ("eggsctl snapshot rm be", Kind::Snapshot, "", "be"),
-            ("eggsctl l", Kind::Path, "none", ""),
-            ("eggsctl", Kind::Path, "none", ""),
-            ("eggsctl ls --re", Kind::Path, "none", ""),
-            ("eggsctl ls --sort ", Kind::Path, "none", ""),
-            ("eggsctl man /a", Kind::Path, "none", ""),
+            ("eggsctl ls /da", CompletionKind::Path, "", "/da"),
+            ("eggsctl ls ", CompletionKind::Path, "", ""),
+            ("eggsctl ls -lR --sort size /a /b", CompletionKind::Path, "", "/b"),
+            ("eggsctl -v --shuckle a:1 ls --timeout=3s /b", CompletionKind::Path, "", "/b"),
+            ("A=b target/eggsctl ls -- /b", CompletionKind::Path, "", "/b"),
+            ("eggsctl chmod 644 /a", CompletionKind::Path, "", "/a"),
+            ("eggsctl cat -", CompletionKind::Path, "none", ""),
+            ("eggsctl undelete --to /a", CompletionKind::Path, "", "/a"),
+            ("eggsctl undelete /x --to=/a", CompletionKind::Path, "--to=", "/a"),
+            ("eggsctl undelete -r --to /x /a", CompletionKind::Deleted, "", "/a"),
+            ("eggsctl purge --yes /a", CompletionKind::Deleted, "", "/a"),
+            ("eggsctl sync . eggs:/a", CompletionKind::Path, "eggs:", "/a"),
+            ("eggsctl put f eggs:/a", CompletionKind::Path, "eggs:", "/a"),
+            ("eggsctl undelete /x --to=eggs:/a", CompletionKind::Path, "--to=eggs:", "/a"),
+            ("eggsctl sync . /a", CompletionKind::Path, "none", ""),
+            ("eggsctl restripe /a", CompletionKind::Path, "", "/a"),
+            ("eggsctl restripe ", CompletionKind::Path, "none", ""),
+            ("eggsctl restripe l", CompletionKind::Path, "none", ""),
+            ("eggsctl policy set /a", CompletionKind::Path, "", "/a"),
+            ("eggsctl policy set /a sp", CompletionKind::Path, "none", ""),
+            ("eggsctl find --name /a", CompletionKind::Path, "none", ""),
+            ("eggsctl drain eg", CompletionKind::Host, "", "eg"),
+            ("eggsctl disks drain --wait --host ", CompletionKind::Host, "", ""),
+            ("eggsctl shard move-replica 0-15 a ", CompletionKind::Host, "", ""),
+            ("eggsctl shard replicas 3,cro", CompletionKind::Group, "3,", "cro"),
+            ("eggsctl disk forget 0x1 eggs1:/d", CompletionKind::Disk, "", "eggs1:/d"),
+            ("eggsctl ls --at be", CompletionKind::Moment, "", "be"),
+            ("eggsctl purge --before=be", CompletionKind::Moment, "--before=", "be"),
+            ("eggsctl snapshot rm be", CompletionKind::Snapshot, "", "be"),
+            ("eggsctl l", CompletionKind::Path, "none", ""),
+            ("eggsctl", CompletionKind::Path, "none", ""),
+            ("eggsctl ls --re", CompletionKind::Path, "none", ""),
+            ("eggsctl ls --sort ", CompletionKind::Path, "none", ""),
+            ("eggsctl man /a", CompletionKind::Path, "none", ""),
         ] {
             let found = asked(&root, line).map(|asked| (asked.kind, asked.lead, asked.typed));
             let expected = (lead != "none").then(|| (kind, lead.to_owned(), typed.to_owned()));
@@ -263,7 +263,7 @@ mod tests {
                 let kind = kind_of(command, argument, 0);
                 let about = format!("{} {argument}", command.get_name());
                 if argument.get_value_parser().type_id() == TypeId::of::<ClusterPath>() {
-                    assert!(matches!(kind, Some(Kind::Path | Kind::Deleted)), "{about}: {kind:?}");
+                    assert!(matches!(kind, Some(CompletionKind::Path | CompletionKind::Deleted)), "{about}: {kind:?}");
                     paths += 1;
                 }
                 if let Some(option) = argument.get_long().filter(|_| kind.is_some()) {

@@ -7,7 +7,7 @@ use eggs_proto::Time;
 use eggs_proto::limits::{CLASS_FLASH, CLOCK_AHEAD_MAX};
 use eggs_proto::policy::class_name;
 use eggs_proto::text::{duration, period};
-use eggs_shuckle_core::restored::Disk;
+use eggs_shuckle_core::restored::BackedUpDisk;
 use eggs_trees::path::quoted;
 use eggs_trees::times;
 use jiff::tz::TimeZone;
@@ -62,7 +62,7 @@ struct JsonMissing {
 
 pub(super) fn json(plan: &RestorePlan, cloud: &eggs_cloud::Settings, restored: bool) -> JsonRestore {
     let text = |path: &Path| path.display().to_string();
-    let missing = |disk: &Disk| JsonMissing {
+    let missing = |disk: &BackedUpDisk| JsonMissing {
         block_service: disk.id.to_string(),
         host: disk.host.clone(),
         path: disk.path.clone(),
@@ -113,7 +113,7 @@ pub(super) fn plan(plan: &RestorePlan, now: Time) -> String {
     let listed = plan.contents.disks.iter().filter(|disk| !disk.is_bucket && !disk.is_removed).count();
     lines.push(("disks", format!("{} of the cluster's {listed} were given", listed - missing)));
     let name =
-        |disk: &Disk| if disk.is_bucket { disk.path.clone() } else { format!("{}:{}", disk.host, disk.path) };
+        |disk: &BackedUpDisk| if disk.is_bucket { disk.path.clone() } else { format!("{}:{}", disk.host, disk.path) };
     lines.extend(plan.missing.iter().map(|disk| ("missing", name(disk))));
     lines.push(("files", readability(plan)));
     lines.push(("users", users(plan)));

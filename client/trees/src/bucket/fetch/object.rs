@@ -16,7 +16,7 @@ use crate::bucket::compare::{self, ModePresence};
 use crate::bucket::from_object::{ImportedAttributes, ObjectAttributes};
 use crate::bucket::{BucketSyncJob, links};
 use crate::transfer::destination::update;
-use crate::xattrs::{self, Mirrored};
+use crate::xattrs::{self, MirroredXattrs};
 use crate::{About, Error, Result, SyncChange, TreePath};
 
 /// An object is read in parts of this size, [`PARTS_IN_FLIGHT`] at a time.
@@ -65,7 +65,7 @@ pub(super) async fn update_in_place(
     let mut imported = stated.imported(job, file.crc.unwrap_or_default(), Some(file));
     let without_note = Metadata { xattrs: xattrs_of(file), ..file.clone() };
     let is_same =
-        xattrs::changes(&without_note, imported.attributes, &imported.xattrs, Mirrored::Objects).is_none();
+        xattrs::changes(&without_note, imported.attributes, &imported.xattrs, MirroredXattrs::Objects).is_none();
     // Changing the attributes in place would also affect the file's other hard links.
     if file.links() > 1 && !is_same {
         return Ok(false);
@@ -93,7 +93,7 @@ async fn apply_attributes(
     path: &TreePath,
 ) -> Result {
     job.report_not_kept(path, imported.lacks);
-    update(job.run.client(), found, imported.attributes, &imported.xattrs, Mirrored::Objects)
+    update(job.run.client(), found, imported.attributes, &imported.xattrs, MirroredXattrs::Objects)
         .await
         .about(path)
 }
@@ -196,7 +196,7 @@ async fn write_all(
             crc.update(&piece);
             writer.write(&piece).await.about(path)?;
         }
-        job.run.goes_on()?;
+        job.run.check_not_stopped()?;
         let Some(part) = parts.next().await else { return Ok(crc.finalize()) };
         let (of_part, more) = part.map_err(Error::of_task)?.map_err(|error| job.failure(key, &error))?;
         if (&of_part.etag, of_part.size) != (&object.etag, object.size) {

@@ -8,7 +8,7 @@ use eggs_cloud::{Listed, Provider};
 use eggs_proto::InodeId;
 use eggs_s3_core::record::{self, IMPLIED};
 
-use super::{Node, Sender};
+use super::{BucketSendNode, Sender};
 use crate::bucket::left_out::{EntryPresence, LeftOutReason};
 use crate::bucket::{attributes, compare};
 use crate::{About, NotKept, Result, SyncChange};
@@ -27,7 +27,7 @@ fn needs_marker(client: &Client, directory: &Metadata) -> bool {
     !has_usual_permissions(directory) || !(owner == (0, 0) || is_implied)
 }
 
-async fn stat(view: Option<&View>, directory: Option<InodeId>, node: &Node) -> Result<Option<Metadata>> {
+async fn stat(view: Option<&View>, directory: Option<InodeId>, node: &BucketSendNode) -> Result<Option<Metadata>> {
     let Some((view, directory)) = view.zip(directory) else { return Ok(None) };
     view.stat_inode(directory).await.map(Some).about(&node.path)
 }
@@ -35,7 +35,7 @@ async fn stat(view: Option<&View>, directory: Option<InodeId>, node: &Node) -> R
 impl Sender {
     /// Creates, updates or removes a directory's marker. `listed` is the existing marker, if the bucket was
     /// listed and has one.
-    pub(super) async fn update_marker(&self, node: &Node, listed: Option<Listed>) -> Result {
+    pub(super) async fn update_marker(&self, node: &BucketSendNode, listed: Option<Listed>) -> Result {
         let job = &self.job;
         let earlier = self.earlier.as_ref().map(|(view, _)| view);
         let (now, before) =
@@ -61,7 +61,7 @@ impl Sender {
         }
         let Some(now) = now.filter(|_| has_key) else {
             let may_exist = has_key && (before.is_some() || listed.is_some());
-            return if may_exist { self.lacks(node.key.clone()).await } else { Ok(()) };
+            return if may_exist { self.handle_missing_source(node.key.clone()).await } else { Ok(()) };
         };
         let (change, is_current) =
             match (before.filter(|before| needs_marker(job.run.client(), before)), listed) {
@@ -77,7 +77,7 @@ impl Sender {
         self.put_marker(node, &now).await
     }
 
-    async fn put_marker(&self, node: &Node, directory: &Metadata) -> Result {
+    async fn put_marker(&self, node: &BucketSendNode, directory: &Metadata) -> Result {
         let job = &self.job;
         let _room = job.reserve_memory(0).await;
         let description = self.new_object(directory, &node.key).description;

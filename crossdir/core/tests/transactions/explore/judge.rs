@@ -45,9 +45,9 @@ pub fn instant(state: &State) {
         let mut perhaps = 0;
         for edge in edges.values() {
             match sees(state, edge) {
-                Sight::Is(target) => sure += usize::from(target == inode.0),
-                Sight::Nothing => {}
-                Sight::OneOf(targets) => perhaps += usize::from(targets.contains(&inode.0)),
+                EdgeObservation::Is(target) => sure += usize::from(target == inode.0),
+                EdgeObservation::Nothing => {}
+                EdgeObservation::OneOf(targets) => perhaps += usize::from(targets.contains(&inode.0)),
             }
         }
         assert!(sure <= 1, "XD-12: {inode} has {sure} names");
@@ -66,7 +66,7 @@ fn moved(op: &Op) -> Vec<InodeId> {
 
 /// The target that a reader observes at an edge.
 #[derive(Debug, PartialEq, Eq)]
-enum Sight {
+enum EdgeObservation {
     Is(u64),
     Nothing,
     /// The reader has to wait. Then it finds one of these inodes, or nothing.
@@ -74,23 +74,23 @@ enum Sight {
 }
 
 /// Models how a reader resolves a locked edge (ADR 0015).
-fn sees(state: &State, edge: &pb::EdgeRow) -> Sight {
+fn sees(state: &State, edge: &pb::EdgeRow) -> EdgeObservation {
     if edge.transaction == 0 {
-        return Sight::Is(edge.target);
+        return EdgeObservation::Is(edge.target);
     }
     let undecided = || {
         let transaction = TransactionId(edge.transaction);
         let call = state.calls.iter().find(|call| call.transaction == Some(transaction));
         let targets = moved(&call.expect("a call of the scenario").op);
-        Sight::OneOf(targets.into_iter().map(|inode| inode.0).collect())
+        EdgeObservation::OneOf(targets.into_iter().map(|inode| inode.0).collect())
     };
     if state.is_down() {
         return undecided();
     }
     match state.driver().resolve(TransactionId(edge.transaction)) {
-        MoveState::NotMade => Sight::Is(edge.target),
-        MoveState::Made(_) => Sight::Nothing,
-        MoveState::Exchanged(_, target) => Sight::Is(target.0),
+        MoveState::NotMade => EdgeObservation::Is(edge.target),
+        MoveState::Made(_) => EdgeObservation::Nothing,
+        MoveState::Exchanged(_, target) => EdgeObservation::Is(target.0),
         MoveState::Undecided => undecided(),
         MoveState::Over => panic!("locked by {}, which is over", edge.transaction),
     }
@@ -134,9 +134,9 @@ pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::C
     let found = |directory: u64, name: &bytes::Bytes| edges.get(&(directory, name.clone()));
     let seen =
         |directory: u64, name: &bytes::Bytes| match found(directory, name).map(|edge| sees(state, edge)) {
-            Some(Sight::Is(target)) => Some(target),
-            Some(Sight::OneOf(_)) => found(directory, name).map(|edge| edge.target),
-            Some(Sight::Nothing) | None => None,
+            Some(EdgeObservation::Is(target)) => Some(target),
+            Some(EdgeObservation::OneOf(_)) => found(directory, name).map(|edge| edge.target),
+            Some(EdgeObservation::Nothing) | None => None,
         };
     let leads = |directory: u64, name: &bytes::Bytes, target: u64| {
         names_since(state, directory, name).any(|name| seen(directory, name) == Some(target))
@@ -168,7 +168,7 @@ pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::C
             // If a replaced driver gave the answer, the new one may not know the outcome yet. Then readers
             // wait.
             let old = found(op.old_directory, &op.old_name).map(|edge| sees(state, edge));
-            assert_ne!(old, Some(Sight::Is(op.target)), "XD-9: the old name");
+            assert_ne!(old, Some(EdgeObservation::Is(op.target)), "XD-9: the old name");
             owns(op.target, op.new_directory);
         }
         (Op::MkdirPath(op), Some(pb::crossdir_reply::Result::MkdirPath(made))) => {
@@ -184,10 +184,10 @@ pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::C
             assert!(leads(op.other_directory, &op.other_name, op.target), "XD-9: the other name");
             let one = |name| found(op.directory, name).map(|edge| sees(state, edge));
             let right = |name| match one(name) {
-                Some(Sight::Is(target)) => target == op.other_target,
+                Some(EdgeObservation::Is(target)) => target == op.other_target,
                 // The new driver may not know the outcome yet, as above.
-                Some(Sight::OneOf(targets)) => targets.contains(&op.other_target),
-                Some(Sight::Nothing) | None => false,
+                Some(EdgeObservation::OneOf(targets)) => targets.contains(&op.other_target),
+                Some(EdgeObservation::Nothing) | None => false,
             };
             let is_right = names_since(state, op.directory, &op.name).any(right);
             assert!(is_right, "XD-9: the name is {:?}", one(&op.name));

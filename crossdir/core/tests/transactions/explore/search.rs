@@ -35,12 +35,12 @@ impl Explored {
 
 /// The actions that led to the current state. They are printed when a check fails.
 #[derive(Debug, Default)]
-struct Way {
+struct ActionTrace {
     calls: String,
     steps: Vec<(Action, Rc<str>)>,
 }
 
-impl Drop for Way {
+impl Drop for ActionTrace {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}, the way there:", self.calls);
@@ -54,7 +54,7 @@ impl Drop for Way {
 /// Explores all runs from `state`.
 pub fn explore(names: &[&str], state: State) -> Explored {
     let before = Model::of(&state.shards);
-    let way = Way { calls: names.join(" | "), steps: Vec::new() };
+    let way = ActionTrace { calls: names.join(" | "), steps: Vec::new() };
     let mut search = Search { before, seen: BTreeSet::new(), way, explored: Explored::default() };
     search.visit(state);
     search.explored
@@ -63,7 +63,7 @@ pub fn explore(names: &[&str], state: State) -> Explored {
 struct Search {
     before: Model,
     seen: BTreeSet<u64>,
-    way: Way,
+    way: ActionTrace,
     explored: Explored,
 }
 

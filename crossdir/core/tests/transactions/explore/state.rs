@@ -89,7 +89,7 @@ impl Call {
 }
 
 #[derive(Debug, Clone)]
-enum What {
+enum MessageBody {
     Request(Output),
     Reply(Input),
     Proposal(pb::CrossdirCommand),
@@ -97,7 +97,7 @@ enum What {
 
 #[derive(Debug, Clone)]
 struct Message {
-    what: What,
+    what: MessageBody,
     /// Whether the message was sent by or to a replaced driver.
     stale: bool,
     /// The sender's clock. The receiver's clock is at least this late.
@@ -110,47 +110,47 @@ struct Message {
 
 impl Message {
     /// Returns whether the log must ignore this message because a replaced driver proposed it (XD-8).
-    fn counts_for_nothing(&self) -> bool {
-        let What::Proposal(command) = &self.what else { return false };
+    fn must_be_ignored(&self) -> bool {
+        let MessageBody::Proposal(command) = &self.what else { return false };
         self.stale && !matches!(command.command, Some(Command::Retire(_)))
     }
 }
 
 /// A driver that can be cloned. A clone is recovered from the same rows and then replays the same inputs.
 #[derive(Debug)]
-struct Copied {
+struct CloneableDriver {
     driver: Driver,
     origin: Rc<(Rc<Group<CrossdirMachine>>, Time)>,
-    told: Vec<Rc<(Input, Time)>>,
+    inputs: Vec<Rc<(Input, Time)>>,
 }
 
-impl Copied {
-    fn new(from: Rc<Group<CrossdirMachine>>, now: Time) -> (Copied, Vec<Output>) {
+impl CloneableDriver {
+    fn new(from: Rc<Group<CrossdirMachine>>, now: Time) -> (CloneableDriver, Vec<Output>) {
         let (driver, outputs) = Driver::recover(&from.table, now).unwrap();
-        (Copied { driver, origin: Rc::new((from, now)), told: Vec::new() }, outputs)
+        (CloneableDriver { driver, origin: Rc::new((from, now)), inputs: Vec::new() }, outputs)
     }
 
     fn step(&mut self, input: Input, now: Time) -> Vec<Output> {
         let outputs = self.driver.step(input.clone(), now);
-        self.told.push(Rc::new((input, now)));
+        self.inputs.push(Rc::new((input, now)));
         outputs
     }
 }
 
-impl Clone for Copied {
-    fn clone(&self) -> Copied {
+impl Clone for CloneableDriver {
+    fn clone(&self) -> CloneableDriver {
         let (from, at) = &*self.origin;
         let (mut driver, _) = Driver::recover(&from.table, *at).unwrap();
-        for told in &self.told {
-            driver.step(told.0.clone(), told.1);
+        for inputs in &self.inputs {
+            driver.step(inputs.0.clone(), inputs.1);
         }
-        Copied { driver, origin: self.origin.clone(), told: self.told.clone() }
+        CloneableDriver { driver, origin: self.origin.clone(), inputs: self.inputs.clone() }
     }
 }
 
 #[derive(Debug, Clone)]
 struct Replaced {
-    driver: Copied,
+    driver: CloneableDriver,
     clock: u64,
     canon: Rc<(Canon, u64)>,
 }
@@ -167,7 +167,7 @@ pub struct State {
     down: bool,
     /// The replaced driver, if it continues.
     replaced: Option<Replaced>,
-    driver: Copied,
+    driver: CloneableDriver,
     /// The normalised form of the driver at `now`.
     canon: Rc<(Canon, u64)>,
     now: u64,
@@ -190,7 +190,7 @@ impl State {
         let mut coordinator = Group::new(CrossdirMachine);
         coordinator.apply(BEGINNING, 0, 0, Driver::take_over().encode_to_vec());
         let coordinator = Rc::new(coordinator);
-        let (driver, _) = Copied::new(coordinator.clone(), Time(BEGINNING));
+        let (driver, _) = CloneableDriver::new(coordinator.clone(), Time(BEGINNING));
         let shards: Shards =
             shards.into_iter().map(|shard| (shard.0, Group::new(ShardMachine { shard }))).collect();
         let mut state = State {
@@ -277,7 +277,7 @@ impl State {
                 continue;
             }
             actions.push(Action::Deliver(n));
-            if self.left.losses > 0 && !message.stale && !matches!(message.what, What::Proposal(_)) {
+            if self.left.losses > 0 && !message.stale && !matches!(message.what, MessageBody::Proposal(_)) {
                 actions.push(Action::Lose(n));
             }
         }
@@ -312,7 +312,7 @@ impl State {
         let mut actions = vec![Action::TakeOver];
         for (n, message) in self.messages.iter().enumerate() {
             let same = |other: &Message| other.text == message.text;
-            if matches!(message.what, What::Proposal(_)) && !self.messages[..n].iter().any(same) {
+            if matches!(message.what, MessageBody::Proposal(_)) && !self.messages[..n].iter().any(same) {
                 actions.push(Action::Deliver(n));
             }
         }
@@ -437,7 +437,7 @@ impl State {
 
     fn deliver(&mut self, message: Message) {
         match message.what.clone() {
-            What::Request(Output::SendWrite { shard, op, tag }) => {
+            MessageBody::Request(Output::SendWrite { shard, op, tag }) => {
                 judge::forgetting(&self.coordinator, &op);
                 let group =
                     Rc::make_mut(&mut self.shards).get_mut(&shard.0).expect("a shard of the scenario");
@@ -452,7 +452,7 @@ impl State {
                 let received = Received::Answer(result);
                 self.reply(Input::Write { tag, received }, clock, &message);
             }
-            What::Request(Output::SendStat { inode, tag }) => {
+            MessageBody::Request(Output::SendStat { inode, tag }) => {
                 let group = &self.shards[&inode.shard().0];
                 let mut received = group.stat(inode, message.clock);
                 if let Received::Answer(pb::StatReply { attributes: Some(attributes) }) = &mut received
@@ -463,15 +463,15 @@ impl State {
                 let clock = group.clock().max(message.clock);
                 self.reply(Input::Stat { tag, received }, clock, &message);
             }
-            What::Request(other) => panic!("{other:?}"),
-            What::Reply(input) if message.stale => self.input_replaced(input, message.clock),
-            What::Reply(input) => {
+            MessageBody::Request(other) => panic!("{other:?}"),
+            MessageBody::Reply(input) if message.stale => self.input_replaced(input, message.clock),
+            MessageBody::Reply(input) => {
                 self.clock = self.clock.max(message.clock);
                 self.input(input);
             }
-            What::Proposal(command) => {
+            MessageBody::Proposal(command) => {
                 let before = self.coordinator_hash;
-                let counts = self.down || !message.counts_for_nothing();
+                let counts = self.down || !message.must_be_ignored();
                 let outcome = self.log(SessionId(0), command);
                 if !counts {
                     assert_eq!(outcome.effects, [], "XD-8: of a driver that has been replaced");
@@ -489,11 +489,11 @@ impl State {
     /// Sends an answer, unless the driver that asked is dead.
     fn reply(&mut self, input: Input, clock: u64, to: &Message) {
         if !to.stale || self.replaced.is_some() {
-            self.post(What::Reply(input), clock, to.moot, to.stale);
+            self.post(MessageBody::Reply(input), clock, to.moot, to.stale);
         }
     }
 
-    fn post(&mut self, what: What, clock: u64, moot: bool, stale: bool) {
+    fn post(&mut self, what: MessageBody, clock: u64, moot: bool, stale: bool) {
         let text = format!("{what:?}").into();
         self.messages.push(Message { what, stale, clock, text, moot });
     }
@@ -501,7 +501,7 @@ impl State {
     /// Marks the requests that would change nothing any more, now that the shard has changed.
     fn find_moot(&mut self, changed: ShardId) {
         for n in 0..self.messages.len() {
-            if let What::Request(request @ Output::SendWrite { shard, .. }) = &self.messages[n].what
+            if let MessageBody::Request(request @ Output::SendWrite { shard, .. }) = &self.messages[n].what
                 && *shard == changed
             {
                 let unheard = !self.messages[n].stale || self.replaced.is_none();
@@ -542,10 +542,10 @@ impl State {
         for output in outputs {
             match output {
                 Output::Answer { transaction, reply } => self.answered(transaction, reply),
-                Output::Propose(command) => self.post(What::Proposal(command), clock, false, true),
+                Output::Propose(command) => self.post(MessageBody::Proposal(command), clock, false, true),
                 request => {
                     self.sent.push(Rc::new(request.clone()));
-                    self.post(What::Request(request), clock, false, true);
+                    self.post(MessageBody::Request(request), clock, false, true);
                 }
             }
         }
@@ -560,7 +560,7 @@ impl State {
             self.messages.retain(|message| !message.stale);
             self.replaced = Some(Replaced { driver: self.driver.clone(), clock, canon });
         } else {
-            self.messages.retain(|message| !matches!(message.what, What::Reply(_)));
+            self.messages.retain(|message| !matches!(message.what, MessageBody::Reply(_)));
         }
         self.crashed = true;
         for message in &mut self.messages {
@@ -577,7 +577,7 @@ impl State {
         self.now += MS;
         let outcome = self.log(SessionId(0), Driver::take_over());
         let accepted = pb::TransactionAccepted::decode(outcome.reply).unwrap();
-        let (driver, outputs) = Copied::new(self.coordinator.clone(), Time(self.now));
+        let (driver, outputs) = CloneableDriver::new(self.coordinator.clone(), Time(self.now));
         assert_eq!(driver.driver.number(), accepted.driver);
         self.driver = driver;
         self.canon = Rc::new(Canon::of(self.driver(), self.now));
@@ -593,7 +593,7 @@ impl State {
 
     fn refuse_proposals(&mut self) {
         if self.left.brief {
-            while let Some(n) = self.messages.iter().position(Message::counts_for_nothing) {
+            while let Some(n) = self.messages.iter().position(Message::must_be_ignored) {
                 let message = self.messages.remove(n);
                 self.deliver(message);
             }
@@ -605,13 +605,13 @@ impl State {
         for output in outputs {
             match output {
                 Output::Answer { transaction, reply } => self.answered(transaction, reply),
-                Output::Propose(command) => self.post(What::Proposal(command), self.clock, false, false),
+                Output::Propose(command) => self.post(MessageBody::Proposal(command), self.clock, false, false),
                 request => {
                     let moot = self.is_moot(&request);
                     if !moot {
                         self.sent.push(Rc::new(request.clone()));
                     }
-                    self.post(What::Request(request), self.clock, moot, false);
+                    self.post(MessageBody::Request(request), self.clock, moot, false);
                 }
             }
         }

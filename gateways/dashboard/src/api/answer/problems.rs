@@ -11,14 +11,14 @@ use eggs_shuckle_core::{Kind, away};
 use serde::Serialize;
 
 use super::sentence;
-use crate::api::actions::{Action, Verb};
+use crate::api::actions::{ClusterAction, Verb};
 use crate::text::Instant;
 
 /// Maximum number of locations listed on one card.
 const PLACES_MAX: usize = 24;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Problem {
+pub(super) struct ProblemCard {
     id: String,
     kind: Kind,
     severity: Severity,
@@ -26,24 +26,24 @@ pub(super) struct Problem {
     title: String,
     what: String,
     #[serde(rename = "where")]
-    places: Vec<Place>,
+    places: Vec<ProblemLocation>,
     since: Option<Instant>,
     next: Option<String>,
     advice: String,
     command: Option<String>,
-    action: Option<Action>,
-    progress: Option<Progress>,
+    action: Option<ClusterAction>,
+    progress: Option<ProblemProgress>,
 }
 
 #[derive(Debug, Serialize)]
-struct Place {
+struct ProblemLocation {
     host: String,
     disk: Option<String>,
     path: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct Progress {
+struct ProblemProgress {
     bytes_done: u64,
     bytes_total: u64,
     seconds_left: Option<u64>,
@@ -54,7 +54,7 @@ pub(super) fn cards(
     found: Vec<Finding>,
     map: &ClusterMapReply,
     began: &[eggs_client::Problem],
-) -> Vec<Problem> {
+) -> Vec<ProblemCard> {
     let disks = map.block_services.iter().map(|info| (info.id, info)).collect::<BTreeMap<_, _>>();
     let tasks = emptying(map)
         .into_iter()
@@ -70,14 +70,14 @@ pub(super) fn cards(
         let subject = subject(&finding);
         let number = subjects.entry(subject.clone()).and_modify(|number| *number += 1).or_default();
         let times = [since_by_map(&finding, map, &disks, &tasks), since_by_events(&finding, began)];
-        Problem {
+        ProblemCard {
             id: format!("{subject}-{number}"),
             kind: finding.kind,
             severity: finding.severity,
             places: places(&finding, &disks),
             since: times.into_iter().flatten().min(),
             action: action(&finding, &disks),
-            progress: Progress::of(&tasks),
+            progress: ProblemProgress::of(&tasks),
             next: finding.next.as_deref().map(sentence),
             title: finding.title,
             what: finding.text,
@@ -102,12 +102,12 @@ fn subject(finding: &Finding) -> String {
     own.map_or_else(|| format!("{kind:?}"), |own| format!("{kind:?}-{own}"))
 }
 
-fn places(finding: &Finding, disks: &[&BlockServiceInfo]) -> Vec<Place> {
+fn places(finding: &Finding, disks: &[&BlockServiceInfo]) -> Vec<ProblemLocation> {
     if disks.is_empty() {
-        let place = |host: &String| Place { host: host.clone(), disk: None, path: None };
+        let place = |host: &String| ProblemLocation { host: host.clone(), disk: None, path: None };
         return finding.hosts.iter().take(PLACES_MAX).map(place).collect();
     }
-    let place = |disk: &&BlockServiceInfo| Place {
+    let place = |disk: &&BlockServiceInfo| ProblemLocation {
         host: away::host(disk).to_owned(),
         disk: Some(BlockServiceId(disk.id).to_string()),
         path: Some(disk.path.clone()),
@@ -142,9 +142,9 @@ fn since_by_events(finding: &Finding, began: &[eggs_client::Problem]) -> Option<
 }
 
 /// Returns the action for a card's button, if it has one.
-fn action(finding: &Finding, disks: &[&BlockServiceInfo]) -> Option<Action> {
+fn action(finding: &Finding, disks: &[&BlockServiceInfo]) -> Option<ClusterAction> {
     if matches!(finding.kind, Kind::DrainingHost | Kind::DrainedHost) {
-        return Some(Action { action: Verb::UndrainHost, target: finding.hosts.first()?.clone() });
+        return Some(ClusterAction { action: Verb::UndrainHost, target: finding.hosts.first()?.clone() });
     }
     // Removing several disks together may lose files, so no button is offered for that.
     let [disk] = disks else { return None };
@@ -156,13 +156,13 @@ fn action(finding: &Finding, disks: &[&BlockServiceInfo]) -> Option<Action> {
         Kind::DrainingDisk | Kind::DrainedDisk => Verb::UndrainDisk,
         _ => return None,
     };
-    Some(Action { action, target: BlockServiceId(disk.id).to_string() })
+    Some(ClusterAction { action, target: BlockServiceId(disk.id).to_string() })
 }
 
-impl Progress {
-    fn of(tasks: &[&JanitorTask]) -> Option<Progress> {
+impl ProblemProgress {
+    fn of(tasks: &[&JanitorTask]) -> Option<ProblemProgress> {
         let sum = |bytes: fn(&&JanitorTask) -> u64| tasks.iter().map(bytes).fold(0, u64::saturating_add);
-        (!tasks.is_empty()).then(|| Progress {
+        (!tasks.is_empty()).then(|| ProblemProgress {
             bytes_done: sum(|task| task.bytes_done),
             bytes_total: sum(|task| task.bytes_total),
             seconds_left: tasks
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(one.title, format!("disk a:{} is down", map.block_services[0].path));
         assert_eq!((one.places[0].disk.as_ref(), one.since), (Some(&id), Some(Instant(Time(7)))));
         assert_eq!(one.command, Some(format!("eggsctl disk remove --wait {id}")));
-        assert_eq!(one.action, Some(Action { action: Verb::RemoveDisk, target: id }));
+        assert_eq!(one.action, Some(ClusterAction { action: Verb::RemoveDisk, target: id }));
         map.block_services[1].flags = flags::STALE;
         assert_eq!((card(&map).places.len(), card(&map).action), (2, None));
         assert_eq!(card(&map).title, "2 disks are down");

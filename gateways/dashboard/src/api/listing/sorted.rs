@@ -11,7 +11,7 @@ use eggs_client::Entry;
 use serde::Deserialize;
 
 use super::Found;
-use crate::error::{Code, Result};
+use crate::error::{ApiErrorCode, Result};
 
 /// Maximum number of names that are sorted. Larger directories are listed by name.
 pub(super) const NAMES_MAX: usize = 10_000;
@@ -25,14 +25,14 @@ pub(super) enum Sort {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Order {
+pub(super) struct ListingOrder {
     pub by: Sort,
     pub descending: bool,
 }
 
 /// The sort key of an entry.
 #[derive(Debug)]
-struct Key {
+struct EntrySortKey {
     is_file: bool,
     number: i64,
     /// The lowercased name, because users expect `a` to sort before `B`.
@@ -46,35 +46,35 @@ pub(super) fn is_cursor(after: &[u8]) -> bool {
     after.starts_with(b"/")
 }
 
-impl Key {
-    fn new(is_file: bool, number: i64, name: Bytes) -> Key {
-        Key { is_file, number, lowercase: String::from_utf8_lossy(&name).to_lowercase(), name }
+impl EntrySortKey {
+    fn new(is_file: bool, number: i64, name: Bytes) -> EntrySortKey {
+        EntrySortKey { is_file, number, lowercase: String::from_utf8_lossy(&name).to_lowercase(), name }
     }
 
     fn to_cursor(&self) -> Bytes {
         [format!("/{}/{}/", self.is_file, self.number).as_bytes(), &self.name].concat().into()
     }
 
-    fn from_cursor(cursor: &[u8]) -> Option<Key> {
+    fn from_cursor(cursor: &[u8]) -> Option<EntrySortKey> {
         let mut parts = cursor.splitn(4, |&byte| byte == b'/').skip(1);
         let is_file = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
         let number = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
-        Some(Key::new(is_file, number, Bytes::copy_from_slice(parts.next()?)))
+        Some(EntrySortKey::new(is_file, number, Bytes::copy_from_slice(parts.next()?)))
     }
 }
 
-impl Order {
-    fn key(self, entry: &Entry) -> Key {
+impl ListingOrder {
+    fn key(self, entry: &Entry) -> EntrySortKey {
         let number = match (self.by, &entry.metadata) {
             (Sort::Size, Some(metadata)) => metadata.size,
             (Sort::Modified, Some(metadata)) => metadata.mtime.0,
             _ => 0,
         };
-        Key::new(!entry.target.is_directory(), number.cast_signed(), entry.name.clone())
+        EntrySortKey::new(!entry.target.is_directory(), number.cast_signed(), entry.name.clone())
     }
 
     /// Directories come first in both directions.
-    fn compare(self, one: &Key, other: &Key) -> Ordering {
+    fn compare(self, one: &EntrySortKey, other: &EntrySortKey) -> Ordering {
         let within =
             (one.number, &one.lowercase, &one.name).cmp(&(other.number, &other.lowercase, &other.name));
         one.is_file.cmp(&other.is_file).then(if self.descending { within.reverse() } else { within })
@@ -84,7 +84,7 @@ impl Order {
     pub fn page(self, all: Vec<Found>, after: &[u8], limit: usize) -> Result<(Vec<Found>, Option<Bytes>)> {
         let mut all = all.into_iter().map(|found| (self.key(&found.0), found)).collect::<Vec<_>>();
         if !after.is_empty() {
-            let last = Key::from_cursor(after).ok_or_else(|| Code::Invalid.with("`after` is not valid"))?;
+            let last = EntrySortKey::from_cursor(after).ok_or_else(|| ApiErrorCode::Invalid.with("`after` is not valid"))?;
             all.retain(|(key, _)| self.compare(key, &last).is_gt());
         }
         all.sort_unstable_by(|(one, _), (other, _)| self.compare(one, other));

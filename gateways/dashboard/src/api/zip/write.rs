@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_client::{ClientError, View};
 use eggs_transfer::download::{self, Chunks};
-use eggs_transfer::{Budget, Error, Result};
+use eggs_transfer::{HttpTransferBudget, Error, Result};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -22,11 +22,11 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Member, Zip};
+use super::{ZipMember, Zip};
 
 /// Number of small files that are read concurrently. If they were read sequentially, each would wait for its
 /// own round trips.
-const SMALL_FILES_AT_ONCE: usize = 32;
+const CONCURRENT_SMALL_FILES: usize = 32;
 const SMALL_FILE_BYTES: u64 = 128 << 10;
 /// Minimum chunk size. Smaller pieces are buffered until more data follows.
 const CHUNK_BYTES_MIN: usize = 256 << 10;
@@ -91,7 +91,7 @@ pub(super) fn chunks(zip: Zip) -> Chunks {
 
 async fn write(zip: Zip, outbox: Outbox) -> Result<()> {
     let mut writer = ZipArchiveWriter::new(outbox.clone());
-    for members in zip.members.chunks(SMALL_FILES_AT_ONCE) {
+    for members in zip.members.chunks(CONCURRENT_SMALL_FILES) {
         let reads =
             members.iter().map(|member| contents(&zip.view, &zip.downloads, member)).collect::<Vec<_>>();
         for (member, contents) in members.iter().zip(try_join_all(reads).await?) {
@@ -106,7 +106,7 @@ async fn write(zip: Zip, outbox: Outbox) -> Result<()> {
 }
 
 /// Reads a small file, and only opens a large one.
-async fn contents(view: &View, downloads: &Budget, member: &Member) -> Result<Chunks> {
+async fn contents(view: &View, downloads: &HttpTransferBudget, member: &ZipMember) -> Result<Chunks> {
     if member.size == 0 || member.inode.is_directory() {
         return Ok(stream::empty().boxed());
     }
@@ -123,7 +123,7 @@ async fn contents(view: &View, downloads: &Budget, member: &Member) -> Result<Ch
 async fn add(
     writer: &mut ZipArchiveWriter<Outbox>,
     outbox: &Outbox,
-    member: &Member,
+    member: &ZipMember,
     mut contents: Chunks,
 ) -> Result<()> {
     let mode = member.kind() | member.mode & 0o777;
@@ -155,7 +155,7 @@ async fn add(
     file.finish(written).map(drop).map_err(failed)
 }
 
-impl Member {
+impl ZipMember {
     fn kind(&self) -> u32 {
         match crate::api::kind_of(self.inode) {
             "directory" => DIRECTORY,
@@ -198,7 +198,7 @@ fn mark_utf8(header: &mut [u8], flags_at: usize, path: &[u8]) {
 }
 
 /// Sets the UTF-8 flag in each record of the table of contents.
-fn mark_table(mut table: &mut [u8], members: &[Member]) {
+fn mark_table(mut table: &mut [u8], members: &[ZipMember]) {
     for member in members {
         mark_utf8(table, TABLE_FLAGS_AT, &member.path);
         let (lengths, _) = table.get(TABLE_LENGTHS).unwrap_or_default().as_chunks();
@@ -220,7 +220,7 @@ mod tests {
         let mut writer = ZipArchiveWriter::new(outbox.clone());
         for number in 0..ENTRIES {
             let path = number.to_string().into_bytes();
-            let member = Member { path, inode: InodeId::ROOT, size: 0, mode: 0o755, mtime: Time::ZERO };
+            let member = ZipMember { path, inode: InodeId::ROOT, size: 0, mode: 0o755, mtime: Time::ZERO };
             add(&mut writer, &outbox, &member, stream::empty().boxed()).await.unwrap();
         }
         writer.finish().unwrap();

@@ -84,11 +84,11 @@ pub struct Draft {
     is_changed: bool,
     /// Written ranges, keyed by start offset. Pieces do not overlap, and adjacent pieces with contiguous
     /// sources are merged.
-    pieces: BTreeMap<u64, Piece>,
+    pieces: BTreeMap<u64, DraftPiece>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Piece {
+struct DraftPiece {
     end: u64,
     source: Source,
 }
@@ -265,7 +265,7 @@ impl Draft {
         let end = written.max(below);
         let has_moved = !appended.is_empty();
         self.pieces.extend(appended.into_iter().map(|(start, piece)| {
-            (start - before + end, Piece { end: piece.end - before + end, source: piece.source })
+            (start - before + end, DraftPiece { end: piece.end - before + end, source: piece.source })
         }));
         if !self.is_sized {
             self.size = self.written_end().max(below);
@@ -315,7 +315,7 @@ impl Draft {
             end = piece.end;
             self.pieces.remove(&range.end);
         }
-        self.pieces.insert(start, Piece { end, source: first });
+        self.pieces.insert(start, DraftPiece { end, source: first });
     }
 
     /// Removes the written data in `range`.
@@ -332,7 +332,7 @@ impl Draft {
     fn split(&mut self, at: u64) {
         let Some((&start, piece)) = self.pieces.range_mut(..at).next_back() else { return };
         if piece.end > at {
-            let rest = Piece { end: piece.end, source: piece.source.after(at - start) };
+            let rest = DraftPiece { end: piece.end, source: piece.source.after(at - start) };
             piece.end = at;
             self.pieces.insert(at, rest);
         }
@@ -353,11 +353,11 @@ impl Draft {
 /// first). The range must not extend past the end of the file.
 pub fn parts(drafts: &[&Draft], range: Range<u64>) -> Vec<Part> {
     let mut parts = Vec::new();
-    look(drafts, range, &mut parts);
+    collect_parts(drafts, range, &mut parts);
     parts
 }
 
-fn look(drafts: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
+fn collect_parts(drafts: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     if range.is_empty() {
         return;
     }
@@ -367,18 +367,18 @@ fn look(drafts: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     };
     let mut at = range.start;
     for piece in draft.pieces_in(range.clone()) {
-        look_below(draft, below, at..piece.range.start, parts);
+        collect_parts_below(draft, below, at..piece.range.start, parts);
         at = piece.range.end;
         add(parts, piece);
     }
-    look_below(draft, below, at..range.end, parts);
+    collect_parts_below(draft, below, at..range.end, parts);
 }
 
 /// Collects the parts of a range that the draft has not written: the underlying contents as far as they are
 /// kept, then zeros.
-fn look_below(draft: &Draft, below: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
+fn collect_parts_below(draft: &Draft, below: &[&Draft], range: Range<u64>, parts: &mut Vec<Part>) {
     let kept = draft.shown_below().clamp(range.start, range.end);
-    look(below, range.start..kept, parts);
+    collect_parts(below, range.start..kept, parts);
     add(parts, Part { range: kept..range.end, source: Source::ZEROS });
 }
 

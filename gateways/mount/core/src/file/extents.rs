@@ -5,23 +5,23 @@ use std::ops::Range;
 
 /// A range of a file whose bytes begin at the offset `at` of a chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Extent<C> {
+pub struct ChunkExtent<C> {
     pub range: Range<u64>,
     pub chunk: C,
     pub at: u64,
 }
 
-impl<C: Clone> Extent<C> {
-    fn cut_to(&self, bounds: &Range<u64>) -> Option<Extent<C>> {
+impl<C: Clone> ChunkExtent<C> {
+    fn cut_to(&self, bounds: &Range<u64>) -> Option<ChunkExtent<C>> {
         let range = self.range.start.max(bounds.start)..self.range.end.min(bounds.end);
         let at = self.at + (range.start - self.range.start);
-        (!range.is_empty()).then(|| Extent { range, chunk: self.chunk.clone(), at })
+        (!range.is_empty()).then(|| ChunkExtent { range, chunk: self.chunk.clone(), at })
     }
 }
 
 /// Non-overlapping extents, keyed by end offset.
 #[derive(Debug)]
-pub struct Extents<C>(BTreeMap<u64, Extent<C>>);
+pub struct Extents<C>(BTreeMap<u64, ChunkExtent<C>>);
 
 impl<C> Default for Extents<C> {
     fn default() -> Self {
@@ -35,7 +35,7 @@ impl<C: Clone + PartialEq> Extents<C> {
     }
 
     /// Inserts `new`, replacing whatever was in its range. The range must not be empty.
-    pub fn insert(&mut self, mut new: Extent<C>) {
+    pub fn insert(&mut self, mut new: ChunkExtent<C>) {
         for old in self.overlapping(&new.range).cloned().collect::<Vec<_>>() {
             self.0.remove(&old.range.end);
             let rests = [0..new.range.start, new.range.end..u64::MAX].map(|side| old.cut_to(&side));
@@ -54,11 +54,11 @@ impl<C: Clone + PartialEq> Extents<C> {
     }
 
     /// Returns the extents that overlap `range`, clipped to it and in order.
-    pub fn within(&self, range: &Range<u64>) -> Vec<Extent<C>> {
+    pub fn within(&self, range: &Range<u64>) -> Vec<ChunkExtent<C>> {
         self.overlapping(range).filter_map(|extent| extent.cut_to(range)).collect()
     }
 
-    fn overlapping(&self, range: &Range<u64>) -> impl Iterator<Item = &Extent<C>> {
+    fn overlapping(&self, range: &Range<u64>) -> impl Iterator<Item = &ChunkExtent<C>> {
         let ending_later = self.0.range(range.start + 1..).map(|(_, extent)| extent);
         ending_later.take_while(|extent| extent.range.start < range.end)
     }
@@ -79,11 +79,11 @@ mod tests {
             let mut at = 0;
             for (range, chunk) in writes.into_iter().zip([0, 0, 1]) {
                 model.extend(range.clone().zip((at..).map(|at| (chunk, at))));
-                extents.insert(Extent { range: range.clone(), chunk, at });
+                extents.insert(ChunkExtent { range: range.clone(), chunk, at });
                 at += range.end - range.start;
             }
             model.retain(|offset, _| read.contains(offset));
-            let bytes = |Extent { range, chunk, at }| range.zip((at..).map(move |at| (chunk, at)));
+            let bytes = |ChunkExtent { range, chunk, at }| range.zip((at..).map(move |at| (chunk, at)));
             assert!(extents.within(&read).into_iter().flat_map(bytes).eq(model), "{read:?} of {extents:?}");
         }
     }
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn writes_in_order_are_one_extent() {
         let mut extents = Extents::default();
-        (0..9).for_each(|at| extents.insert(Extent { range: at + 5..at + 6, chunk: 0, at }));
+        (0..9).for_each(|at| extents.insert(ChunkExtent { range: at + 5..at + 6, chunk: 0, at }));
         assert_eq!(extents.count(), 1);
     }
 }

@@ -66,7 +66,7 @@ impl Closer {
 
 /// The action that a close triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Close {
+pub(crate) enum CloseAction {
     Publish,
     /// A later close or the release of the handle decides.
     Later,
@@ -74,36 +74,36 @@ pub(crate) enum Close {
 
 /// The unpublished state that a released handle leaves behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Left {
+pub(crate) enum ReleaseOutcome {
     /// Changes that must be published.
     Changes,
     /// No changes, or changes that another handle will decide about.
     Nothing,
     /// Only changes by killed writers, and no writer has the file open any more.
-    Ruins,
+    PartialWrites,
 }
 
 /// The kind of signal that ended a process that had the handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum SignalExit {
     /// The process was asked to stop: HUP, INT, QUIT, PIPE, ALRM, TERM.
     Stopped,
     /// The process was killed or crashed: KILL, SEGV, ABRT, BUS and all other signals.
     Killed,
 }
 
-impl End {
-    fn of(signal: u8) -> End {
+impl SignalExit {
+    fn of(signal: u8) -> SignalExit {
         match signal {
-            1..=3 | 13..=15 => End::Stopped,
-            _ => End::Killed,
+            1..=3 | 13..=15 => SignalExit::Stopped,
+            _ => SignalExit::Killed,
         }
     }
 }
 
 /// The reason, if any, not to publish the changes of killed writers (MT-1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Guard {
+pub(crate) enum KilledWriterGuard {
     #[default]
     None,
     /// An open truncated a non-empty file. This guard lasts until the next publication that is not a preview.
@@ -113,7 +113,7 @@ pub(crate) enum Guard {
 }
 
 #[derive(Debug)]
-struct Handle {
+struct OpenHandleState {
     opener: Opener,
     has_written: bool,
     /// Whether the handle has changed anything since the last publication started.
@@ -125,10 +125,10 @@ struct Handle {
     /// Whether a shell or another program opened the handle to redirect the writer's output.
     is_redirected: bool,
     /// Set if the last process that closed a descriptor of the handle did so because of a signal.
-    end: Option<End>,
+    end: Option<SignalExit>,
 }
 
-impl Handle {
+impl OpenHandleState {
     /// Returns whether the handle's changes should be published. If its last process was ended by a signal,
     /// guarded older contents are never replaced, and changes to a guarded whole file are kept as follows:
     ///
@@ -136,12 +136,12 @@ impl Handle {
     /// |---|---|---|---|
     /// | asked to stop | no | yes | yes |
     /// | died | no | no | yes |
-    fn is_kept(&self, guard: Guard) -> bool {
+    fn is_kept(&self, guard: KilledWriterGuard) -> bool {
         match (self.end, guard) {
-            (None, _) | (_, Guard::None) => true,
-            (_, Guard::OlderContents) => false,
-            (Some(end), Guard::WholeFile) => {
-                self.opener.appends || (end == End::Stopped && self.is_redirected)
+            (None, _) | (_, KilledWriterGuard::None) => true,
+            (_, KilledWriterGuard::OlderContents) => false,
+            (Some(end), KilledWriterGuard::WholeFile) => {
+                self.opener.appends || (end == SignalExit::Stopped && self.is_redirected)
             }
         }
     }
@@ -149,19 +149,19 @@ impl Handle {
 
 #[derive(Debug, Default)]
 pub(crate) struct Handles {
-    open: BTreeMap<HandleId, Handle>,
-    guard: Guard,
+    open: BTreeMap<HandleId, OpenHandleState>,
+    guard: KilledWriterGuard,
     /// Whether there are changes that must be published and that belong to no open handle.
     has_left_changes: bool,
     /// Whether killed writers have left changes that must not be published on their own.
-    has_ruins: bool,
+    has_partial_writes: bool,
     /// Whether mapped memory was changed. The kernel does not report through which handle.
     has_pages: bool,
 }
 
 impl Handles {
     pub fn open(&mut self, id: HandleId, opener: Opener) {
-        let handle = Handle {
+        let handle = OpenHandleState {
             opener,
             has_written: false,
             has_changes: opener.creates,
@@ -177,16 +177,16 @@ impl Handles {
         self.open.get(&id).map(|handle| handle.opener)
     }
 
-    pub fn guard(&mut self, guard: Guard) {
+    pub fn guard(&mut self, guard: KilledWriterGuard) {
         self.guard = self.guard.max(guard);
     }
 
     pub fn is_guarded(&self) -> bool {
-        self.guard != Guard::None
+        self.guard != KilledWriterGuard::None
     }
 
     pub fn guard_older_contents(&self) -> bool {
-        self.guard == Guard::OlderContents
+        self.guard == KilledWriterGuard::OlderContents
     }
 
     /// A descriptor of the handle was written to. `fcntl` can set and clear `O_APPEND` at any time.
@@ -228,10 +228,10 @@ impl Handles {
 
     /// Records that all changes so far are part of a publication.
     pub fn sealed(&mut self) {
-        (self.has_left_changes, self.has_ruins, self.has_pages) = (false, false, false);
+        (self.has_left_changes, self.has_partial_writes, self.has_pages) = (false, false, false);
         self.open.values_mut().for_each(|handle| handle.has_changes = false);
-        if self.guard == Guard::OlderContents {
-            self.guard = Guard::None;
+        if self.guard == KilledWriterGuard::OlderContents {
+            self.guard = KilledWriterGuard::None;
         }
     }
 
@@ -252,7 +252,7 @@ impl Handles {
     /// Returns whether the handle may still turn out to be redirected output of another program.
     pub fn may_be_redirected(&self, id: HandleId) -> bool {
         let is_unused =
-            |handle: &Handle| handle.opener.writes && !handle.has_written && !handle.is_redirected;
+            |handle: &OpenHandleState| handle.opener.writes && !handle.has_written && !handle.is_redirected;
         self.open.get(&id).is_some_and(is_unused)
     }
 
@@ -269,15 +269,15 @@ impl Handles {
     }
 
     /// Records a close that did not require inspecting the process.
-    pub fn close_unseen(&mut self, id: HandleId) -> Close {
+    pub fn close_unseen(&mut self, id: HandleId) -> CloseAction {
         if let Some(handle) = self.open.get_mut(&id) {
             (handle.was_closed, handle.is_closed, handle.end) = (true, true, None);
         }
-        Close::Later
+        CloseAction::Later
     }
 
-    pub fn close(&mut self, id: HandleId, closer: Closer, is_empty: bool) -> Close {
-        let Some(handle) = self.open.get_mut(&id) else { return Close::Later };
+    pub fn close(&mut self, id: HandleId, closer: Closer, is_empty: bool) -> CloseAction {
+        let Some(handle) = self.open.get_mut(&id) else { return CloseAction::Later };
         let was_closed = std::mem::replace(&mut handle.was_closed, true);
         handle.end = None;
         let has_another = match closer {
@@ -290,14 +290,14 @@ impl Handles {
             Closer::InExec { .. } => false,
             Closer::Unknown => !is_empty,
             Closer::Exiting { signal, opener_has_it } => {
-                handle.end = (signal != 0).then(|| End::of(signal));
+                handle.end = (signal != 0).then(|| SignalExit::of(signal));
                 !opener_has_it && handle.is_kept(self.guard)
             }
             Closer::Living { has_another: true, .. } if redirects || was_closed => false,
             Closer::Living { opener_has_it, .. } => !opener_has_it,
         };
         handle.is_closed = is_last;
-        if is_last && self.want_publication() { Close::Publish } else { Close::Later }
+        if is_last && self.want_publication() { CloseAction::Publish } else { CloseAction::Later }
     }
 
     /// Treats programs that still have the file open as killed. An earlier close does not mean that they are
@@ -305,26 +305,26 @@ impl Handles {
     /// partial output must not replace anything.
     pub fn cut_off(&mut self) {
         for handle in self.open.values_mut() {
-            handle.end.get_or_insert(End::Killed);
+            handle.end.get_or_insert(SignalExit::Killed);
         }
     }
 
-    pub fn release(&mut self, id: HandleId) -> Left {
-        let Some(mut handle) = self.open.remove(&id) else { return Left::Nothing };
+    pub fn release(&mut self, id: HandleId) -> ReleaseOutcome {
+        let Some(mut handle) = self.open.remove(&id) else { return ReleaseOutcome::Nothing };
         // No program ever got a descriptor for this handle: the kernel abandoned the open because the program
         // was killed during it.
         if !handle.was_closed && !handle.has_written {
-            handle.end = Some(End::Killed);
+            handle.end = Some(SignalExit::Killed);
         }
         if handle.has_changes && handle.is_kept(self.guard) {
             self.has_left_changes = true;
-            return Left::Changes;
+            return ReleaseOutcome::Changes;
         }
-        self.has_ruins |= handle.has_changes;
-        match (handle.opener.writes && !self.have_writers(), self.has_left_changes, self.has_ruins) {
-            (true, true, _) => Left::Changes,
-            (true, false, true) => Left::Ruins,
-            _ => Left::Nothing,
+        self.has_partial_writes |= handle.has_changes;
+        match (handle.opener.writes && !self.have_writers(), self.has_left_changes, self.has_partial_writes) {
+            (true, true, _) => ReleaseOutcome::Changes,
+            (true, false, true) => ReleaseOutcome::PartialWrites,
+            _ => ReleaseOutcome::Nothing,
         }
     }
 
@@ -352,20 +352,20 @@ mod tests {
     }
 
     fn guarded() -> Handles {
-        Handles { guard: Guard::WholeFile, ..Handles::default() }
+        Handles { guard: KilledWriterGuard::WholeFile, ..Handles::default() }
     }
 
     /// A program writes to a file that was opened in one of three ways, and then closes it.
-    fn ends(guard: Guard, opener: Opener, is_redirected: bool, closer: Closer) -> (Close, Left) {
+    fn ends(guard: KilledWriterGuard, opener: Opener, is_redirected: bool, closer: Closer) -> (CloseAction, ReleaseOutcome) {
         let mut handles = Handles { guard, ..Handles::default() };
         handles.open(FILE, Opener { thread: 7, writes: true, ..opener });
         if is_redirected {
             assert_eq!(handles.look(FILE, 7), Look::Descriptors);
-            assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
+            assert_eq!(handles.close(FILE, HAS_ANOTHER, false), CloseAction::Later);
         }
         handles.changed(Some(FILE), true);
         let close = handles.close(FILE, closer, false);
-        if close == Close::Publish {
+        if close == CloseAction::Publish {
             handles.sealed();
         }
         (close, handles.release(FILE))
@@ -375,22 +375,22 @@ mod tests {
     fn who_closes_decides() {
         let itself = Opener { creates: true, ..Opener::default() };
         let appends = Opener { appends: true, ..Opener::default() };
-        let kept = (Close::Publish, Left::Nothing);
-        let lost = (Close::Later, Left::Ruins);
+        let kept = (CloseAction::Publish, ReleaseOutcome::Nothing);
+        let lost = (CloseAction::Later, ReleaseOutcome::PartialWrites);
         for (opener, is_redirected, stopped, died) in
             [(itself, false, lost, lost), (itself, true, kept, lost), (appends, false, kept, kept)]
         {
-            for guard in [Guard::None, Guard::OlderContents, Guard::WholeFile] {
+            for guard in [KilledWriterGuard::None, KilledWriterGuard::OlderContents, KilledWriterGuard::WholeFile] {
                 let ends = |closer| ends(guard, opener, is_redirected, closer);
                 // `killed(0)` is a normal exit, with any exit code.
                 assert_eq!([LAST, killed(0), Closer::Unknown].map(ends), [kept; 3]);
                 let by_signal = match guard {
-                    Guard::None => [kept; 2],
-                    Guard::OlderContents => [lost; 2],
-                    Guard::WholeFile => [stopped, died],
+                    KilledWriterGuard::None => [kept; 2],
+                    KilledWriterGuard::OlderContents => [lost; 2],
+                    KilledWriterGuard::WholeFile => [stopped, died],
                 };
                 assert_eq!([killed(TERM), killed(KILL)].map(ends), by_signal);
-                assert_eq!(ends(IN_EXEC), (Close::Later, Left::Changes));
+                assert_eq!(ends(IN_EXEC), (CloseAction::Later, ReleaseOutcome::Changes));
             }
         }
     }
@@ -401,10 +401,10 @@ mod tests {
         handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
         handles.changed(Some(FILE), true);
         assert_eq!(handles.look(FILE, 8), Look::Descriptors);
-        assert_eq!(handles.close(FILE, CHILD, false), Close::Later);
-        assert_eq!(handles.close(FILE, killed(KILL), false), Close::Later, "another child, that was killed");
+        assert_eq!(handles.close(FILE, CHILD, false), CloseAction::Later);
+        assert_eq!(handles.close(FILE, killed(KILL), false), CloseAction::Later, "another child, that was killed");
         assert_eq!(handles.look(FILE, 7), Look::Descriptors);
-        assert_eq!(handles.close(FILE, LAST, false), Close::Publish);
+        assert_eq!(handles.close(FILE, LAST, false), CloseAction::Publish);
     }
 
     #[test]
@@ -412,10 +412,10 @@ mod tests {
         // exec 3>f; echo a >&3; exec 3>&-
         let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
-        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
+        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), CloseAction::Later);
         handles.changed(Some(FILE), true);
-        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
-        assert_eq!(handles.close(FILE, LAST, false), Close::Publish);
+        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), CloseAction::Later);
+        assert_eq!(handles.close(FILE, LAST, false), CloseAction::Publish);
     }
 
     #[test]
@@ -424,18 +424,18 @@ mod tests {
         // parent closes its own at about the same time.
         let in_exec = Closer::InExec { has_another: true };
         for closers in [[in_exec, LAST], [LAST, in_exec]] {
-            for (signal, left) in [(TERM, Left::Changes), (KILL, Left::Ruins)] {
+            for (signal, left) in [(TERM, ReleaseOutcome::Changes), (KILL, ReleaseOutcome::PartialWrites)] {
                 let mut handles = guarded();
                 handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
                 assert!(handles.may_be_redirected(FILE));
                 for closer in closers {
-                    if handles.close(FILE, closer, false) == Close::Publish {
+                    if handles.close(FILE, closer, false) == CloseAction::Publish {
                         handles.sealed();
                     }
                 }
                 assert!(!handles.may_be_redirected(FILE));
                 handles.changed(Some(FILE), true);
-                assert_eq!(handles.close(FILE, killed(signal), false) == Close::Publish, signal == TERM);
+                assert_eq!(handles.close(FILE, killed(signal), false) == CloseAction::Publish, signal == TERM);
                 assert_eq!(handles.release(FILE), left, "{closers:?} {signal}");
             }
         }
@@ -444,12 +444,12 @@ mod tests {
     #[test]
     fn a_mount_that_ends_leaves_no_file_half_way() {
         for (appends, is_redirected, left) in
-            [(false, false, Left::Ruins), (false, true, Left::Ruins), (true, false, Left::Changes)]
+            [(false, false, ReleaseOutcome::PartialWrites), (false, true, ReleaseOutcome::PartialWrites), (true, false, ReleaseOutcome::Changes)]
         {
             let mut handles = guarded();
             handles.open(FILE, Opener { thread: 7, writes: true, appends, ..Opener::default() });
             if is_redirected {
-                assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
+                assert_eq!(handles.close(FILE, HAS_ANOTHER, false), CloseAction::Later);
             }
             handles.changed(Some(FILE), true);
             handles.cut_off();
@@ -461,11 +461,11 @@ mod tests {
     fn output_of_a_program_that_was_stopped_just_before_is_kept() {
         let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, ..Opener::default() });
-        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
+        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), CloseAction::Later);
         handles.changed(Some(FILE), true);
-        assert_eq!(handles.close(FILE, killed(TERM), false), Close::Publish);
+        assert_eq!(handles.close(FILE, killed(TERM), false), CloseAction::Publish);
         handles.cut_off();
-        assert_eq!(handles.release(FILE), Left::Changes);
+        assert_eq!(handles.release(FILE), ReleaseOutcome::Changes);
     }
 
     #[test]
@@ -474,9 +474,9 @@ mod tests {
             let mut handles = guarded();
             handles.open(FILE, Opener { thread: 7, writes: true, ..Opener::default() });
             handles.changed(Some(FILE), true);
-            assert_eq!(handles.close(FILE, closer, false), Close::Later);
+            assert_eq!(handles.close(FILE, closer, false), CloseAction::Later);
             handles.cut_off();
-            assert_eq!(handles.release(FILE), Left::Ruins);
+            assert_eq!(handles.release(FILE), ReleaseOutcome::PartialWrites);
         }
     }
 
@@ -488,9 +488,9 @@ mod tests {
             handles.open(handle, Opener { thread: 7, writes: true, ..Opener::default() });
         }
         handles.changed(Some(FILE), true);
-        assert_eq!(handles.close(FILE, killed(TERM), false), Close::Later);
-        assert_eq!(handles.release(FILE), Left::Nothing);
-        assert_eq!(handles.close(other, LAST, false), Close::Later);
-        assert_eq!(handles.release(other), Left::Ruins);
+        assert_eq!(handles.close(FILE, killed(TERM), false), CloseAction::Later);
+        assert_eq!(handles.release(FILE), ReleaseOutcome::Nothing);
+        assert_eq!(handles.close(other, LAST, false), CloseAction::Later);
+        assert_eq!(handles.release(other), ReleaseOutcome::PartialWrites);
     }
 }

@@ -37,10 +37,10 @@ use std::ops::Range;
 
 use self::draft::{Origin, Part, Source, StageId};
 pub use self::events::{Destination, Event, Newest, Output, WriteKind};
-use self::handles::{Close, Closer, Guard, Handles, Left, Look, Opener};
-use self::pace::{Pace, Shape};
+use self::handles::{CloseAction, Closer, KilledWriterGuard, Handles, ReleaseOutcome, Look, Opener};
+use self::pace::{WritePatternTracker, Shape};
 use self::plan::{Contents, Plan};
-use self::preview::{Due, Older};
+use self::preview::{PublicationDue, ReplacedContents};
 use self::publish::{Layers, Streams, Target, Unready, Version};
 use self::waiters::Waiters;
 use crate::errno::Errno;
@@ -64,7 +64,7 @@ pub struct Rules {
 
 /// Whether the file still has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Name {
+enum FileNameState {
     Kept,
     /// The file was removed or replaced. Data written to it is dropped when the last program closes it.
     Removed,
@@ -79,20 +79,20 @@ pub struct FileCore {
     rules: Rules,
     layers: Layers,
     handles: Handles,
-    pace: Pace,
+    pace: WritePatternTracker,
     waiters: Waiters,
     /// Pause requests that wait until no publication to the name is in progress.
     pausing: Vec<RequestId>,
     /// Number of name changes in progress.
     pauses: u32,
-    name: Name,
+    name: FileNameState,
     /// Whether the creating program has not closed the file and nothing has been published yet, so that the
     /// name points to a placeholder.
     is_new: bool,
     /// Whether the file was created without a name.
     was_unnamed: bool,
-    due: Due,
-    older: Option<Older>,
+    due: PublicationDue,
+    older: Option<ReplacedContents>,
     /// Whether [`Event::LockLost`] is waiting for the publication in progress to end.
     is_giving_up: bool,
     /// The error of the last refused publication, if nothing has changed since.
@@ -106,20 +106,20 @@ impl FileCore {
     pub fn new(base: Option<Version>, rules: Rules) -> FileCore {
         let mut handles = Handles::default();
         if rules.whole_files && base.is_none_or(|base| base.size == 0) {
-            handles.guard(Guard::WholeFile);
+            handles.guard(KilledWriterGuard::WholeFile);
         }
         FileCore {
             rules,
             layers: Layers::new(base),
             handles,
-            pace: Pace::default(),
+            pace: WritePatternTracker::default(),
             waiters: Waiters::default(),
             pausing: Vec::new(),
             pauses: 0,
-            name: Name::Kept,
+            name: FileNameState::Kept,
             is_new: false,
             was_unnamed: false,
-            due: Due::Not,
+            due: PublicationDue::Not,
             older: None,
             is_giving_up: false,
             refused: None,
@@ -130,7 +130,7 @@ impl FileCore {
     /// Creates the state for a file that has neither name nor version (`O_TMPFILE`). Nothing is published
     /// before [`Event::Named`].
     pub fn unnamed(rules: Rules) -> FileCore {
-        FileCore { name: Name::Removed, was_unnamed: true, ..FileCore::new(None, rules) }
+        FileCore { name: FileNameState::Removed, was_unnamed: true, ..FileCore::new(None, rules) }
     }
 
     /// Sets when [`FileCore::place`] may ask for a new stream.
@@ -149,7 +149,7 @@ impl FileCore {
     }
 
     pub fn is_named(&self) -> bool {
-        self.name == Name::Kept
+        self.name == FileNameState::Kept
     }
 
     /// Returns whether there are unpublished changes.
@@ -263,7 +263,7 @@ impl FileCore {
             Event::Opened { handle, opener } => {
                 self.handles.open(handle, opener);
                 if opener.empties && self.layers.size_below() > 0 {
-                    self.handles.guard(Guard::OlderContents);
+                    self.handles.guard(KilledWriterGuard::OlderContents);
                 }
                 if opener.creates {
                     // Placeholders are not part of history, so even a file that stays empty needs a version.
@@ -282,7 +282,7 @@ impl FileCore {
             Event::HandedOver { request } => self.hand_over(request, outputs),
             Event::LockLost => self.is_giving_up = true,
             Event::Named { request } => {
-                self.name = Name::Kept;
+                self.name = FileNameState::Kept;
                 self.layers.touch();
                 self.wait(request, true, outputs);
             }
@@ -308,7 +308,7 @@ impl FileCore {
             Event::Resumed { is_named } => {
                 self.pauses = self.pauses.saturating_sub(1);
                 if !is_named {
-                    self.lose_name(Name::Removed, outputs);
+                    self.lose_name(FileNameState::Removed, outputs);
                 }
             }
             Event::Seen(version) => {
@@ -326,7 +326,7 @@ impl FileCore {
                     self.forget(outputs);
                 }
             }
-            Event::Changed(newest) => self.meet(newest, outputs),
+            Event::Changed(newest) => self.handle_conflict(newest, outputs),
             Event::Refused(errno) => self.refuse(errno, outputs),
             Event::Settled(stage) => {
                 self.layers.settle(stage);
@@ -378,7 +378,7 @@ impl FileCore {
         self.changed(handle, false);
         self.pace.patched();
         if size == 0 {
-            self.pace = Pace::default();
+            self.pace = WritePatternTracker::default();
             self.forget(outputs);
         }
     }
@@ -396,13 +396,13 @@ impl FileCore {
         };
         // Data written through this handle may be part of the publication in progress.
         let is_idle = self.layers.under_way().is_none() && self.handles.are_of_others(handle);
-        let is_later = (close == Close::Later || is_idle) && self.layers.is_changed();
+        let is_later = (close == CloseAction::Later || is_idle) && self.layers.is_changed();
         // Do not block an `exec`: on some kernels, that would block every `ps` on the host.
         let is_in_exec = matches!(closer, Some(Closer::InExec { .. }));
         if (is_later || is_in_exec) && self.is_named() {
             return outputs.push(Output::Reply { request, result: Ok(()) });
         }
-        if close == Close::Publish {
+        if close == CloseAction::Publish {
             self.finish();
         }
         self.wait(request, true, outputs);
@@ -422,7 +422,7 @@ impl FileCore {
         let number =
             if self.layers.is_changed() { Some(self.layers.number()) } else { self.layers.under_way() };
         let result = match (self.name, number) {
-            (Name::Kept, Some(number)) => return self.waiters.add(request, number, is_heard),
+            (FileNameState::Kept, Some(number)) => return self.waiters.add(request, number, is_heard),
             _ => self.without_publication(),
         };
         outputs.push(Output::Reply { request, result });
@@ -447,15 +447,15 @@ impl FileCore {
     /// that is and was empty.
     fn without_publication(&self) -> Result<(), Errno> {
         let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
-        if self.name == Name::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
+        if self.name == FileNameState::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
     }
 
     fn release(&mut self, request: RequestId, handle: HandleId, outputs: &mut Vec<Output>) {
         let left = self.handles.release(handle);
-        self.put_aside(outputs);
+        self.bury_if_name_taken(outputs);
         // If a request is waiting for these changes, they are published anyway.
         let is_awaited = self.waiters.want(self.layers.number());
-        if left == Left::Ruins && !is_awaited && self.is_named() {
+        if left == ReleaseOutcome::PartialWrites && !is_awaited && self.is_named() {
             self.give_up(outputs);
             return if self.restore_older(outputs) {
                 self.wait(request, false, outputs);
@@ -463,14 +463,14 @@ impl FileCore {
                 outputs.push(Output::Reply { request, result: Ok(()) });
             };
         }
-        if left == Left::Changes {
+        if left == ReleaseOutcome::Changes {
             self.finish();
         }
         if !self.layers.is_changed() || !self.is_named() {
             return self.wait(request, false, outputs);
         }
         match (left, self.refused) {
-            (Left::Nothing, _) => outputs.push(Output::Reply { request, result: Ok(()) }),
+            (ReleaseOutcome::Nothing, _) => outputs.push(Output::Reply { request, result: Ok(()) }),
             // The close has already returned the error, and no writer is left that could fix it.
             (_, Some(errno)) if !is_awaited && !self.handles.have_writers() => {
                 self.lose(errno, outputs);
@@ -483,7 +483,7 @@ impl FileCore {
     /// Discards the partial writes that killed writers left in a guarded file (MT-1).
     fn give_up(&mut self, outputs: &mut Vec<Output>) {
         if std::mem::take(&mut self.is_new) && self.pauses == 0 && self.version().is_some() {
-            self.name = Name::Removed;
+            self.name = FileNameState::Removed;
             outputs.push(Output::Remove);
         }
         self.discard(true, outputs);
@@ -504,7 +504,7 @@ impl FileCore {
         }
         outputs.push(Output::Reread);
         self.handles.sealed();
-        (self.refused, self.due) = (None, Due::Not);
+        (self.refused, self.due) = (None, PublicationDue::Not);
         self.forget(outputs);
     }
 
@@ -519,13 +519,13 @@ impl FileCore {
         }
         let pausing = self.pausing.drain(..);
         outputs.extend(pausing.map(|request| Output::Reply { request, result: Ok(()) }));
-        let due = if self.waiters.is_empty() { self.due } else { Due::Final };
-        if self.pauses > 0 || !self.is_named() || !self.layers.is_changed() || due == Due::Not {
+        let due = if self.waiters.is_empty() { self.due } else { PublicationDue::Final };
+        if self.pauses > 0 || !self.is_named() || !self.layers.is_changed() || due == PublicationDue::Not {
             return false;
         }
-        (self.due, self.is_new) = (Due::Not, false);
+        (self.due, self.is_new) = (PublicationDue::Not, false);
         match due {
-            Due::Preview => self.keep_older(outputs),
+            PublicationDue::Preview => self.keep_older(outputs),
             _ => self.handles.sealed(),
         }
         self.layers.seal();
@@ -546,18 +546,18 @@ impl FileCore {
     }
 
     /// Handles a publication that conflicted with another version.
-    fn meet(&mut self, newest: Option<Newest>, outputs: &mut Vec<Output>) {
+    fn handle_conflict(&mut self, newest: Option<Newest>, outputs: &mut Vec<Output>) {
         let was_published = self.version().is_some();
         // A preview will now replace the other mount's version, so the older contents must not be restored
         // over it.
-        outputs.extend(self.older.take().map(Older::forget));
+        outputs.extend(self.older.take().map(ReplacedContents::forget));
         match newest {
             _ if self.is_giving_up => return self.refuse(Errno::IO, outputs),
             // Another host has removed, moved or replaced the file. If it was moved, these changes must not
             // be dropped silently. A file that was never published is different: two hosts created it at the
             // same time, and their programs should see it as the same file.
             _ if was_published && newest.is_none_or(|newest| !newest.is_same_file) => {
-                return self.lose_name(Name::Taken, outputs);
+                return self.lose_name(FileNameState::Taken, outputs);
             }
             // Programs were told that these changes were not stored, and another mount has saved the file
             // since.
@@ -587,7 +587,7 @@ impl FileCore {
         self.waiters.answer(number, Err(errno), outputs);
         if self.was_unnamed && self.version().is_none() {
             self.refused = None;
-            return self.lose_name(Name::Removed, outputs);
+            return self.lose_name(FileNameState::Removed, outputs);
         }
         if !self.handles.have_writers() && !self.is_giving_up {
             self.lose(errno, outputs);
@@ -603,19 +603,19 @@ impl FileCore {
     }
 
     /// Stops all further publication (MT-6). Programs that have the file open can keep using it.
-    fn lose_name(&mut self, name: Name, outputs: &mut Vec<Output>) {
-        (self.name, self.due) = (name, Due::Not);
+    fn lose_name(&mut self, name: FileNameState, outputs: &mut Vec<Output>) {
+        (self.name, self.due) = (name, PublicationDue::Not);
         self.layers.reopen();
         let result = self.without_publication();
         self.waiters.answer(u64::MAX, result, outputs);
         outputs.extend(result.err().map(Output::Lost));
-        self.put_aside(outputs);
+        self.bury_if_name_taken(outputs);
     }
 
     /// Stores the changes as a deleted file, which can be undeleted, once the file has lost its name to
     /// another mount and has no writers left.
-    fn put_aside(&mut self, outputs: &mut Vec<Output>) {
-        if self.name == Name::Taken && self.layers.is_changed() && !self.handles.have_writers() {
+    fn bury_if_name_taken(&mut self, outputs: &mut Vec<Output>) {
+        if self.name == FileNameState::Taken && self.layers.is_changed() && !self.handles.have_writers() {
             self.discard(true, outputs);
         }
     }

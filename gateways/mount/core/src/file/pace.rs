@@ -59,7 +59,7 @@ impl Shape {
 
 /// Classification of a file, based on its writes so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum WritePattern {
     /// The file may be a copy.
     Unknown,
     /// The file has received lines during one round. A dump or a generated source file can also start like
@@ -71,7 +71,7 @@ pub(crate) enum Verdict {
 
 /// How a file was written since it was opened or emptied.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct WritePatternTracker {
     /// Whether the file was changed other than by writes at its end since the last publication started.
     is_patched: bool,
     has_lines: bool,
@@ -86,7 +86,7 @@ pub(crate) struct Pace {
     begun_line: u64,
 }
 
-impl Pace {
+impl WritePatternTracker {
     pub fn wrote(&mut self, length: u64, shape: Shape, is_at_end: bool) {
         self.is_patched |= !is_at_end;
         self.has_lines |= matches!(shape, Shape::Lines | Shape::Text);
@@ -114,19 +114,19 @@ impl Pace {
         self.is_patched = false;
     }
 
-    pub fn end_round(&mut self) -> Verdict {
+    pub fn end_round(&mut self) -> WritePattern {
         if std::mem::take(&mut self.has_writes) {
             (self.rounds, self.doubt) = (self.rounds.saturating_add(1), self.doubt.saturating_sub(1));
         }
         let is_slow = std::mem::take(&mut self.bytes) <= ROUND_BYTES_MAX && self.doubt == 0;
         if !is_slow || self.is_patched {
-            Verdict::Unknown
+            WritePattern::Unknown
         } else if self.rounds > 1 {
-            Verdict::Output
+            WritePattern::Output
         } else if self.has_lines {
-            Verdict::FirstLines
+            WritePattern::FirstLines
         } else {
-            Verdict::Unknown
+            WritePattern::Unknown
         }
     }
 }

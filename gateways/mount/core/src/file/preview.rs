@@ -6,17 +6,17 @@
 //! the preview final.
 
 use super::draft::{Origin, Source, StageId};
-use super::pace::Verdict;
+use super::pace::WritePattern;
 use super::{FileCore, Output};
 
 /// The contents that a preview has replaced.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Older {
+pub(super) struct ReplacedContents {
     stage: StageId,
     size: u64,
 }
 
-impl Older {
+impl ReplacedContents {
     pub fn forget(self) -> Output {
         Output::Forget(self.stage)
     }
@@ -24,7 +24,7 @@ impl Older {
 
 /// The kind of publication that is due even though no request waits for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Due {
+pub(super) enum PublicationDue {
     Not,
     Preview,
     Final,
@@ -37,22 +37,22 @@ impl FileCore {
 
     /// Decides whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the
     /// output of a program.
-    pub(super) fn end_round(&mut self) -> Due {
+    pub(super) fn end_round(&mut self) -> PublicationDue {
         let verdict = Some(self.pace.end_round()).filter(|_| !self.rules.whole_files);
         let has_grown = self.size() > 0 && self.layers.is_changed() && self.handles.want_publication();
         match verdict {
-            _ if !has_grown => Due::Not,
-            _ if self.handles.have_only_appended(self.layers.only_append()) => Due::Final,
-            Some(Verdict::FirstLines) if self.handles.is_guarded() => Due::Preview,
-            Some(Verdict::FirstLines | Verdict::Output) => Due::Final,
-            Some(Verdict::Unknown) | None => Due::Not,
+            _ if !has_grown => PublicationDue::Not,
+            _ if self.handles.have_only_appended(self.layers.only_append()) => PublicationDue::Final,
+            Some(WritePattern::FirstLines) if self.handles.is_guarded() => PublicationDue::Preview,
+            Some(WritePattern::FirstLines | WritePattern::Output) => PublicationDue::Final,
+            Some(WritePattern::Unknown) | None => PublicationDue::Not,
         }
     }
 
     /// Keeps the last published version, which a preview is about to replace.
     pub(super) fn keep_older(&mut self, outputs: &mut Vec<Output>) {
         if self.older.is_none() {
-            let older = Older { stage: self.layers.spare_stage(), size: self.layers.size_below() };
+            let older = ReplacedContents { stage: self.layers.spare_stage(), size: self.layers.size_below() };
             outputs.push(Output::Keep(older.stage));
             self.older = Some(older);
         }
@@ -61,12 +61,12 @@ impl FileCore {
     /// Forgets the older contents once a killed writer can no longer cause them to be restored.
     pub(super) fn end_preview(&mut self, outputs: &mut Vec<Output>) {
         let is_final = !self.handles.guard_older_contents() || !self.is_named();
-        outputs.extend(self.older.take_if(|_| is_final).map(Older::forget));
+        outputs.extend(self.older.take_if(|_| is_final).map(ReplacedContents::forget));
     }
 
     /// Creates a draft that restores the older contents. Returns whether a preview had replaced them.
     pub(super) fn restore_older(&mut self, outputs: &mut Vec<Output>) -> bool {
-        let Some(Older { stage, size }) = self.older.take() else { return false };
+        let Some(ReplacedContents { stage, size }) = self.older.take() else { return false };
         self.layers.resize(0);
         self.layers.refer(0..size, Source { origin: Origin::Version(stage), at: 0 });
         self.changed(None, false);

@@ -80,7 +80,7 @@ pub enum Unready {
 
 /// State of the stream, which sends the start of the file to the cluster while it is being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stream {
+enum StreamWriterState {
     None,
     /// The streamed data belongs to the current draft.
     Open,
@@ -106,7 +106,7 @@ pub(crate) struct Layers {
     draft: Draft,
     /// Number of the publication that the current draft will be part of.
     number: u64,
-    stream: Stream,
+    stream: StreamWriterState,
     /// Number of bytes handed to the stream writer.
     streamed: u64,
     /// Whether the streamed bytes no longer match the start of the file, so that the stream can only be
@@ -132,7 +132,7 @@ impl Layers {
             sealed: None,
             draft: base.map_or_else(Draft::of_new_file, |base| Draft::on(base.size)),
             number: 1,
-            stream: Stream::None,
+            stream: StreamWriterState::None,
             streamed: 0,
             is_stream_stale: false,
             is_stream_ended: false,
@@ -206,9 +206,9 @@ impl Layers {
             return Ok(parts);
         }
         Err(match self.stream {
-            Stream::Lost(errno) => Unready::Failed(errno),
-            Stream::Open => Unready::Settle(self.unused),
-            Stream::None | Stream::Sealed => Unready::Later,
+            StreamWriterState::Lost(errno) => Unready::Failed(errno),
+            StreamWriterState::Open => Unready::Settle(self.unused),
+            StreamWriterState::None | StreamWriterState::Sealed => Unready::Later,
         })
     }
 
@@ -223,8 +223,8 @@ impl Layers {
         };
         match self.stream {
             _ if self.draft.pieces() >= PIECES_MAX => Err(Unready::Failed(Errno::NOSPC)),
-            Stream::Open => Ok(Target::Stream),
-            Stream::None
+            StreamWriterState::Open => Ok(Target::Stream),
+            StreamWriterState::None
                 if may_begin && self.sealed.is_none() && self.draft.run_before(start) >= stream_after =>
             {
                 Ok(Target::NewStream)
@@ -242,11 +242,11 @@ impl Layers {
     /// Checks whether the file can be changed from `start` on. The stream writer cannot seek backwards.
     pub fn prepare_change(&self, start: u64) -> Result<(), Unready> {
         match self.stream {
-            Stream::Lost(errno) => Err(Unready::Failed(errno)),
-            Stream::Open if self.is_stream_stale || self.is_stream_ended || start < self.streamed => {
+            StreamWriterState::Lost(errno) => Err(Unready::Failed(errno)),
+            StreamWriterState::Open if self.is_stream_stale || self.is_stream_ended || start < self.streamed => {
                 Err(Unready::Settle(self.unused))
             }
-            Stream::None | Stream::Open | Stream::Sealed => Ok(()),
+            StreamWriterState::None | StreamWriterState::Open | StreamWriterState::Sealed => Ok(()),
         }
     }
 
@@ -262,7 +262,7 @@ impl Layers {
         let end = range.end;
         self.draft.write(range, source, appends);
         if target == Target::NewStream {
-            (self.stream, self.streamed, self.is_stream_stale) = (Stream::Open, 0, false);
+            (self.stream, self.streamed, self.is_stream_stale) = (StreamWriterState::Open, 0, false);
             self.is_stream_ended = false;
         }
         if origin == Origin::Stream {
@@ -276,7 +276,7 @@ impl Layers {
         self.draft.resize(size);
         let is_abandoned = size == 0 && self.has_stream();
         if is_abandoned {
-            self.stream = Stream::None;
+            self.stream = StreamWriterState::None;
         }
         is_abandoned
     }
@@ -310,11 +310,11 @@ impl Layers {
         if let Some(sealed) = &mut self.sealed {
             sealed.draft.settle(stage);
         }
-        self.stream = Stream::None;
+        self.stream = StreamWriterState::None;
     }
 
     pub fn lose_stream(&mut self, errno: Errno) {
-        self.stream = Stream::Lost(errno);
+        self.stream = StreamWriterState::Lost(errno);
     }
 
     /// Seals the draft for publication. Later changes go into a new draft.
@@ -324,8 +324,8 @@ impl Layers {
         let draft = std::mem::replace(&mut self.draft, next);
         self.sealed = Some(Sealed { draft, number: self.number, rebased: 0 });
         self.number += 1;
-        if self.stream == Stream::Open {
-            self.stream = Stream::Sealed;
+        if self.stream == StreamWriterState::Open {
+            self.stream = StreamWriterState::Sealed;
         }
         self.new_stage();
     }
@@ -342,7 +342,7 @@ impl Layers {
         let plan = |from| Plan::new(parts(&[draft], from..draft.size()));
         match self.stream {
             _ if !draft.uses_stream() => Ok(Contents::Plan(plan(0))),
-            Stream::Lost(errno) => Err(Unready::Failed(errno)),
+            StreamWriterState::Lost(errno) => Err(Unready::Failed(errno)),
             _ if self.is_stream_stale => Err(Unready::Settle(self.unused)),
             _ => Ok(Contents::Stream(plan(self.streamed))),
         }
@@ -352,8 +352,8 @@ impl Layers {
     pub fn published(&mut self, version: Version) {
         self.sealed = None;
         self.base = Some(version);
-        if self.stream == Stream::Sealed {
-            self.stream = Stream::None;
+        if self.stream == StreamWriterState::Sealed {
+            self.stream = StreamWriterState::None;
         }
         if self.draft.rebase(version.size) {
             self.new_stage();
@@ -398,19 +398,19 @@ impl Layers {
         self.is_stream_stale |= sealed.draft.size() != self.streamed || !newer.is_blank();
         self.is_stream_ended = true;
         self.draft = sealed.draft.then(newer);
-        if self.stream == Stream::Sealed {
-            self.stream = Stream::Open;
+        if self.stream == StreamWriterState::Sealed {
+            self.stream = StreamWriterState::Open;
         }
     }
 
     pub fn has_stream(&self) -> bool {
-        matches!(self.stream, Stream::Open | Stream::Lost(_))
+        matches!(self.stream, StreamWriterState::Open | StreamWriterState::Lost(_))
     }
 
     /// Returns the stage to settle the stream into, if the stream no longer matches the start of the draft
     /// and its writer therefore cannot finish the file.
     pub fn stale_stream(&self) -> Option<StageId> {
-        let is_stale = self.stream == Stream::Open && self.is_stream_stale && self.draft.uses_stream();
+        let is_stale = self.stream == StreamWriterState::Open && self.is_stream_stale && self.draft.uses_stream();
         is_stale.then_some(self.unused)
     }
 
@@ -426,8 +426,8 @@ impl Layers {
         } else {
             None
         };
-        if self.stream != Stream::Sealed {
-            self.stream = Stream::None;
+        if self.stream != StreamWriterState::Sealed {
+            self.stream = StreamWriterState::None;
         }
         contents
     }

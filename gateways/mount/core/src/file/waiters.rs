@@ -5,24 +5,24 @@ use crate::errno::Errno;
 use crate::request::RequestId;
 
 #[derive(Debug, Clone, Copy)]
-struct Waiting {
+struct PublicationWaiter {
     request: RequestId,
     /// The request is answered when the publication with this number has ended.
     number: u64,
     /// Whether a program receives the reply, as with close(2) and fsync(2).
-    is_heard: bool,
+    is_program_waiting: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    waiting: Vec<Waiting>,
+    waiting: Vec<PublicationWaiter>,
     /// Number of the last publication that took too long.
     given_up: u64,
 }
 
 impl Waiters {
-    pub fn add(&mut self, request: RequestId, number: u64, is_heard: bool) {
-        self.waiting.push(Waiting { request, number, is_heard });
+    pub fn add(&mut self, request: RequestId, number: u64, is_program_waiting: bool) {
+        self.waiting.push(PublicationWaiter { request, number, is_program_waiting });
     }
 
     pub fn is_empty(&self) -> bool {
@@ -53,6 +53,6 @@ impl Waiters {
 
     /// Returns whether a publication has taken too long and no program waits for it any more.
     pub fn have_given_up(&self, number: u64) -> bool {
-        self.given_up >= number && self.waiting.iter().all(|waiting| !waiting.is_heard)
+        self.given_up >= number && self.waiting.iter().all(|waiting| !waiting.is_program_waiting)
     }
 }

@@ -11,7 +11,7 @@ use super::ranges::Ranges;
 use super::{Job, Mode, Range};
 
 #[derive(Debug, Default)]
-pub(super) struct Claim {
+pub(super) struct ClusterLockClaim {
     /// Ranges that may be granted to programs.
     pub usable: Ranges,
     /// Ranges that the shard may have recorded for this mount, including ones being returned and ones
@@ -26,7 +26,7 @@ pub(super) struct Claim {
     pub tried: BTreeSet<Range>,
 }
 
-impl Claim {
+impl ClusterLockClaim {
     pub fn has_ranges(&self) -> bool {
         !self.recorded.is_empty()
     }

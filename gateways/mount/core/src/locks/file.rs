@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use eggs_proto::pb::{self, LockAction, LockKind};
 
-use super::claim::Claim;
-use super::holders::Holders;
+use super::claim::ClusterLockClaim;
+use super::holders::LocalLockHolders;
 use super::{Action, Blocker, Event, Job, KEPT_FOR, LockCall, Mode, Output, Range};
 use crate::{Errno, NodeId, RequestId};
 
 /// Maximum number of ranges that programs on this host may have locked in one file.
 const RANGES_MAX: usize = 16_384;
 /// Maximum number of unused ranges that the mount keeps, because the shard can store only a few.
-const KEPT_MAX: usize = 16;
+const UNUSED_RANGES_MAX: usize = 16;
 /// How long a non-blocking call waits for another host to say whether it uses a range. That host may be dead.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed job.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 type Answer = Result<Option<Blocker>, Errno>;
 
 #[derive(Debug)]
-struct Waiter {
+struct PendingLockCall {
     id: RequestId,
     call: LockCall,
     /// When the shard first queued this call's request.
@@ -36,10 +36,10 @@ struct Waiter {
     is_interrupted: bool,
 }
 
-impl Waiter {
+impl PendingLockCall {
     /// Returns the request that the cluster must grant first. A test call also acquires the range, since that
     /// is the only way to tell whether another host merely keeps it or uses it.
-    fn request(&self, claim: &Claim) -> Option<(LockAction, Range)> {
+    fn request(&self, claim: &ClusterLockClaim) -> Option<(LockAction, Range)> {
         // Never wait for a shared-memory lock: the program would mistake what another host left there for
         // initialised memory.
         let waits = self.call.action == Action::Wait && self.call.range.mode != Mode::SharedHere;
@@ -57,7 +57,7 @@ impl Waiter {
 
 /// The remaining cleanup after the lease has ended.
 #[derive(Debug, Clone, Copy)]
-enum Loss {
+enum LeaseLossStep {
     Discard {
         was_locked: bool,
     },
@@ -68,19 +68,19 @@ enum Loss {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct File {
+pub(super) struct FileLockState {
     kind: LockKind,
-    pub holders: Holders,
+    pub holders: LocalLockHolders,
     /// Waiting calls, in arrival order.
-    waiters: Vec<Waiter>,
-    claim: Claim,
+    waiters: Vec<PendingLockCall>,
+    claim: ClusterLockClaim,
     job: Option<Job>,
     /// The node that shows everything written under earlier locks. A file has several nodes while programs
     /// read older versions.
     fresh: Option<NodeId>,
     /// The latest grant that has not been followed by a refresh.
     grant: Option<u64>,
-    loss: Option<Loss>,
+    loss: Option<LeaseLossStep>,
     kept_until: Option<Duration>,
     paused_until: Duration,
     wake_at: Option<Duration>,
@@ -89,9 +89,9 @@ pub(super) struct File {
     outputs: Vec<Output>,
 }
 
-impl File {
-    pub fn new(kind: LockKind) -> File {
-        File { kind, ..File::default() }
+impl FileLockState {
+    pub fn new(kind: LockKind) -> FileLockState {
+        FileLockState { kind, ..FileLockState::default() }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -142,8 +142,8 @@ impl File {
             Event::Wanted(range) => drop(self.claim.wanted.insert(range)),
             Event::Tried(range) => drop(self.claim.tried.insert(range)),
             Event::LeaseEnded => {
-                let discard = Loss::Discard { was_locked: self.holders.count() > 0 };
-                self.loss.get_or_insert(if self.claim.has_ranges() { discard } else { Loss::Leave });
+                let discard = LeaseLossStep::Discard { was_locked: self.holders.count() > 0 };
+                self.loss.get_or_insert(if self.claim.has_ranges() { discard } else { LeaseLossStep::Leave });
                 self.waiters.iter_mut().for_each(|waiter| waiter.has_turn = false);
                 self.paused_until = self.now;
             }
@@ -163,7 +163,7 @@ impl File {
             Action::Try | Action::Wait if self.holders.count() >= RANGES_MAX => {
                 self.outputs.push(Output::Reply(id, Err(Errno::NOLCK)));
             }
-            _ => self.waiters.push(Waiter {
+            _ => self.waiters.push(PendingLockCall {
                 id,
                 call,
                 queued_at: None,
@@ -192,7 +192,7 @@ impl File {
     /// too many.
     fn shrink(&mut self) {
         let is_over = self.kept_until.take_if(|until| *until <= self.now).is_some();
-        if is_over || self.claim.is_in_demand() || self.claim.usable.len() > self.holders.count() + KEPT_MAX {
+        if is_over || self.claim.is_in_demand() || self.claim.usable.len() > self.holders.count() + UNUSED_RANGES_MAX {
             let granted = self.waiters.iter().filter(|waiter| waiter.has_turn);
             self.claim.shrink(self.holders.ranges().chain(granted.map(|waiter| waiter.call.range)));
         }
@@ -203,7 +203,7 @@ impl File {
     }
 
     /// Answers the calls for which `decide` has an answer. Returns whether there were any.
-    fn answer(&mut self, mut decide: impl FnMut(&mut File, &mut Waiter) -> Option<Answer>) -> bool {
+    fn answer(&mut self, mut decide: impl FnMut(&mut FileLockState, &mut PendingLockCall) -> Option<Answer>) -> bool {
         let before = self.waiters.len();
         for mut waiter in std::mem::take(&mut self.waiters) {
             match decide(self, &mut waiter) {
@@ -217,7 +217,7 @@ impl File {
         self.waiters.len() < before
     }
 
-    fn decide(&mut self, waiter: &mut Waiter, is_trusted: bool) -> Option<Answer> {
+    fn decide(&mut self, waiter: &mut PendingLockCall, is_trusted: bool) -> Option<Answer> {
         let call = waiter.call;
         if waiter.is_interrupted && self.waits_for_holder(waiter) {
             return Some(Err(Errno::INTR));
@@ -243,7 +243,7 @@ impl File {
 
     /// Returns whether a call is blocked by another program or host, rather than just waiting for the
     /// cluster's reply.
-    fn waits_for_holder(&self, waiter: &Waiter) -> bool {
+    fn waits_for_holder(&self, waiter: &PendingLockCall) -> bool {
         let is_queued = |request @ (action, range)| {
             let is_being_sent = self.job == Some(Job::Take(action, range));
             waiter.queued_at.is_some() || (self.claim.due_at(request) > self.now && !is_being_sent)
@@ -253,16 +253,16 @@ impl File {
     }
 
     /// Returns whether no program on this host holds a conflicting lock.
-    fn is_free(&self, waiter: &Waiter) -> bool {
+    fn is_free(&self, waiter: &PendingLockCall) -> bool {
         self.holders.blockers(&waiter.call).next().is_none()
     }
 
     fn begin_job(&mut self) {
         self.job = match self.loss {
-            Some(Loss::Discard { was_locked }) => Some(Job::Discard { was_locked }),
+            Some(LeaseLossStep::Discard { was_locked }) => Some(Job::Discard { was_locked }),
             // The former holders may have opened and written other files of the family in the meantime.
-            Some(Loss::Drain) => (self.holders.count() == 0).then_some(Job::Discard { was_locked: false }),
-            Some(Loss::Leave) => Some(Job::LeaveLease),
+            Some(LeaseLossStep::Drain) => (self.holders.count() == 0).then_some(Job::Discard { was_locked: false }),
+            Some(LeaseLossStep::Leave) => Some(Job::LeaveLease),
             None => self.claim.give_back().or_else(|| self.job_for_waiters()).or_else(|| self.claim.deny()),
         };
         let Some(job) = self.job else { return };
@@ -277,7 +277,7 @@ impl File {
     fn job_for_waiters(&self) -> Option<Job> {
         let free = || self.waiters.iter().filter(|waiter| self.is_free(waiter));
         let needed = free().filter_map(|waiter| waiter.request(&self.claim)).collect();
-        let job = |waiter: &Waiter| match waiter.request(&self.claim) {
+        let job = |waiter: &PendingLockCall| match waiter.request(&self.claim) {
             Some((action, range)) => {
                 (self.claim.due_at((action, range)) <= self.now).then_some(Job::Take(action, range))
             }
@@ -290,10 +290,10 @@ impl File {
     fn end_job(&mut self, result: &Result<pb::LockReply, Errno>) {
         let Some(job) = self.job.take() else { return };
         match (job, result) {
-            (Job::Discard { was_locked: true }, Ok(_)) => self.loss = Some(Loss::Drain),
-            (Job::Discard { was_locked: false }, Ok(_)) => self.loss = Some(Loss::Leave),
+            (Job::Discard { was_locked: true }, Ok(_)) => self.loss = Some(LeaseLossStep::Drain),
+            (Job::Discard { was_locked: false }, Ok(_)) => self.loss = Some(LeaseLossStep::Leave),
             (Job::Discard { .. }, Err(errno)) => self.fail(*errno),
-            (Job::LeaveLease, _) => (self.loss, self.claim) = (None, Claim::default()),
+            (Job::LeaveLease, _) => (self.loss, self.claim) = (None, ClusterLockClaim::default()),
             _ if self.loss.is_some() => {}
             (Job::Take(action, range), Ok(reply)) => self.have_asked((action, range), reply),
             (Job::Refresh { .. }, Ok(_)) => self.grant = None,

@@ -12,7 +12,7 @@ use super::{Action, Blocker, LockCall, LockOwner, Mode, Range};
 use crate::NodeId;
 
 #[derive(Debug)]
-struct Holder {
+struct LocalLockHolder {
     /// The owner's latest call. The owner's locks end at the latest when that call's handle is released.
     call: LockCall,
     ranges: Ranges,
@@ -28,9 +28,9 @@ impl LockCall {
 
 /// Owners that have a lock, or whose latest call was a probe.
 #[derive(Debug, Default)]
-pub(super) struct Holders(BTreeMap<LockOwner, Holder>);
+pub(super) struct LocalLockHolders(BTreeMap<LockOwner, LocalLockHolder>);
 
-impl Holders {
+impl LocalLockHolders {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -61,7 +61,7 @@ impl Holders {
 
     /// Records an incoming call, and returns it with the mode that it needs.
     pub fn note(&mut self, mut call: LockCall) -> LockCall {
-        if let Some(Holder { call: before, .. }) = self.0.get(&call.owner)
+        if let Some(LocalLockHolder { call: before, .. }) = self.0.get(&call.owner)
             && before.is_probe()
             && call.action != Action::Test
             && call.range == (Range { mode: Mode::Shared, ..before.range })
@@ -87,7 +87,7 @@ impl Holders {
         let mut ranges = before.map(|holder| holder.ranges).unwrap_or_default();
         change(&mut ranges);
         if !ranges.is_empty() || call.is_probe() {
-            self.0.insert(call.owner, Holder { call: LockCall { pid, ..*call }, ranges });
+            self.0.insert(call.owner, LocalLockHolder { call: LockCall { pid, ..*call }, ranges });
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::acl::{self, ACCESS, PosixAcl, SETGID};
 
 use super::xattrs::reply_with;
-use super::{Decision, Names, Next, Outcome, stale_if_gone};
+use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
 use crate::attributes::Attributes;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -37,14 +37,14 @@ impl Names {
         let stored = value.filter(|_| access.is_none_or(PosixAcl::is_extended));
         let is_there = node.xattrs.iter().any(|(known, _)| known == name);
         if value.is_none() && !is_there {
-            return Ok(Next::Reply(Reply::Done));
+            return Ok(RequestStep::Reply(Reply::Done));
         }
         let change = AclChange {
             mode: access.map(|acl| acl.applied_to(self.mode_kept_by(groups, &node.attributes))),
             set: stored.map(|value| (name.clone(), value.clone())),
             remove: (stored.is_none() && is_there).then(|| name.clone()),
         };
-        Ok(Next::Ask(Call::SetAcl { inode, change }))
+        Ok(RequestStep::Ask(Call::SetAcl { inode, change }))
     }
 
     /// Returns the mode that remains after the change. As with `chmod`, the setgid bit is kept only for
@@ -67,7 +67,7 @@ impl Names {
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
             // The file was saved in the meantime, or programs have its previous version open.
-            return Ok(Next::Ask(Call::SetAcl { inode: node.inode(), change: change.clone() }));
+            return Ok(RequestStep::Ask(Call::SetAcl { inode: node.inode(), change: change.clone() }));
         }
         // The task of a file that is open for writing has reported the change already.
         if node.written.is_none() {
@@ -79,6 +79,6 @@ impl Names {
             node.changed = self.changes;
             node.known_until = Duration::ZERO;
         }
-        Ok(Next::Reply(Reply::Done))
+        Ok(RequestStep::Reply(Reply::Done))
     }
 }

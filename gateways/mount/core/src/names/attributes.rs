@@ -5,7 +5,7 @@ use std::time::Duration;
 use eggs_proto::InodeType;
 
 use super::dot_eggs::is_special;
-use super::{Decision, Names, Next, Outcome, stale_if_gone};
+use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
 use crate::attributes::{Changes, without_setid};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -20,10 +20,10 @@ impl Names {
         // each read.
         let known_for = node.known_until.saturating_sub(self.now);
         if (!is_known_here && known_for.is_zero()) || self.nodes.must_recount(node) {
-            return Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }));
+            return Ok(RequestStep::Ask(Call::Stat { view: node.view, inode: node.inode() }));
         }
-        let believed = if is_known_here { self.believed_in(node.view) } else { known_for };
-        Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
+        let believed = if is_known_here { self.ttl_for(node.view) } else { known_for };
+        Ok(RequestStep::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
     /// Stores attributes fetched from the cluster. Returns false if they may predate a change made through
@@ -45,7 +45,7 @@ impl Names {
             Err(errno) => return Err(stale_if_gone(errno)),
         };
         let view = self.nodes.get(id).ok_or(Errno::STALE)?.view;
-        let until = self.now + self.believed_in(view);
+        let until = self.now + self.ttl_for(view);
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         Ok(node.inode() == found.attributes.inode && node.learn(found, question.asked, until))
     }
@@ -53,8 +53,8 @@ impl Names {
     pub(super) fn have_attributes(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         let is_new = self.learn(id, question, answer)?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
-        let believed = if is_new { self.believed_in(node.view) } else { Duration::ZERO };
-        Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
+        let believed = if is_new { self.ttl_for(node.view) } else { Duration::ZERO };
+        Ok(RequestStep::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
     pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes) -> Decision {
@@ -82,7 +82,7 @@ impl Names {
         if changes == Changes::default() {
             return self.attributes(id);
         }
-        Ok(Next::Ask(Call::SetAttributes { inode, changes }))
+        Ok(RequestStep::Ask(Call::SetAttributes { inode, changes }))
     }
 
     pub(super) fn have_set_attributes(
@@ -102,7 +102,7 @@ impl Names {
         if node.inode() != *inode {
             // Either the file was saved in the meantime with the old attributes, or programs have the
             // previous version open and see its attributes.
-            return Ok(Next::Ask(Call::SetAttributes { inode: node.inode(), changes: *changes }));
+            return Ok(RequestStep::Ask(Call::SetAttributes { inode: node.inode(), changes: *changes }));
         }
         // If the file is being written, its task has already reported the change.
         if node.written.is_none() {
@@ -111,13 +111,13 @@ impl Names {
             (node.changed, node.known_until) = (self.changes, Duration::ZERO);
         }
         let attributes = node.attributes;
-        Ok(Next::Reply(Reply::Attributes(self.show(id, attributes, Duration::ZERO))))
+        Ok(RequestStep::Reply(Reply::Attributes(self.show(id, attributes, Duration::ZERO))))
     }
 
     pub(super) fn read_link(&mut self, id: NodeId) -> Decision {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         match node.attributes.kind {
-            InodeType::Symlink => Ok(Next::Ask(Call::ReadLink { inode: node.inode() })),
+            InodeType::Symlink => Ok(RequestStep::Ask(Call::ReadLink { inode: node.inode() })),
             InodeType::File | InodeType::Directory => Err(Errno::INVAL),
         }
     }

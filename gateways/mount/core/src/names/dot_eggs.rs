@@ -10,7 +10,7 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use eggs_proto::acl::is_acl;
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -44,7 +44,7 @@ impl Names {
     }
 
     /// Returns the virtual entry, if any, for a name that the cluster does not have.
-    pub(super) fn stand_in(&mut self, view: View, place: &NameInDir, asked: u64) -> Option<Next> {
+    pub(super) fn stand_in(&mut self, view: View, place: &NameInDir, asked: u64) -> Option<RequestStep> {
         let eggs = self.eggs_place();
         if view != self.settings.view {
             return None;
@@ -62,21 +62,21 @@ impl Names {
 
     /// Replies with the virtual `.eggs`, used while no real one exists. It has the permissions of the root,
     /// in which it would be created.
-    pub(super) fn eggs(&mut self, asked: u64) -> Next {
+    pub(super) fn eggs(&mut self, asked: u64) -> RequestStep {
         let InodeInfo { attributes, mut xattrs } = self.nodes.root();
         xattrs.retain(|(name, _)| is_acl(name));
         let found = InodeInfo { xattrs, ..self.special(EGGS, attributes.mode) };
-        Next::Reply(Reply::Entry(self.entry((self.settings.view, self.eggs_place()), found, asked)))
+        RequestStep::Reply(Reply::Entry(self.entry((self.settings.view, self.eggs_place()), found, asked)))
     }
 
-    fn in_eggs(&mut self, name: &[u8]) -> Option<Next> {
+    fn in_eggs(&mut self, name: &[u8]) -> Option<RequestStep> {
         let (view, found) = match name {
             b"at" => (self.settings.view, self.special(TIMES, 0o555)),
             b"snapshots" => (self.settings.view, self.special(SNAPSHOTS, 0o555)),
             b"dead" => (View::Dead, self.nodes.root()),
             _ => return None,
         };
-        Some(Next::Reply(Reply::Entry(self.entry((view, top(&[name])), found, self.changes))))
+        Some(RequestStep::Reply(Reply::Entry(self.entry((view, top(&[name])), found, self.changes))))
     }
 
     fn special(&self, inode: InodeId, mode: u32) -> InodeInfo {
@@ -106,7 +106,7 @@ impl Names {
         let Attributes { mode, uid, gid, .. } = eggs.attributes;
         let permissions = NewPermissions { mode, owner: Owner { uid, gid }, acls: eggs.xattrs.clone() };
         let make = Call::MakeEggs { place: self.eggs_place(), permissions };
-        Some(self.to_change(NodeId::ROOT).map(|_| Next::Ask(make)))
+        Some(self.to_change(NodeId::ROOT).map(|_| RequestStep::Ask(make)))
     }
 
     /// Points the `.eggs` node at the newly created real directory, and restarts the request.

@@ -10,13 +10,13 @@ use std::time::Duration;
 use eggs_proto::InodeId;
 
 use super::dot_eggs::is_special;
-use super::{Decision, Names, Next};
+use super::{Decision, Names, RequestStep};
 use crate::request::{Entry, NameInDir, Reply};
 use crate::{Errno, InodeInfo, NodeId, View};
 
 /// Where a file was last seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sighting {
+pub struct FileObservation {
     pub node: NodeId,
     pub identity: u64,
     pub name: NameInDir,
@@ -32,7 +32,7 @@ pub enum HandleCheck {
     Directory(InodeId),
     /// The file must be below the root and have a node for its newest version. `None` means that only the
     /// shell knows where the file was.
-    File(Option<Sighting>),
+    File(Option<FileObservation>),
 }
 
 impl Names {
@@ -40,12 +40,12 @@ impl Names {
     /// handles from other clusters' handles.
     pub fn export(&mut self, generation: u16) {
         self.exported_generation = Some(generation);
-        self.nodes.sightings = Some(Vec::new());
+        self.nodes.observations = Some(Vec::new());
     }
 
     /// Returns the files that were seen under a new name since the last call.
-    pub fn take_sightings(&mut self) -> Vec<Sighting> {
-        self.nodes.sightings.as_mut().map(std::mem::take).unwrap_or_default()
+    pub fn take_sightings(&mut self) -> Vec<FileObservation> {
+        self.nodes.observations.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the check needed before a request about a node. A request that `opens` the node does not trust
@@ -68,7 +68,7 @@ impl Names {
             return name.map_or(HandleCheck::Nothing, |name| HandleCheck::Inside(name.directory));
         }
         let identity = node.attributes.identity;
-        HandleCheck::File(node.name().map(|name| Sighting { node: id, identity, name: name.clone() }))
+        HandleCheck::File(node.name().map(|name| FileObservation { node: id, identity, name: name.clone() }))
     }
 
     /// Counts a lookup, so that the node survives if the kernel forgets it now. Returns false if the node
@@ -84,7 +84,7 @@ impl Names {
     }
 
     pub fn version(&self, id: NodeId) -> Option<InodeId> {
-        self.nodes.get(id).map(super::nodes::Node::inode)
+        self.nodes.get(id).map(super::nodes::KernelNode::inode)
     }
 
     /// Records where a handle's file was found, like a lookup that started after `asked` changes. Returns the
@@ -106,6 +106,6 @@ impl Names {
         let attributes = self.nodes.get(id).ok_or(Errno::STALE)?.attributes;
         self.nodes.count_lookup(id);
         let shown = self.show(id, attributes, Duration::ZERO);
-        Ok(Next::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
+        Ok(RequestStep::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use eggs_proto::InodeId;
 
 use super::Names;
-use super::nodes::Node;
+use super::nodes::KernelNode;
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::numbers::NodeId;
 use crate::request::{HandleId, NameInDir, Output};
@@ -43,7 +43,7 @@ pub struct OpenVersion {
     last_opened: Option<HandleId>,
 }
 
-impl Node {
+impl KernelNode {
     /// Whether the file was rewritten or removed after the version that is open.
     pub fn is_superseded(&self) -> bool {
         self.following.as_ref().is_some_and(|following| following.superseded == Some(self.inode()))

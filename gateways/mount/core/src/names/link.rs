@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{InodeId, Time};
 
-use super::nodes::Node;
-use super::{Decision, Names, Next, Outcome, stale_if_gone};
+use super::nodes::KernelNode;
+use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
 use crate::attributes::{InodeInfo, Links, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -26,7 +26,7 @@ impl Names {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let from = self.anchored(id).or_else(|| node.place.clone());
         let from = from.ok_or(if node.removed { Errno::NOENT } else { Errno::STALE })?;
-        Ok(Next::Ask(Call::Link { node: id, from, known: (version, node.attributes.identity), to }))
+        Ok(RequestStep::Ask(Call::Link { node: id, from, known: (version, node.attributes.identity), to }))
     }
 
     pub(super) fn have_linked(&mut self, parent: NodeId, question: &Question, answer: Outcome) -> Decision {
@@ -43,7 +43,7 @@ impl Names {
             self.changed_names.note(self.changes, from.clone());
         }
         self.nodes.recount(self.changes);
-        Ok(Next::Reply(Reply::Entry(entry)))
+        Ok(RequestStep::Reply(Reply::Entry(entry)))
     }
 
     /// Leaves the node where it is, as if another host had made the link. The kernel caches nothing of the
@@ -65,12 +65,12 @@ impl Names {
         let attributes = node.attributes;
         self.nodes.count_lookup(id);
         let shown = Shown { links: 2, ..self.show(id, attributes, Duration::ZERO) };
-        Ok(Next::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
+        Ok(RequestStep::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
     }
 
     /// Returns whether the node is a regular file without hard links that no program has open.
     pub fn is_closed_plain_file(&self, id: NodeId) -> bool {
-        let is_plain = |node: &Node| {
+        let is_plain = |node: &KernelNode| {
             node.attributes.is_file() && node.attributes.links.is_none() && node.linked.is_none()
         };
         self.nodes.get(id).is_some_and(is_plain) && !self.is_open_in_kernel(id)

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
-use super::listing_cache::{Gathered, KeptEntry, Stamp};
-use super::{Decision, Names, Next, Outcome, stale_if_gone};
+use super::listing_cache::{PartialCachedListing, CachedListingEntry, DirChangeStamp};
+use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::{NodeId, number};
@@ -27,7 +27,7 @@ use crate::request::{
 };
 
 /// A listing remembers the name of one entry in this many.
-const REMEMBERED_EACH: u64 = 256;
+const REMEMBERED_NAME_INTERVAL: u64 = 256;
 /// `.` and `..`, and the number of the first entry after them.
 const DOTS: [&[u8]; 2] = [b".", b".."];
 pub(super) const FIRST: u64 = DOTS.len() as u64;
@@ -41,14 +41,14 @@ const WORD: usize = 8;
 const AS_OPENED_FOR: Duration = Duration::from_secs(10);
 
 /// The space left in a reply.
-struct Room {
+struct ReplySpace {
     bytes: usize,
     entry_bytes: usize,
 }
 
-impl Room {
-    fn of(wanted: Wanted) -> Room {
-        Room {
+impl ReplySpace {
+    fn of(wanted: Wanted) -> ReplySpace {
+        ReplySpace {
             bytes: wanted.room as usize,
             entry_bytes: if wanted.plus { ENTRY_PLUS_BYTES } else { ENTRY_BYTES },
         }
@@ -64,7 +64,7 @@ impl Room {
 
 /// State of an open directory.
 #[derive(Debug)]
-pub(super) struct Listing {
+pub(super) struct DirHandleListing {
     pub node: NodeId,
     /// The directory that the node represented when the listing started.
     directory: InodeId,
@@ -86,13 +86,13 @@ pub(super) struct Listing {
     snapshots: BTreeMap<Bytes, Past>,
     /// All entries, if the directory has not changed since an earlier listing. Otherwise `gathered` collects
     /// the entries read so far.
-    kept: Option<Arc<[KeptEntry]>>,
-    gathered: Option<Gathered>,
+    kept: Option<Arc<[CachedListingEntry]>>,
+    gathered: Option<PartialCachedListing>,
 }
 
-impl Listing {
-    fn new(node: NodeId, directory: InodeId, opened_at: Duration) -> Listing {
-        Listing {
+impl DirHandleListing {
+    fn new(node: NodeId, directory: InodeId, opened_at: Duration) -> DirHandleListing {
+        DirHandleListing {
             node,
             directory,
             opened_at,
@@ -156,7 +156,7 @@ impl Listing {
         let last = page.entries.len().checked_sub(1);
         for (n, entry) in page.entries.iter().enumerate() {
             let number = first + n as u64;
-            if number.is_multiple_of(REMEMBERED_EACH) || Some(n) == last {
+            if number.is_multiple_of(REMEMBERED_NAME_INTERVAL) || Some(n) == last {
                 self.remembered.insert(number, entry.name.clone());
             }
         }
@@ -171,9 +171,9 @@ impl Names {
     pub(super) fn open_directory(&mut self, id: NodeId) -> Decision {
         let (_, directory) = self.directory(id)?;
         let handle = self.next_handle();
-        self.listings.insert(handle, Listing::new(id, directory, self.now));
+        self.listings.insert(handle, DirHandleListing::new(id, directory, self.now));
         self.nodes.open(id);
-        Ok(Next::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
+        Ok(RequestStep::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
     }
 
     pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
@@ -181,20 +181,20 @@ impl Names {
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if wanted.offset == 0 {
             // rewinddir(3) must show the current contents.
-            *listing = Listing::new(listing.node, directory, listing.opened_at);
+            *listing = DirHandleListing::new(listing.node, directory, listing.opened_at);
             if view == View::Now && self.kept.has(directory) {
-                return Ok(Next::Ask(Call::Stat { view, inode: directory }));
+                return Ok(RequestStep::Ask(Call::Stat { view, inode: directory }));
             }
             let node = self.nodes.get(listing.node).filter(|_| view == View::Now);
-            listing.gathered = node.map(|node| Gathered::new(Stamp::of(&node.attributes)));
+            listing.gathered = node.map(|node| PartialCachedListing::new(DirChangeStamp::of(&node.attributes)));
         }
         if listing.directory != directory {
             let is_whole = listing.ends_before(wanted.offset);
-            return if is_whole { Ok(Next::Reply(Reply::Names(Vec::new()))) } else { Err(Errno::STALE) };
+            return if is_whole { Ok(RequestStep::Reply(Reply::Names(Vec::new()))) } else { Err(Errno::STALE) };
         }
         if is_special(directory) && listing.known_until.is_zero() {
             if directory == SNAPSHOTS {
-                return Ok(Next::Ask(Call::Snapshots));
+                return Ok(RequestStep::Ask(Call::Snapshots));
             }
             listing.load_special(BTreeMap::new());
         }
@@ -211,20 +211,20 @@ impl Names {
         {
             return step;
         }
-        Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
+        Ok(RequestStep::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
     }
 
     /// Continues a listing once the directory's current times have arrived from the cluster.
-    fn have_stamp(&mut self, handle: HandleId, wanted: Wanted, stamp: Stamp) -> Decision {
+    fn have_stamp(&mut self, handle: HandleId, wanted: Wanted, stamp: DirChangeStamp) -> Decision {
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         listing.kept = self.kept.get(stamp);
         if listing.kept.is_some() {
             return self.list_kept(handle, wanted);
         }
-        listing.gathered = Some(Gathered::new(stamp));
+        listing.gathered = Some(PartialCachedListing::new(stamp));
         let directory = listing.directory;
         let after = Bytes::new();
-        Ok(Next::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
+        Ok(RequestStep::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
     }
 
     /// Replies from the cached listing. The kernel always wants attributes in its first request. That request
@@ -232,7 +232,7 @@ impl Names {
     fn list_kept(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let mut names = Vec::new();
-        let mut room = Room::of(wanted);
+        let mut room = ReplySpace::of(wanted);
         names.extend(self.dots(listing.node, wanted, &mut room));
         let skipped = usize::try_from(wanted.offset.saturating_sub(FIRST)).unwrap_or(usize::MAX);
         let entries = listing.kept.as_deref().filter(|_| !wanted.plus).and_then(|kept| kept.get(skipped..));
@@ -247,11 +247,11 @@ impl Names {
                 entry: None,
             }
         }));
-        Ok(Next::Reply(Reply::Names(names)))
+        Ok(RequestStep::Reply(Reply::Names(names)))
     }
 
     /// Returns whichever of `.` and `..` are requested.
-    fn dots(&self, directory: NodeId, wanted: Wanted, room: &mut Room) -> Vec<Named> {
+    fn dots(&self, directory: NodeId, wanted: Wanted, room: &mut ReplySpace) -> Vec<Named> {
         let dots = (0..FIRST).zip(DOTS).filter(|(number, name)| *number >= wanted.offset && room.takes(name));
         let named = |(number, name)| {
             let name = Bytes::from_static(name);
@@ -271,7 +271,7 @@ impl Names {
             return Err(Errno::STALE);
         }
         let view = View::At(Time(time.0.saturating_sub(ago.as_nanos() as u64)));
-        Ok(Next::Ask(Call::List { view, directory, after, first, plus }))
+        Ok(RequestStep::Ask(Call::List { view, directory, after, first, plus }))
     }
 
     /// Replies with the entries from `number` on, or requests them from the cluster.
@@ -285,14 +285,14 @@ impl Names {
                 let ended = listing.page.ended;
                 let names = self.names_from(handle, at, wanted);
                 if ended || !names.is_empty() {
-                    return Ok(Next::Reply(Reply::Names(names)));
+                    return Ok(RequestStep::Reply(Reply::Names(names)));
                 }
                 // All remaining entries of the page are gone. An empty reply would signal the end of the
                 // directory.
                 self.listings.get(&handle).ok_or(Errno::BADF)?.before(end)
             }
         };
-        Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
+        Ok(RequestStep::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
     }
 
     pub(super) fn have_listed(
@@ -311,7 +311,7 @@ impl Names {
         let (view, first, plus, page) = match (&question.call, answer) {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
             (Call::Stat { .. }, Answer::Found(found)) => {
-                return self.have_stamp(handle, wanted, Stamp::of(&found.attributes));
+                return self.have_stamp(handle, wanted, DirChangeStamp::of(&found.attributes));
             }
             (Call::Snapshots, Answer::Snapshots(snapshots)) => {
                 self.listings.get_mut(&handle).ok_or(Errno::BADF)?.load_special(snapshots);
@@ -319,7 +319,7 @@ impl Names {
             }
             _ => return Err(Errno::IO),
         };
-        let known_until = self.now + self.believed_in(*view);
+        let known_until = self.now + self.ttl_for(*view);
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if *view == View::Now {
             self.walk.have_listed(&page);
@@ -347,7 +347,7 @@ impl Names {
         let node = listing.node;
         let first = listing.first;
         let asked = listing.asked;
-        let mut room = Room::of(wanted);
+        let mut room = ReplySpace::of(wanted);
         names.extend(self.dots(node, wanted, &mut room));
         for (listed, offset) in page.entries.iter().zip(first + 1..).skip(at) {
             // Skip inodes that have disappeared since, as they have no attributes.

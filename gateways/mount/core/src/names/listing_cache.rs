@@ -24,16 +24,16 @@ const ENTRIES_MAX: usize = 1 << 18;
 
 /// A directory's inode and times, which change whenever any name in it changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp(InodeId, Time, Time);
+pub(super) struct DirChangeStamp(InodeId, Time, Time);
 
-impl Stamp {
-    pub fn of(directory: &Attributes) -> Stamp {
-        Stamp(directory.inode, directory.mtime, directory.changed_at)
+impl DirChangeStamp {
+    pub fn of(directory: &Attributes) -> DirChangeStamp {
+        DirChangeStamp(directory.inode, directory.mtime, directory.changed_at)
     }
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct KeptEntry {
+pub(super) struct CachedListingEntry {
     pub name: Bytes,
     pub inode: InodeId,
     pub number: NodeId,
@@ -41,38 +41,38 @@ pub(super) struct KeptEntry {
 
 /// The names that a listing has read so far.
 #[derive(Debug)]
-pub(super) struct Gathered(Stamp, Vec<KeptEntry>);
+pub(super) struct PartialCachedListing(DirChangeStamp, Vec<CachedListingEntry>);
 
-impl Gathered {
-    pub fn new(stamp: Stamp) -> Gathered {
-        Gathered(stamp, Vec::new())
+impl PartialCachedListing {
+    pub fn new(stamp: DirChangeStamp) -> PartialCachedListing {
+        PartialCachedListing(stamp, Vec::new())
     }
 
     /// Adds a page that starts at entry `at`. Returns `None` if the listing is not sequential or is too long.
-    pub fn add(mut self, at: u64, page: &[Listed]) -> Option<Gathered> {
+    pub fn add(mut self, at: u64, page: &[Listed]) -> Option<PartialCachedListing> {
         let at =
             usize::try_from(at).ok().filter(|&at| at <= self.1.len() && at + page.len() <= ENTRIES_MAX)?;
         self.1.truncate(at);
         self.1.extend(page.iter().map(|Listed { name, inode, found }| {
             let identity = found.as_ref().map_or(0, |found| found.attributes.identity);
             // Copy the name, because it shares the buffer of its whole page.
-            KeptEntry { name: Bytes::copy_from_slice(name), inode: *inode, number: number(*inode, identity) }
+            CachedListingEntry { name: Bytes::copy_from_slice(name), inode: *inode, number: number(*inode, identity) }
         }));
         Some(self)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Kept(VecDeque<(Stamp, Arc<[KeptEntry]>)>);
+pub(super) struct LargeListingCache(VecDeque<(DirChangeStamp, Arc<[CachedListingEntry]>)>);
 
-impl Kept {
+impl LargeListingCache {
     pub fn has(&self, directory: InodeId) -> bool {
         self.0.iter().any(|(stamp, _)| stamp.0 == directory)
     }
 
     /// Returns the cached names of a directory whose current stamp is `now`. Outdated listings of that
     /// directory are dropped.
-    pub fn get(&mut self, now: Stamp) -> Option<Arc<[KeptEntry]>> {
+    pub fn get(&mut self, now: DirChangeStamp) -> Option<Arc<[CachedListingEntry]>> {
         self.0.retain(|(stamp, _)| stamp.0 != now.0 || *stamp == now);
         self.0.iter().find(|(stamp, _)| *stamp == now).map(|(_, entries)| Arc::clone(entries))
     }
@@ -81,7 +81,7 @@ impl Kept {
         self.0.retain(|(stamp, _)| stamp.0 != directory);
     }
 
-    pub fn keep(&mut self, Gathered(stamp, entries): Gathered) {
+    pub fn keep(&mut self, PartialCachedListing(stamp, entries): PartialCachedListing) {
         if entries.len() < ENTRIES_MIN {
             return;
         }

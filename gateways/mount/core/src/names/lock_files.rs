@@ -3,7 +3,7 @@
 //! The kernel retries an open only once after ESTALE ([`super::open`]), and such a name may have changed
 //! again by then. An empty file has no contents that could be stale, so its second open is not refused.
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -38,7 +38,7 @@ impl Names {
             // The file's task needs a name, even one that the file has just lost.
             file.place.get_or_insert_with(|| place.clone());
         }
-        Ok(Next::Ask(Call::Write { file, handle, how, is_new: false }))
+        Ok(RequestStep::Ask(Call::Write { file, handle, how, is_new: false }))
     }
 
     /// Handles a create that lost the race against another host. The first time, ESTALE makes the kernel look
@@ -47,7 +47,7 @@ impl Names {
         if self.refused_at(thread).is_none() {
             return Err(Errno::STALE);
         }
-        Ok(Next::Ask(Call::Lookup { view: View::Now, place: place.clone(), open: None }))
+        Ok(RequestStep::Ask(Call::Lookup { view: View::Now, place: place.clone(), open: None }))
     }
 
     /// Opens the existing file that a create has found, but only if it belongs to the caller. The kernel does

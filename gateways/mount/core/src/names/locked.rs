@@ -12,7 +12,7 @@ use eggs_proto::InodeId;
 
 use super::Names;
 use super::dot_eggs::is_special;
-use super::nodes::Node;
+use super::nodes::KernelNode;
 use crate::attributes::View;
 use crate::locks::family::Family;
 use crate::numbers::NodeId;
@@ -55,7 +55,7 @@ pub struct BelievedDirectory {
     pub inode: InodeId,
 }
 
-impl Node {
+impl KernelNode {
     /// Returns the name that an open file had until a lookup found another version or nothing there.
     fn former_place(&self) -> Option<&NameInDir> {
         let is_displaced = self.place.is_none() && !self.removed && self.view == View::Now;
@@ -100,7 +100,7 @@ impl Names {
     pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
         let nodes = family.members().filter_map(|place| self.nodes.called(&place));
         let displaced = self.open_files().filter(|id| {
-            self.nodes.get(*id).and_then(Node::former_place).is_some_and(|place| Family::of(place) == *family)
+            self.nodes.get(*id).and_then(KernelNode::former_place).is_some_and(|place| Family::of(place) == *family)
         });
         nodes
             .chain(displaced)
@@ -152,7 +152,7 @@ impl Names {
     pub fn doubt_all(&mut self) -> (Vec<Doubted>, Duration) {
         self.changes += 1;
         self.locked.granted = self.changes;
-        self.nearby = super::Nearby::default();
+        self.nearby = super::LookupPrefetcher::default();
         self.walk.interrupt();
         let named = std::mem::take(&mut self.nodes.named);
         let believed = self.settings.believed;
@@ -174,7 +174,7 @@ impl Names {
         let (_, directory) = self.directory(doubted.parent).ok()?;
         let place = NameInDir { directory, name: doubted.name.clone() };
         let node = self.nodes.at(View::Now, &place)?;
-        let inode = self.nodes.get(node).map(Node::inode).filter(|&inode| !is_special(inode))?;
+        let inode = self.nodes.get(node).map(KernelNode::inode).filter(|&inode| !is_special(inode))?;
         self.nodes.named.insert(node);
         Some(BelievedDirectory { parent: doubted.parent, place, node, inode })
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -29,7 +29,7 @@ impl Names {
         {
             return step;
         }
-        Ok(Next::Ask(Call::Lookup { view, place, open }))
+        Ok(RequestStep::Ask(Call::Lookup { view, place, open }))
     }
 
     /// Returns the view and the inode of a directory node.
@@ -55,7 +55,7 @@ impl Names {
                     Some(answer) => {
                         self.have_looked_up((view, &place), (*thread, None), question.asked, answer)
                     }
-                    None => Ok(Next::Ask(Call::Lookup { view, place, open: None })),
+                    None => Ok(RequestStep::Ask(Call::Lookup { view, place, open: None })),
                 }
             }
             call @ Call::IsRenaming { .. } => self.have_seen_thread(call, &answer),
@@ -93,15 +93,15 @@ impl Names {
                     self.have_found_file(thread, place, entry.shown.node, open);
                 }
                 Ok(if is_moved {
-                    Next::Ask(Call::IsRenaming { thread, entry })
+                    RequestStep::Ask(Call::IsRenaming { thread, entry })
                 } else {
-                    Next::Reply(Reply::Entry(entry))
+                    RequestStep::Reply(Reply::Entry(entry))
                 })
             }
             Ok(_) => Err(Errno::IO),
             Err(Errno::NOENT) => Ok(match self.stand_in(view, place, asked) {
                 Some(special) => special,
-                None => Next::Reply(Reply::Missing(self.missing(view, place, asked))),
+                None => RequestStep::Reply(Reply::Missing(self.missing(view, place, asked))),
             }),
             Err(errno) => Err(errno),
         }
@@ -119,7 +119,7 @@ impl Names {
             self.nearby.forget_name(place);
         }
         match view {
-            View::At(_) => self.believed_in(view),
+            View::At(_) => self.ttl_for(view),
             // Another host may close a file of this name now, and the next open must find it.
             View::Now | View::Dead => Duration::ZERO,
         }
@@ -166,7 +166,7 @@ impl Names {
         if let Some(links) = found.attributes.links.filter(|_| !place.directory.is_anchor()) {
             return self.seen_link((view, place), (found, links), asked, learned_at);
         }
-        let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed_in(view) };
+        let believed = if asked < self.locked.granted { Duration::ZERO } else { self.ttl_for(view) };
         let is_removed = self.nodes.is_removed_since(view, found.attributes.inode, asked);
         let name_is_new = self.is_as_asked(view, &place, asked) && !is_removed;
         let found_in = place.directory;

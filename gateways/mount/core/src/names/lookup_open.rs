@@ -23,11 +23,11 @@ const THREADS_MAX: usize = 64;
 /// A thread that has made no lookup for this long is forgotten when another thread makes one.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 /// An open that comes later than this after its lookup asks the cluster again.
-const SOON: Duration = Duration::from_millis(200);
+const OPEN_AFTER_LOOKUP_MAX: Duration = Duration::from_millis(200);
 
 /// A thread's most recent lookup.
 #[derive(Debug)]
-pub(super) struct LookUp {
+pub(super) struct ThreadLookup {
     place: NameInDir,
     at: Duration,
     /// Whether the thread is expected to open what it looks up.
@@ -56,7 +56,7 @@ impl Names {
         if thread == 0 || self.look_ups.len() >= THREADS_MAX {
             return None;
         }
-        let look_up = LookUp { place: place.clone(), at: self.now, opens, node: None, open: None };
+        let look_up = ThreadLookup { place: place.clone(), at: self.now, opens, node: None, open: None };
         self.look_ups.insert(thread, look_up);
         opens.then(|| self.next_handle())
     }
@@ -68,7 +68,7 @@ impl Names {
         (look_up.node == Some(id) && look_up.at >= since).then(|| look_up.place.clone())
     }
 
-    fn forget_look_up(&mut self, look_up: Option<LookUp>) {
+    fn forget_look_up(&mut self, look_up: Option<ThreadLookup>) {
         let open = look_up.and_then(|look_up| look_up.open);
         self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));
     }
@@ -82,7 +82,7 @@ impl Names {
         node: NodeId,
         open: Option<(InodeId, HandleId)>,
     ) {
-        let is_last = |look_up: &&mut LookUp| look_up.node.is_none() && look_up.place == *place;
+        let is_last = |look_up: &&mut ThreadLookup| look_up.node.is_none() && look_up.place == *place;
         match self.look_ups.get_mut(&thread).filter(is_last) {
             Some(look_up) => (look_up.opens, look_up.node, look_up.open) = (false, Some(node), open),
             // The program was killed meanwhile.
@@ -107,9 +107,9 @@ impl Names {
             let is_unchanged = node.inode() == version && node.written.is_none() && !node.has_news;
             let is_there = node.name() == Some(&look_up.place);
             // A reply from just before the look-up may have reached the kernel after it.
-            is_unchanged && is_there && node.named_at.is_none_or(|named_at| named_at + SOON < look_up.at)
+            is_unchanged && is_there && node.named_at.is_none_or(|named_at| named_at + OPEN_AFTER_LOOKUP_MAX < look_up.at)
         });
-        if is_newest && self.now < look_up.at + SOON {
+        if is_newest && self.now < look_up.at + OPEN_AFTER_LOOKUP_MAX {
             return Some(handle);
         }
         self.outputs.push(Output::Close(handle));

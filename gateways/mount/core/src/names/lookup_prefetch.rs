@@ -17,27 +17,27 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use eggs_proto::limits::NAME_BYTES_MAX;
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::request::{Answer, Call, Listed, NameInDir, Page, Reply};
 
 /// Number of successful single lookups before a page is requested.
-const LOOK_UPS: u32 = 16;
+const LOOKUPS_BEFORE_PREFETCH: u32 = 16;
 /// Lookups that are further apart than this are treated as unrelated.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a page may be used to answer lookups.
-const ANSWERS_FOR: Duration = Duration::from_millis(200);
+const PAGE_TTL: Duration = Duration::from_millis(200);
 /// Maximum number of directories tracked at the same time and, below, of pages kept for each.
 const DIRECTORIES_MAX: usize = 8;
 const PAGES_MAX: usize = 4;
 
 /// The directories in which names were most recently found, with the latest at the end.
 #[derive(Debug, Default)]
-pub(super) struct Nearby(VecDeque<Directory>);
+pub(super) struct LookupPrefetcher(VecDeque<PrefetchDirectory>);
 
 #[derive(Debug)]
-struct Directory {
+struct PrefetchDirectory {
     inode: InodeId,
     /// Number of successful single lookups since the last page was requested. `last` is the time of the
     /// latest one.
@@ -45,12 +45,12 @@ struct Directory {
     last: Duration,
     /// When the outstanding page, if any, was requested.
     asked_at: Option<Duration>,
-    pages: VecDeque<Known>,
+    pages: VecDeque<PrefetchedLookupPage>,
 }
 
 /// A page that was requested to look up one name.
 #[derive(Debug)]
-struct Known {
+struct PrefetchedLookupPage {
     /// The page's entries, sorted by name.
     entries: Vec<Listed>,
     asked_at: Duration,
@@ -58,14 +58,14 @@ struct Known {
     asked: u64,
 }
 
-impl Known {
+impl PrefetchedLookupPage {
     fn find(&self, name: &Bytes) -> Option<usize> {
         self.entries.binary_search_by(|entry| entry.name.cmp(name)).ok()
     }
 }
 
-impl Nearby {
-    fn get(&mut self, inode: InodeId) -> Option<&mut Directory> {
+impl LookupPrefetcher {
+    fn get(&mut self, inode: InodeId) -> Option<&mut PrefetchDirectory> {
         self.0.iter_mut().find(|directory| directory.inode == inode)
     }
 
@@ -73,7 +73,7 @@ impl Nearby {
     /// create them.
     pub fn have_found(&mut self, inode: InodeId, now: Duration) {
         let known = self.0.iter().position(|directory| directory.inode == inode);
-        let mut directory = known.and_then(|at| self.0.remove(at)).unwrap_or_else(|| Directory {
+        let mut directory = known.and_then(|at| self.0.remove(at)).unwrap_or_else(|| PrefetchDirectory {
             inode,
             found: 0,
             last: now,
@@ -93,7 +93,7 @@ impl Nearby {
     /// Returns whether a lookup that has to go to the cluster should request a whole page.
     fn asks(&mut self, place: &NameInDir, now: Duration) -> bool {
         let Some(directory) = self.get(place.directory) else { return false };
-        let is_one_of_many = directory.found >= LOOK_UPS && now <= directory.last + PAUSE_MAX;
+        let is_one_of_many = directory.found >= LOOKUPS_BEFORE_PREFETCH && now <= directory.last + PAUSE_MAX;
         let asks = is_one_of_many && directory.asked_at.is_none() && place.name.len() <= NAME_BYTES_MAX;
         if asks {
             (directory.found, directory.asked_at) = (0, Some(now));
@@ -124,7 +124,7 @@ impl Names {
     /// Answers a lookup from a page, or requests a page. Returns `None` if the lookup should ask for its name
     /// alone.
     pub(super) fn look_nearby(&mut self, place: &NameInDir, thread: u32) -> Option<Decision> {
-        let answers_for = self.settings.believed.min(ANSWERS_FOR);
+        let answers_for = self.settings.believed.min(PAGE_TTL);
         for directory in &mut self.nearby.0 {
             directory.pages.retain(|page| self.now < page.asked_at + answers_for);
         }
@@ -139,12 +139,12 @@ impl Names {
             if is_file {
                 self.have_found_file(thread, place, entry.shown.node, None);
             }
-            return Some(Ok(Next::Reply(Reply::Entry(entry))));
+            return Some(Ok(RequestStep::Reply(Reply::Entry(entry))));
         }
         let directory = place.directory;
         let after = just_before(&place.name);
         let asks = !answers_for.is_zero() && self.nearby.asks(place, self.now);
-        asks.then(|| Ok(Next::Ask(Call::Nearby { directory, after, asked_at: self.now })))
+        asks.then(|| Ok(RequestStep::Ask(Call::Nearby { directory, after, asked_at: self.now })))
     }
 
     /// Returns a page's entry for a name, unless newer information exists or the kernel has the name cached.
@@ -191,7 +191,7 @@ impl Names {
         };
         if let Some(directory) = waiting {
             directory.pages.truncate(PAGES_MAX - 1);
-            directory.pages.push_front(Known { entries, asked_at, asked });
+            directory.pages.push_front(PrefetchedLookupPage { entries, asked_at, asked });
         }
         found
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{Device, InodeId, Time, acl};
 
-use super::nodes::Node;
-use super::{Decision, Names, Next, Outcome, stale_if_gone};
+use super::nodes::KernelNode;
+use super::{Decision, Names, RequestStep, Outcome, stale_if_gone};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -18,13 +18,13 @@ impl Names {
     pub(super) fn make(&mut self, parent: NodeId, name: &Bytes, what: New, by: Creator) -> Decision {
         let place = self.place_to_change(parent, name)?;
         let permissions = self.inherit(parent, &what, by)?;
-        Ok(Next::Ask(Call::Make { place, what, permissions }))
+        Ok(RequestStep::Ask(Call::Make { place, what, permissions }))
     }
 
     /// Returns the permissions for a new entry in a directory. The directory's own permissions are current,
     /// because the kernel has just refreshed them for its access check.
     pub(super) fn inherit(&self, parent: NodeId, what: &New, by: Creator) -> Result<NewPermissions, Errno> {
-        let Node { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
+        let KernelNode { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
         let parent = acl::ParentAttributes { mode: attributes.mode, gid: attributes.gid, xattrs };
         let owner = self.settings.owner.unwrap_or(by.owner);
         let creation = acl::Creation { kind: what.kind(), mode: by.mode, umask: by.umask, gid: owner.gid };
@@ -65,7 +65,7 @@ impl Names {
         if let Some(node) = self.nodes.at(View::Now, &place) {
             self.removing.insert(place.clone(), node);
         }
-        Ok(Next::Ask(Call::Remove { place, is_directory }))
+        Ok(RequestStep::Ask(Call::Remove { place, is_directory }))
     }
 
     pub(super) fn have_removed(&mut self, parent: NodeId, question: &Question, answer: Outcome) -> Decision {
@@ -80,7 +80,7 @@ impl Names {
             node.removed |= node.place.is_none();
         }
         self.nodes.remove(View::Now, place);
-        Ok(Next::Reply(Reply::Done))
+        Ok(RequestStep::Reply(Reply::Done))
     }
 
     pub(super) fn rename(
@@ -91,8 +91,8 @@ impl Names {
     ) -> Decision {
         let from = self.place_to_change(*from, name)?;
         let to = self.place_to_change(*to, new_name)?;
-        let known = self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(Node::inode);
-        Ok(Next::Ask(Call::Rename { from, known, to, how }))
+        let known = self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(KernelNode::inode);
+        Ok(RequestStep::Ask(Call::Rename { from, known, to, how }))
     }
 
     pub(super) fn have_renamed(
@@ -104,7 +104,7 @@ impl Names {
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         if let Call::Whiteout { place, .. } = &question.call {
             self.has_changed(parent, place, changed_at);
-            return Ok(Next::Reply(Reply::Done));
+            return Ok(RequestStep::Reply(Reply::Done));
         }
         let Call::Rename { from, to, how, .. } = &question.call else { return Err(Errno::IO) };
         self.has_changed(parent, from, changed_at);
@@ -128,9 +128,9 @@ impl Names {
         Ok(match question.request {
             Request::Rename { whiteout: Some(owner), .. } => {
                 let owner = self.settings.owner.unwrap_or(owner);
-                Next::Ask(Call::Whiteout { place: from.clone(), owner })
+                RequestStep::Ask(Call::Whiteout { place: from.clone(), owner })
             }
-            _ => Next::Reply(Reply::Done),
+            _ => RequestStep::Reply(Reply::Done),
         })
     }
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::{Attributes, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -23,14 +23,14 @@ const CALL_MAX: Duration = Duration::from_secs(5);
 const NODES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Moved {
+pub(super) struct RemoteRenameTracker {
     /// When nodes were found under a new name that the kernel does not have yet.
     nodes: BTreeMap<NodeId, Duration>,
     /// When a lookup was refused, by thread. The kernel retries a rename only once.
     refused: BTreeMap<u32, Duration>,
 }
 
-impl Moved {
+impl RemoteRenameTracker {
     /// Records that this thread's rename has finished its lookups, or has hit a missing name, after which it
     /// looks up nothing more.
     pub fn have_passed(&mut self, thread: u32) {
@@ -71,7 +71,7 @@ impl Names {
         let node = entry.shown.node;
         if *answer != Ok(Answer::IsRenaming(true)) {
             self.moved.nodes.remove(&node);
-            return Ok(Next::Reply(Reply::Entry(*entry)));
+            return Ok(RequestStep::Reply(Reply::Entry(*entry)));
         }
         self.moved.refused.insert(*thread, self.now);
         self.nodes.forget(node, 1);

@@ -5,7 +5,7 @@
 //! to it. If the name points to another file or to nothing, ESTALE makes the kernel look the path up again.
 //! That is impossible while the file is open, because the request may come from fchmod(2).
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -18,7 +18,7 @@ impl Names {
         let next = self.change_of(id, request)?;
         let node = self.nodes.get(id).filter(|node| node.attributes.is_file() && node.written.is_none());
         Ok(match (node.and_then(|node| node.place.clone()), next) {
-            (Some(place), Next::Ask(_)) => Next::Ask(Call::Named { place }),
+            (Some(place), RequestStep::Ask(_)) => RequestStep::Ask(Call::Named { place }),
             (_, next) => next,
         })
     }
@@ -66,7 +66,7 @@ impl Names {
                     self.nodes.get_mut(id).ok_or(Errno::STALE)?.has_news = true;
                 }
                 let mut next = self.change_of(id, &question.request)?;
-                if let Next::Ask(
+                if let RequestStep::Ask(
                     Call::SetAttributes { inode, .. }
                     | Call::SetXattr { inode, .. }
                     | Call::SetAcl { inode, .. }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType};
 
-use super::Sighting;
+use super::FileObservation;
 use super::following::Following;
 use crate::attributes::{Attributes, InodeInfo, View, Xattrs};
 use crate::numbers::{Incarnation, NodeId, OwnNumbers, number};
@@ -16,7 +16,7 @@ use crate::request::{HandleId, NameInDir, Notice, Writable};
 /// about 400 bytes here, and more in the kernel.
 const NODES_MAX: usize = 1_000_000;
 /// Number of eviction candidates examined for each new node, when there are too many nodes.
-const LOOKED_AT: usize = 4;
+const EVICTION_SCAN_NODES: usize = 4;
 /// Maximum number of components in a human-readable path.
 const PATH_NAMES_MAX: usize = 256;
 /// Maximum number of names remembered for an open file with hard links.
@@ -24,7 +24,7 @@ const LINKS_MAX: usize = 64;
 
 /// A file, directory or link that the kernel has.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct KernelNode {
     pub view: View,
     /// The attributes that the cluster last reported. Their inode is the version that the node represents.
     pub attributes: Attributes,
@@ -65,7 +65,7 @@ pub(super) struct Node {
     pub handles: u64,
 }
 
-impl Node {
+impl KernelNode {
     pub fn inode(&self) -> InodeId {
         self.attributes.inode
     }
@@ -132,7 +132,7 @@ impl Node {
 
 /// The node that a lookup resolved to.
 #[derive(Debug, Clone)]
-pub(super) struct Seen {
+pub(super) struct FoundNode {
     pub id: NodeId,
     pub attributes: Attributes,
     /// Whether the attributes were not changed through this mount since the cluster was asked.
@@ -146,7 +146,7 @@ pub(super) struct Seen {
 pub(super) struct Nodes {
     /// The view whose nodes get the numbers derived from their identities.
     view: View,
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, KernelNode>,
     by_inode: BTreeMap<(View, InodeId), NodeId>,
     by_place: BTreeMap<(View, NameInDir), NodeId>,
     by_link: BTreeMap<(View, NameInDir), NodeId>,
@@ -154,11 +154,11 @@ pub(super) struct Nodes {
     pub named: BTreeSet<NodeId>,
     pub own: OwnNumbers,
     /// Observed file locations. Only an exported mount collects them.
-    pub sightings: Option<Vec<Sighting>>,
+    pub observations: Option<Vec<FileObservation>>,
     /// The mount asks the kernel to forget files when it has more nodes than this.
     pub count_max: usize,
     /// Where the scan for nodes to evict continues.
-    looked_at: NodeId,
+    eviction_cursor: NodeId,
     /// Number of the last change to the attributes or contents of any node that has been forgotten.
     last_forgotten_change: u64,
     /// The last change that may have added or removed a hard link.
@@ -176,9 +176,9 @@ impl Nodes {
             by_link: BTreeMap::new(),
             named: BTreeSet::new(),
             own: OwnNumbers::default(),
-            sightings: None,
+            observations: None,
             count_max: NODES_MAX,
-            looked_at: NodeId::ROOT,
+            eviction_cursor: NodeId::ROOT,
             last_forgotten_change: 0,
             last_link_change: 0,
         };
@@ -229,7 +229,7 @@ impl Nodes {
         self.last_link_change = change;
     }
 
-    pub fn must_recount(&self, node: &Node) -> bool {
+    pub fn must_recount(&self, node: &KernelNode) -> bool {
         let may_differ = node.attributes.links.is_some() && node.counted < self.last_link_change;
         node.view == View::Now && (may_differ || node.linked.is_some())
     }
@@ -238,11 +238,11 @@ impl Nodes {
         self.nodes.len()
     }
 
-    pub fn get(&self, node: NodeId) -> Option<&Node> {
+    pub fn get(&self, node: NodeId) -> Option<&KernelNode> {
         self.nodes.get(&node)
     }
 
-    pub fn get_mut(&mut self, node: NodeId) -> Option<&mut Node> {
+    pub fn get_mut(&mut self, node: NodeId) -> Option<&mut KernelNode> {
         self.nodes.get_mut(&node)
     }
 
@@ -252,7 +252,7 @@ impl Nodes {
 
     fn insert(&mut self, id: NodeId, view: View, found: InodeInfo, known_until: Duration) {
         let InodeInfo { attributes, xattrs } = found;
-        let node = Node {
+        let node = KernelNode {
             view,
             attributes,
             xattrs,
@@ -286,7 +286,7 @@ impl Nodes {
         found: InodeInfo,
         asked: u64,
         until: Duration,
-    ) -> Seen {
+    ) -> FoundNode {
         let attributes = found.attributes;
         let known = self.of_inode(view, attributes.inode).or_else(|| {
             let there = self.exported_as(view, &attributes).or_else(|| self.at(view, place.as_ref()?))?;
@@ -317,7 +317,7 @@ impl Nodes {
             }
             None => attributes,
         };
-        Seen { id, attributes, is_new, former }
+        FoundNode { id, attributes, is_new, former }
     }
 
     /// Returns whether an answer about this version may predate the removal of its file.
@@ -443,7 +443,7 @@ impl Nodes {
         }
         let Some(place) = place else { return };
         node.removed = false;
-        self.note_sighting(id, &place);
+        self.note_observation(id, &place);
         let other = self.by_place.insert((view, place), id);
         if let Some(other) = other.and_then(|other| self.nodes.get_mut(&other)) {
             other.set_place(None);
@@ -454,16 +454,16 @@ impl Nodes {
     /// name and its version have changed.
     pub fn exported_as(&self, view: View, found: &Attributes) -> Option<NodeId> {
         let id = number(found.inode, found.identity);
-        (self.sightings.is_some() && view == self.view && self.get(id)?.is_same_file(found)).then_some(id)
+        (self.observations.is_some() && view == self.view && self.get(id)?.is_same_file(found)).then_some(id)
     }
 
-    fn note_sighting(&mut self, id: NodeId, name: &NameInDir) {
-        let Some(sightings) = &mut self.sightings else { return };
+    fn note_observation(&mut self, id: NodeId, name: &NameInDir) {
+        let Some(observations) = &mut self.observations else { return };
         let Some(Attributes { inode, identity, .. }) = self.nodes.get(&id).map(|node| node.attributes) else {
             return;
         };
         if !inode.is_directory() && !name.directory.is_anchor() && number(inode, identity) == id {
-            sightings.push(Sighting { node: id, identity, name: name.clone() });
+            observations.push(FileObservation { node: id, identity, name: name.clone() });
         }
     }
 
@@ -484,7 +484,7 @@ impl Nodes {
         let view = node.view;
         let kept = if node.handles == 0 { 0 } else { LINKS_MAX - 1 };
         self.forget_links(id, kept);
-        self.note_sighting(id, &name);
+        self.note_observation(id, &name);
         self.by_link.insert((view, name.clone()), id);
         self.nodes.entry(id).and_modify(|node| node.links.push(name));
     }
@@ -549,7 +549,7 @@ impl Nodes {
     }
 
     fn drop_unused(&mut self, id: NodeId) {
-        let is_used = |node: &Node| node.lookups > 0 || node.handles > 0;
+        let is_used = |node: &KernelNode| node.lookups > 0 || node.handles > 0;
         if id == NodeId::ROOT || self.nodes.get(&id).is_none_or(is_used) {
             return;
         }
@@ -568,10 +568,10 @@ impl Nodes {
         if self.nodes.len() <= self.count_max {
             return Vec::new();
         }
-        let after = self.looked_at;
+        let after = self.eviction_cursor;
         let some: Vec<NodeId> =
-            self.nodes.range(after..).skip(1).take(LOOKED_AT).map(|(&id, _)| id).collect();
-        self.looked_at = some.last().copied().unwrap_or(NodeId::ROOT);
+            self.nodes.range(after..).skip(1).take(EVICTION_SCAN_NODES).map(|(&id, _)| id).collect();
+        self.eviction_cursor = some.last().copied().unwrap_or(NodeId::ROOT);
         let notice = |id: &NodeId| {
             let node = self.nodes.get(id).filter(|node| node.handles == 0)?;
             let place = node.name().filter(|_| node.attributes.kind != InodeType::Directory)?;

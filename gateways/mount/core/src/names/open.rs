@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use eggs_proto::InodeType;
 
-use super::{Decision, Names, Next, OpenFile, Outcome};
+use super::{Decision, Names, RequestStep, OpenFileEntry, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -20,13 +20,13 @@ use crate::request::{Answer, Call, HandleId, NameInDir, Opened, Opening, Output,
 
 /// How soon after the first open the retry must arrive. The kernel sends it immediately, but a busy machine
 /// can be slow. A later open counts as a new one, and must get the newest version.
-const TRIES_AGAIN_FOR: Duration = Duration::from_secs(10);
+const OPEN_RETRY_WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of refused threads that are remembered. Additional threads may be refused a second time.
 const REFUSED_MAX: usize = 1024;
 
 /// Record of a thread whose last open was refused.
 #[derive(Debug)]
-pub(super) struct Refused {
+pub(super) struct RefusedOpen {
     /// The name that had another version, or `None` if the open was refused for a different reason.
     place: Option<NameInDir>,
     at: Duration,
@@ -43,7 +43,7 @@ impl Names {
         let Some(handle) = self.open_expected(id, how.thread) else { return self.ask_for_newest(id) };
         self.refused.remove(&how.thread);
         self.begin_open(id, handle, false);
-        Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))))
+        Ok(RequestStep::Reply(Reply::Opened(self.opened(id, handle, false))))
     }
 
     /// Refuses an open that may have reached the file through a name that its writer has lost, because data
@@ -71,7 +71,7 @@ impl Names {
         }
         // Outside the current view, a name always points to the same version.
         let place = node.place.clone().filter(|_| node.view == View::Now);
-        Ok(Next::Ask(Call::Open { view: node.view, place, inode: node.inode(), handle }))
+        Ok(RequestStep::Ask(Call::Open { view: node.view, place, inode: node.inode(), handle }))
     }
 
     pub(super) fn have_opened(
@@ -82,7 +82,7 @@ impl Names {
         answer: Outcome,
     ) -> Decision {
         if let Call::Write { handle, .. } = &question.call {
-            return Ok(Next::Reply(Reply::Opened(self.have_opened_for_writing(*handle, answer)?)));
+            return Ok(RequestStep::Reply(Reply::Opened(self.have_opened_for_writing(*handle, answer)?)));
         }
         self.open_newest(id, how, question, answer)
     }
@@ -92,10 +92,10 @@ impl Names {
     fn open_for(&mut self, request: &Request, id: NodeId, handle: HandleId, how: Opening) -> Decision {
         self.begin_open(id, handle, how.changes());
         if !how.changes() {
-            return Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))));
+            return Ok(RequestStep::Reply(Reply::Opened(self.opened(id, handle, false))));
         }
         let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
-        Ok(Next::Ask(match *request {
+        Ok(RequestStep::Ask(match *request {
             Request::Truncate { size, thread, .. } => Call::Truncate { file, handle, size, thread },
             _ => Call::Write { file, handle, how, is_new: false },
         }))
@@ -142,14 +142,14 @@ impl Names {
         let is_older = node.is_written_as(&found.attributes) && question.asked < node.changed;
         if !is_same && !is_older && node.is_written_as(&found.attributes) {
             let (node, from, place) = (id, node.inode(), place.clone());
-            return Ok(Next::Ask(Call::Follow { node, from, to: found, place, handle }));
+            return Ok(RequestStep::Ask(Call::Follow { node, from, to: found, place, handle }));
         }
         if !is_same && !is_older && place.is_none() && node.following.is_some() {
             // The node has moved to a newer version in the meantime.
             let view = node.view;
             let inode = node.inode();
             self.outputs.push(Output::Close(handle));
-            return Ok(Next::Ask(Call::Open { view, place: None, inode, handle: self.next_handle() }));
+            return Ok(RequestStep::Ask(Call::Open { view, place: None, inode, handle: self.next_handle() }));
         }
         let must_look = place.is_some() && (node.place.is_none() || node.has_news);
         if (!is_same && !is_older) || must_look {
@@ -175,7 +175,7 @@ impl Names {
     pub(super) fn begin_open(&mut self, id: NodeId, handle: HandleId, writes: bool) {
         self.nodes.open(id);
         let link = self.anchored(id).and_then(|_| self.nodes.get(id)?.name().cloned());
-        self.opened.insert(handle, OpenFile { node: id, writes, link });
+        self.opened.insert(handle, OpenFileEntry { node: id, writes, link });
         let Some(node) = self.nodes.get_mut(id) else { return };
         let following = node.following.get_or_insert_default();
         following.last_opened = Some(handle);
@@ -226,27 +226,27 @@ impl Names {
             None => None,
         };
         let handle = self.next_handle();
-        Ok(Next::Ask(Call::Open { view, place, inode, handle }))
+        Ok(RequestStep::Ask(Call::Open { view, place, inode, handle }))
     }
 
     /// Returns when the thread's open was refused, if the kernel may be retrying it.
     pub(super) fn refused_at(&self, thread: u32) -> Option<Duration> {
-        self.refused.get(&thread).map(|refused| refused.at).filter(|at| self.now < *at + TRIES_AGAIN_FOR)
+        self.refused.get(&thread).map(|refused| refused.at).filter(|at| self.now < *at + OPEN_RETRY_WINDOW)
     }
 
     pub(super) fn note_refusal(&mut self, thread: u32, place: Option<NameInDir>) {
         if self.refused.len() >= REFUSED_MAX {
-            self.refused.retain(|_, refused| self.now < refused.at + TRIES_AGAIN_FOR);
+            self.refused.retain(|_, refused| self.now < refused.at + OPEN_RETRY_WINDOW);
         }
         if self.refused.len() < REFUSED_MAX {
-            self.refused.insert(thread, Refused { place, at: self.now });
+            self.refused.insert(thread, RefusedOpen { place, at: self.now });
         }
     }
 
     /// Returns whether the kernel is retrying a refused open of this name.
     fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
         self.refused.get(&thread).is_some_and(|before| {
-            before.place.as_ref() == Some(place) && self.now < before.at + TRIES_AGAIN_FOR
+            before.place.as_ref() == Some(place) && self.now < before.at + OPEN_RETRY_WINDOW
         })
     }
 
@@ -258,8 +258,8 @@ impl Names {
     /// Releases a handle that the kernel no longer has.
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
-            Some(OpenFile { node, writes: true, .. }) => self.outputs.push(Output::Release { node, handle }),
-            Some(OpenFile { node, writes: false, .. }) => {
+            Some(OpenFileEntry { node, writes: true, .. }) => self.outputs.push(Output::Release { node, handle }),
+            Some(OpenFileEntry { node, writes: false, .. }) => {
                 if let Some(following) = self.nodes.get_mut(node).and_then(|node| node.following.as_mut()) {
                     following.readers.remove(&handle);
                 }

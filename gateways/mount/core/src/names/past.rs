@@ -12,8 +12,8 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, Time};
 
 use super::dot_eggs::top;
-use super::nodes::Node;
-use super::{Decision, Names, Next};
+use super::nodes::KernelNode;
+use super::{Decision, Names, RequestStep};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -30,16 +30,16 @@ const WAY_MAX: usize = 256;
 
 /// The instants assigned to threads, by thread and name.
 #[derive(Debug, Default)]
-pub(super) struct Instants(BTreeMap<(u32, NameInDir), Kept>);
+pub(super) struct Instants(BTreeMap<(u32, NameInDir), ThreadInstant>);
 
 #[derive(Debug)]
-struct Kept {
+struct ThreadInstant {
     past: Past,
     used_at: Duration,
     until: Duration,
 }
 
-impl Kept {
+impl ThreadInstant {
     fn is_in_use(&self, now: Duration) -> bool {
         now < self.until.min(self.used_at + PAUSE_MAX)
     }
@@ -59,11 +59,11 @@ impl Names {
     pub(super) fn lookup_past(&mut self, call: Call, thread: u32) -> Decision {
         let key = (thread, place_of(&call)?);
         let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(self.now)) else {
-            return Ok(Next::Ask(call));
+            return Ok(RequestStep::Ask(call));
         };
         kept.used_at = self.now;
         let past = kept.past.clone();
-        Ok(Next::Reply(Reply::Entry(self.past_root(key.1, past))))
+        Ok(RequestStep::Reply(Reply::Entry(self.past_root(key.1, past))))
     }
 
     /// Stores the instant that the cluster has resolved a name to. `time` is the current cluster time.
@@ -74,8 +74,8 @@ impl Names {
             instants.retain(|_, kept| kept.is_in_use(self.now));
         }
         let until = self.now + time.since(past.at).clamp(PAUSE_MAX, KEPT_MAX);
-        instants.insert((thread, place.clone()), Kept { past: past.clone(), used_at: self.now, until });
-        Ok(Next::Reply(Reply::Entry(self.past_root(place, past))))
+        instants.insert((thread, place.clone()), ThreadInstant { past: past.clone(), used_at: self.now, until });
+        Ok(RequestStep::Reply(Reply::Entry(self.past_root(place, past))))
     }
 
     /// Marks a historical file's instant as used when the file is closed. Time spent reading the file does
@@ -111,7 +111,7 @@ impl Names {
     pub fn way_up(&self, view: View, inode: InodeId) -> Vec<InodeId> {
         let node_of = |inode: InodeId| self.nodes.get(self.nodes.of_inode(view, inode)?);
         let nodes = std::iter::successors(node_of(inode), |node| node_of(node.name()?.directory));
-        nodes.take(WAY_MAX).map(Node::inode).collect()
+        nodes.take(WAY_MAX).map(KernelNode::inode).collect()
     }
 
     /// Returns the entry of the mounted directory as it was at an instant.

@@ -24,11 +24,11 @@ use eggs_proto::acl::is_acl;
 use eggs_proto::names::REPLACED;
 
 use super::dot_eggs::{EGGS_NAME, is_special};
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Held, Question, Reply, Request};
+use crate::request::{Answer, Call, DeferredAnswer, Question, Reply, Request};
 
 /// How long a directory is trusted after it was seen at its path. `publish` waits longer than this plus the
 /// second for which the kernel caches a name, so that no path leads into the old tree when it returns.
@@ -123,8 +123,8 @@ impl Names {
             && !self.reachable.is_seen_within(directory, TRUSTED_FOR, self.now)
             && let Some(node) = self.directory_node(&question.request)
         {
-            let held = Held { question: question.clone(), answer };
-            return Ok(Next::Hold(self.check_path(node, directory), Box::new(held)));
+            let held = DeferredAnswer { question: question.clone(), answer };
+            return Ok(RequestStep::Hold(self.check_path(node, directory), Box::new(held)));
         }
         self.trust(question, answer)
     }
@@ -196,7 +196,7 @@ impl Names {
         match request {
             Request::Attributes { node } => {
                 let shown = self.show(*node, self.nodes.root().attributes, Duration::ZERO);
-                Ok(Next::Reply(Reply::Attributes(shown)))
+                Ok(RequestStep::Reply(Reply::Attributes(shown)))
             }
             Request::Lookup { name, .. } if name == EGGS_NAME => Ok(self.eggs(self.changes)),
             _ => Err(Errno::STALE),

@@ -10,7 +10,7 @@ use eggs_proto::InodeId;
 use super::Names;
 use super::listing::FIRST;
 use crate::attributes::{Attributes, View};
-use crate::kept::Kept;
+use crate::kept::BudgetedLruCache;
 use crate::numbers::{NodeId, number};
 use crate::request::Page;
 
@@ -32,33 +32,33 @@ const DIRECTORY_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct SmallFiles {
-    directories: Kept<InodeId, Directory>,
+    directories: BudgetedLruCache<InodeId, ReadAheadDirectory>,
     /// Lengths of the runs in the most recently read directory, by name and by number. The next directory
     /// continues them.
     lengths: [usize; 2],
 }
 
 #[derive(Debug, Clone, Copy)]
-struct File {
+struct ReadAheadFile {
     version: InodeId,
     number: NodeId,
     size: u64,
 }
 
 #[derive(Debug, Default)]
-struct Directory {
-    by_name: Vec<File>,
+struct ReadAheadDirectory {
+    by_name: Vec<ReadAheadFile>,
     /// Indexes into `by_name`. They are sorted at the first read.
     by_number: Vec<usize>,
     /// The number of the entry with which the next page begins.
     next_entry: u64,
     /// The runs in name order and in number order.
-    runs: [Run; 2],
+    runs: [SequentialReadRun; 2],
 }
 
 /// Files that were read one after the other.
 #[derive(Debug, Default)]
-struct Run {
+struct SequentialReadRun {
     last: Option<usize>,
     length: usize,
     /// The position of the first file that was not fetched.
@@ -67,19 +67,19 @@ struct Run {
 
 impl Default for SmallFiles {
     fn default() -> SmallFiles {
-        SmallFiles { directories: Kept::new(MEMORY_BYTES_MAX), lengths: [0; 2] }
+        SmallFiles { directories: BudgetedLruCache::new(MEMORY_BYTES_MAX), lengths: [0; 2] }
     }
 }
 
-impl File {
-    fn of(attributes: &Attributes) -> Option<File> {
+impl ReadAheadFile {
+    fn of(attributes: &Attributes) -> Option<ReadAheadFile> {
         let &Attributes { inode: version, identity, size, .. } = attributes;
         let is_small = attributes.is_file() && (1..=FILE_BYTES_MAX).contains(&size);
-        is_small.then(|| File { version, number: number(version, identity), size })
+        is_small.then(|| ReadAheadFile { version, number: number(version, identity), size })
     }
 }
 
-impl Run {
+impl SequentialReadRun {
     /// Records a read at `position`. `before` is the length of the run in the previously read directory.
     fn note(&mut self, position: usize, before: usize) {
         match self.last {
@@ -93,15 +93,15 @@ impl Run {
 
     /// Returns the files to fetch. `rest` starts with the file that is being read. A new batch starts when
     /// half of the prefetched files have been used.
-    fn ahead(&mut self, rest: impl Iterator<Item = File>) -> Vec<File> {
+    fn ahead(&mut self, rest: impl Iterator<Item = ReadAheadFile>) -> Vec<ReadAheadFile> {
         let Some(position) = self.last.filter(|_| self.length >= RUN_MIN) else { return Vec::new() };
         let mut bytes = 0;
-        let fits = |file: &File| {
+        let fits = |file: &ReadAheadFile| {
             bytes += file.size;
             bytes <= AHEAD_BYTES_MAX
         };
         let count = self.length.saturating_mul(AHEAD_FOR_EACH).min(AHEAD_FILES_MAX);
-        let mut window: Vec<File> = rest.take(count).take_while(fits).collect();
+        let mut window: Vec<ReadAheadFile> = rest.take(count).take_while(fits).collect();
         let fetched = self.fetched_to.saturating_sub(position);
         if fetched > window.len() / 2 {
             return Vec::new();
@@ -111,11 +111,11 @@ impl Run {
     }
 }
 
-impl Directory {
+impl ReadAheadDirectory {
     /// Records that a file is being read, and returns the files to fetch. For `lengths`, see
     /// [`SmallFiles::lengths`].
-    fn read(&mut self, number: NodeId, lengths: &mut [usize; 2]) -> Vec<File> {
-        let Directory { by_name, by_number, runs: [names, numbers], .. } = self;
+    fn read(&mut self, number: NodeId, lengths: &mut [usize; 2]) -> Vec<ReadAheadFile> {
+        let ReadAheadDirectory { by_name, by_number, runs: [names, numbers], .. } = self;
         if by_number.len() != by_name.len() {
             *by_number = (0..by_name.len()).collect();
             by_number.sort_unstable_by_key(|&index| by_name[index].number);
@@ -139,16 +139,16 @@ impl SmallFiles {
     /// Records a page of a listing whose first entry has the number `first`.
     pub fn have_listed(&mut self, inode: InodeId, first: u64, page: &Page) {
         let known = self.directories.remove(&inode).filter(|_| first != FIRST);
-        let mut directory = known.unwrap_or_else(|| Directory { next_entry: FIRST, ..Directory::default() });
+        let mut directory = known.unwrap_or_else(|| ReadAheadDirectory { next_entry: FIRST, ..ReadAheadDirectory::default() });
         // The kernel asks again for part of a page when it begins to want attributes.
         if let Some(seen) = directory.next_entry.checked_sub(first) {
             let new = page.entries.iter().skip(usize::try_from(seen).unwrap_or(usize::MAX));
-            let files = new.filter_map(|listed| File::of(&listed.found.as_ref()?.attributes));
+            let files = new.filter_map(|listed| ReadAheadFile::of(&listed.found.as_ref()?.attributes));
             let room = FILES_MAX - directory.by_name.len();
             directory.by_name.extend(files.take(room));
             directory.next_entry = directory.next_entry.max(first + page.entries.len() as u64);
         }
-        let bytes = DIRECTORY_BYTES + directory.by_name.capacity() * (size_of::<File>() + size_of::<usize>());
+        let bytes = DIRECTORY_BYTES + directory.by_name.capacity() * (size_of::<ReadAheadFile>() + size_of::<usize>());
         self.directories.insert(inode, directory, bytes);
     }
 }
@@ -158,7 +158,7 @@ impl Names {
     /// `size_max` bytes that should be fetched now. The file itself may be among them.
     pub fn read_ahead_from(&mut self, id: NodeId, size_max: u64) -> Vec<InodeId> {
         let node = self.nodes.get(id).filter(|node| node.view != View::Dead);
-        let read = node.and_then(|node| Some((node.name()?.directory, File::of(&node.attributes)?)));
+        let read = node.and_then(|node| Some((node.name()?.directory, ReadAheadFile::of(&node.attributes)?)));
         let SmallFiles { directories, lengths } = &mut self.small_files;
         let ahead = read.and_then(|(inode, file)| Some(directories.get(&inode)?.read(file.number, lengths)));
         ahead.into_iter().flatten().filter(|file| file.size <= size_max).map(|file| file.version).collect()

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::make::new_inode;
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::{UNPUBLISHED, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -34,7 +34,7 @@ impl Names {
         let handle = self.next_handle();
         self.begin_open(node, handle, true);
         let file = Writable { place, ..self.nodes.writable(node).ok_or(Errno::STALE)? };
-        Ok(Next::Ask(Call::Write { file, handle, how, is_new: true }))
+        Ok(RequestStep::Ask(Call::Write { file, handle, how, is_new: true }))
     }
 
     pub(super) fn is_unnamed(&self, id: NodeId) -> bool {
@@ -53,6 +53,6 @@ impl Names {
         answer?;
         self.has_changed(parent, place, None);
         let found = self.nodes.get(id).ok_or(Errno::STALE)?.info();
-        Ok(Next::Reply(Reply::Entry(self.entry((View::Now, place.clone()), found, self.changes))))
+        Ok(RequestStep::Reply(Reply::Entry(self.entry((View::Now, place.clone()), found, self.changes))))
     }
 }

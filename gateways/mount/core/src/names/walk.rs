@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::View;
 use crate::request::{Answer, Call, HandleId, Page, Question, Request, Wanted};
 
 /// How long a prefetched page stays valid, which is also the longest pause within a walk.
-const ANSWERS_FOR: Duration = Duration::from_millis(200);
+const PAGE_TTL: Duration = Duration::from_millis(200);
 /// Maximum number of upcoming directories named in one request.
 const NEXT_MAX: usize = 32;
 /// Maximum number of directories that were found and not yet entered. The oldest are dropped.
@@ -28,7 +28,7 @@ const PAGE_POINTS: isize = 4;
 const POINTS_MAX: isize = 64 * PAGE_POINTS;
 
 #[derive(Debug, Default)]
-pub(super) struct Walk {
+pub(super) struct TreeWalkPrefetcher {
     /// Subdirectories that were not entered yet, the next one last.
     found: Vec<InodeId>,
     /// Complete prefetched listings, with the time at which each was requested.
@@ -41,7 +41,7 @@ pub(super) struct Walk {
     asked: Option<InodeId>,
 }
 
-impl Walk {
+impl TreeWalkPrefetcher {
     pub fn have_listed(&mut self, page: &Page) {
         self.found
             .extend(page.entries.iter().rev().map(|entry| entry.inode).filter(|inode| inode.is_directory()));
@@ -66,7 +66,7 @@ impl Names {
     pub(super) fn enter(&mut self, directory: InodeId, handle: HandleId, wanted: Wanted) -> Option<Decision> {
         let walk = &mut self.walk;
         let now = self.now;
-        let answers_for = self.settings.believed.min(ANSWERS_FOR);
+        let answers_for = self.settings.believed.min(PAGE_TTL);
         let at = walk.found.iter().rposition(|found| *found == directory);
         if at.is_none() || walk.changes != self.changes || now >= walk.entered_at + answers_for {
             walk.interrupt();
@@ -93,7 +93,7 @@ impl Names {
         walk.asked = Some(directory);
         let next = walk.found[..at].iter().rev().take(NEXT_MAX).copied();
         let next = next.filter(|next| next.shard() == directory.shard() && !walk.pages.contains_key(next));
-        Some(Ok(Next::Ask(Call::ListAhead { directory, next: next.collect() })))
+        Some(Ok(RequestStep::Ask(Call::ListAhead { directory, next: next.collect() })))
     }
 
     /// Stores the pages of the other directories. The listing continues as if it had requested only its own

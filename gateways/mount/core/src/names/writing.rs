@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Decision, Names, Next, Outcome};
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -28,10 +28,10 @@ impl Names {
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
             // An existing name may belong to another host, which may have removed it since.
             let is_current = *is_new && node.named_at.is_some() && question.asked >= self.locked.granted;
-            let believed = if is_current { self.believed_in(View::Now) } else { Duration::ZERO };
+            let believed = if is_current { self.ttl_for(View::Now) } else { Duration::ZERO };
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
             self.believe(&entry);
-            return Ok(Next::Reply(Reply::Created(entry, opened)));
+            return Ok(RequestStep::Reply(Reply::Created(entry, opened)));
         }
         match &question.call {
             Call::Lookup { .. } => return self.have_found_existing(question, answer),
@@ -48,7 +48,7 @@ impl Names {
         let handle = self.next_handle();
         self.begin_open(node, handle, true);
         let file = self.nodes.writable(node).ok_or(Errno::STALE)?;
-        Ok(Next::Ask(Call::Write { file, handle, how, is_new: true }))
+        Ok(RequestStep::Ask(Call::Write { file, handle, how, is_new: true }))
     }
 
     pub(super) fn have_opened_for_writing(

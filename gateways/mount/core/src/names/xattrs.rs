@@ -7,8 +7,8 @@ use bytes::Bytes;
 use eggs_proto::properties::RECORD;
 use eggs_proto::{Time, acl, xattr_alias};
 
-use super::nodes::Node;
-use super::{Decision, Names, Next, Outcome};
+use super::nodes::KernelNode;
+use super::{Decision, Names, RequestStep, Outcome};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Call, Question, Reply, Request, When};
@@ -29,7 +29,7 @@ impl Names {
         if self.now < node.known_until || node.written.is_some() {
             return of(node, request);
         }
-        Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }))
+        Ok(RequestStep::Ask(Call::Stat { view: node.view, inode: node.inode() }))
     }
 
     pub(super) fn have_xattrs(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
@@ -45,12 +45,12 @@ impl Names {
         if name == RECORD {
             xattr_alias::confirm(&mut value, self.nodes.get(id).and_then(file_mtime));
         }
-        Ok(Next::Ask(Call::SetXattr { inode, name, value, when }))
+        Ok(RequestStep::Ask(Call::SetXattr { inode, name, value, when }))
     }
 
     pub(super) fn remove_xattr(&mut self, id: NodeId, name: &Bytes) -> Decision {
         check(name)?;
-        Ok(Next::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: xattr_alias::stored_name(name) }))
+        Ok(RequestStep::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: xattr_alias::stored_name(name) }))
     }
 
     pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Outcome) -> Decision {
@@ -60,7 +60,7 @@ impl Names {
         if let Some(node) = self.nodes.get_mut(id) {
             (node.changed, node.known_until) = (self.changes, Duration::ZERO);
         }
-        Ok(Next::Reply(Reply::Done))
+        Ok(RequestStep::Reply(Reply::Done))
     }
 }
 
@@ -68,11 +68,11 @@ fn check(name: &[u8]) -> Result<(), Errno> {
     if name.starts_with(NOT_STORED) { Err(Errno::OPNOTSUPP) } else { Ok(()) }
 }
 
-fn file_mtime(node: &Node) -> Option<Time> {
+fn file_mtime(node: &KernelNode) -> Option<Time> {
     (!node.attributes.is_directory()).then_some(node.attributes.mtime)
 }
 
-fn of(node: &Node, request: &Request) -> Decision {
+fn of(node: &KernelNode, request: &Request) -> Decision {
     let mut xattrs = node.xattrs.clone();
     xattr_alias::settle(&mut xattrs, file_mtime(node));
     let (value, room) = match request {
@@ -91,9 +91,9 @@ fn of(node: &Node, request: &Request) -> Decision {
 pub(super) fn reply_with(value: Bytes, room: u32) -> Decision {
     let length = u32::try_from(value.len()).map_err(|_| Errno::RANGE)?;
     match room {
-        0 => Ok(Next::Reply(Reply::Length(length))),
+        0 => Ok(RequestStep::Reply(Reply::Length(length))),
         room if room < length => Err(Errno::RANGE),
-        _ => Ok(Next::Reply(Reply::Data(value))),
+        _ => Ok(RequestStep::Reply(Reply::Data(value))),
     }
 }
 

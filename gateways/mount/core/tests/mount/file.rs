@@ -72,14 +72,14 @@ enum Change {
 
 /// A change, and the handle that made it.
 #[derive(Debug, Clone)]
-struct Made {
+struct ModelChange {
     change: Change,
     by: HandleId,
     /// Whether the change was part of a publication that was refused.
     is_wanted: bool,
 }
 
-fn replay(mut contents: Vec<u8>, changes: &[Made]) -> Vec<u8> {
+fn replay(mut contents: Vec<u8>, changes: &[ModelChange]) -> Vec<u8> {
     for made in changes {
         match &made.change {
             Change::Resize(size) => contents.resize(*size as usize, 0),
@@ -169,8 +169,8 @@ struct Mount {
     has_lost_stream: bool,
     publication: Option<Publication>,
     /// The changes in the publication in progress.
-    sealed: Option<Vec<Made>>,
-    changes: Vec<Made>,
+    sealed: Option<Vec<ModelChange>>,
+    changes: Vec<ModelChange>,
     /// How many changes were made, and how many of them are published.
     made: usize,
     published: usize,
@@ -367,7 +367,7 @@ impl Mount {
     }
 
     fn made(&mut self, by: HandleId, change: Change) {
-        self.changes.push(Made { change, by, is_wanted: false });
+        self.changes.push(ModelChange { change, by, is_wanted: false });
         self.made += 1;
     }
 
@@ -484,7 +484,7 @@ impl Mount {
             self.ruined.push(handle.id);
         }
         let is_last = handle.opener.writes && self.handles.iter().all(|handle| !handle.opener.writes);
-        let is_ruined = |made: &Made| !made.is_wanted && self.ruined.contains(&made.by);
+        let is_ruined = |made: &ModelChange| !made.is_wanted && self.ruined.contains(&made.by);
         let sealed = self.made - self.changes.len();
         let is_awaited = self.requests.values().any(|request| match request {
             Request::Sync(changes) | Request::Close(changes) => *changes > sealed,
@@ -493,14 +493,14 @@ impl Mount {
         if is_last && !is_awaited && self.core.is_named() && self.changes.iter().all(is_ruined) {
             self.forget();
         }
-        self.put_aside();
+        self.discard_if_name_taken();
         let request = self.request(Request::Close(self.made));
         self.step(Event::Released { request, handle: handle.id });
     }
 
     /// Drops the changes of a file whose name now belongs to another file, once it has no writers. The core
     /// stores them elsewhere.
-    fn put_aside(&mut self) {
+    fn discard_if_name_taken(&mut self) {
         if self.is_taken && self.handles.iter().all(|handle| !handle.opener.writes) {
             self.forget();
         }
@@ -541,7 +541,7 @@ impl Mount {
         }
         let ignores = self.bug == Some(Bug::IgnoresExpected);
         if publication.expected != cluster.name && !ignores {
-            return self.meet(cluster);
+            return self.handle_conflict(cluster);
         }
         let contents = match &publication.contents {
             Contents::Stream(_) => self.stream.take().expect("no stream"),
@@ -553,7 +553,7 @@ impl Mount {
             !publication.only_grows || contents.starts_with(&cluster.contents(cluster.name)),
             "MT-17: {sealed:?}"
         );
-        let appends = |made: &Made| matches!(made.change, Change::Write { at: None, .. });
+        let appends = |made: &ModelChange| matches!(made.change, Change::Write { at: None, .. });
         assert!(publication.only_grows || !sealed.iter().all(appends), "readers would not follow {sealed:?}");
         let file = cluster.file(publication.expected);
         let version = match self.bug {
@@ -564,7 +564,7 @@ impl Mount {
         self.step(Event::Published(version));
     }
 
-    fn meet(&mut self, cluster: &Cluster) {
+    fn handle_conflict(&mut self, cluster: &Cluster) {
         let was = cluster.file(self.core.version().map(|version| version.inode));
         let newest = cluster.name.map(|inode| Newest {
             version: Version { inode, size: cluster.versions[&inode].contents.len() as u64 },
@@ -574,7 +574,7 @@ impl Mount {
         if is_lost {
             self.reopen();
             self.is_taken = true;
-            self.put_aside();
+            self.discard_if_name_taken();
         }
         self.step(Event::Changed(newest));
         assert_eq!(self.core.is_named(), !is_lost);

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const READS_MAX: usize = 64;
 
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct StagingDisk {
     pub directory: PathBuf,
     /// The grace time. A write may take half of it, and a read all of it. After a failure, the disk gets no
     /// writes for this long.
@@ -27,10 +27,10 @@ pub(super) struct Disk {
     reads: Arc<Semaphore>,
 }
 
-impl Disk {
-    pub fn new(directory: PathBuf, grace: Duration) -> Disk {
+impl StagingDisk {
+    pub fn new(directory: PathBuf, grace: Duration) -> StagingDisk {
         let reads = Arc::new(Semaphore::new(READS_MAX));
-        Disk { directory, grace, failed_at: Mutex::default(), hanging: Mutex::default(), reads }
+        StagingDisk { directory, grace, failed_at: Mutex::default(), hanging: Mutex::default(), reads }
     }
 
     pub fn is_usable(&self) -> bool {
@@ -103,12 +103,12 @@ pub(super) fn has_lost_pages(file: &File) -> bool {
     let result = unsafe {
         libc::sync_file_range(file.as_raw_fd(), i64::MAX - 1, 1, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
     };
-    result != 0 && is_of_disk(&io::Error::last_os_error())
+    result != 0 && is_disk_error(&io::Error::last_os_error())
 }
 
 /// Returns whether an error comes from a broken or full disk, rather than a wrong path or missing
 /// permissions.
-pub(crate) fn is_of_disk(error: &io::Error) -> bool {
+pub(crate) fn is_disk_error(error: &io::Error) -> bool {
     use libc::{EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN};
     let numbers = [EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN];
     error.kind() == io::ErrorKind::TimedOut
@@ -121,7 +121,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_hanging_read_is_given_up_and_keeps_writes_away_until_it_ends() {
-        let disk = Disk::new(PathBuf::new(), Duration::from_millis(10));
+        let disk = StagingDisk::new(PathBuf::new(), Duration::from_millis(10));
         let (release, released) = std::sync::mpsc::channel();
         let read = disk.read(move || released.recv().map_err(io::Error::other)).await;
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use eggs_mount_core::Errno;
-use eggs_mount_core::file::extents::{Extent, Extents};
+use eggs_mount_core::file::extents::{ChunkExtent, Extents};
 use parking_lot::Mutex;
 
 use super::{Staging, charge, local, staged};
-use crate::backend::errors::Failure;
+use crate::backend::errors::MountCallError;
 use crate::write::recent::RecentChunks;
 use crate::write::sources::StoredVersion;
 
@@ -27,21 +27,21 @@ const EXTENTS_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Overflow {
-    pub extents: Extents<Arc<Chunk>>,
-    newest: Option<Arc<Chunk>>,
+    pub extents: Extents<Arc<OverflowChunk>>,
+    newest: Option<Arc<OverflowChunk>>,
 }
 
 /// A chunk of overflow data. The chunk is freed with its stage, or once all its bytes have been overwritten.
 #[derive(Debug)]
-pub(crate) struct Chunk {
+pub(crate) struct OverflowChunk {
     staging: Arc<Staging>,
-    place: Mutex<Place>,
+    place: Mutex<ChunkLocation>,
     /// Bytes charged against the staging size.
     charged: AtomicU64,
 }
 
 #[derive(Debug)]
-enum Place {
+enum ChunkLocation {
     Memory(Vec<u8>),
     Parked(Arc<StoredVersion>),
 }
@@ -54,7 +54,7 @@ impl Overflow {
     /// Starts using the overflow. Later writes then avoid the disk, where a timed-out write could still
     /// overwrite them.
     pub fn begin(&mut self, staging: &Arc<Staging>) {
-        self.newest.get_or_insert_with(|| Chunk::new(staging));
+        self.newest.get_or_insert_with(|| OverflowChunk::new(staging));
     }
 
     pub fn write(&mut self, staging: &Arc<Staging>, offset: u64, data: &[u8]) -> Result<(), Errno> {
@@ -63,29 +63,29 @@ impl Overflow {
             return Err(Errno::NOSPC);
         }
         loop {
-            let chunk = self.newest.get_or_insert_with(|| Chunk::new(staging));
+            let chunk = self.newest.get_or_insert_with(|| OverflowChunk::new(staging));
             if let Some(at) = chunk.append(data) {
-                self.extents.insert(Extent { range: offset..offset + length, chunk: Arc::clone(chunk), at });
+                self.extents.insert(ChunkExtent { range: offset..offset + length, chunk: Arc::clone(chunk), at });
                 return Ok(());
             }
             self.newest = None;
         }
     }
 
-    pub fn full_chunk(&self) -> Option<Arc<Chunk>> {
+    pub fn full_chunk(&self) -> Option<Arc<OverflowChunk>> {
         self.newest.clone().filter(|chunk| chunk.is_full())
     }
 }
 
-impl Chunk {
-    fn new(staging: &Arc<Staging>) -> Arc<Chunk> {
-        let place = Mutex::new(Place::Memory(Vec::new()));
-        Arc::new(Chunk { staging: Arc::clone(staging), place, charged: AtomicU64::new(0) })
+impl OverflowChunk {
+    fn new(staging: &Arc<Staging>) -> Arc<OverflowChunk> {
+        let place = Mutex::new(ChunkLocation::Memory(Vec::new()));
+        Arc::new(OverflowChunk { staging: Arc::clone(staging), place, charged: AtomicU64::new(0) })
     }
 
     /// Appends bytes and returns their offset in the chunk, or `None` if the chunk is parked.
     fn append(&self, data: &[u8]) -> Option<u64> {
-        let Place::Memory(bytes) = &mut *self.place.lock() else { return None };
+        let ChunkLocation::Memory(bytes) = &mut *self.place.lock() else { return None };
         bytes.extend_from_slice(data);
         self.staging.in_chunks.fetch_add(data.len() as u64, Ordering::Relaxed);
         staged("memory").increment(data.len() as f64);
@@ -94,8 +94,8 @@ impl Chunk {
 
     pub fn bytes_in_memory(&self) -> u64 {
         match &*self.place.lock() {
-            Place::Memory(bytes) => bytes.len() as u64,
-            Place::Parked(_) => 0,
+            ChunkLocation::Memory(bytes) => bytes.len() as u64,
+            ChunkLocation::Parked(_) => 0,
         }
     }
 
@@ -111,7 +111,7 @@ impl Chunk {
         self.charged.fetch_add(padding, Ordering::Relaxed);
         self.staging.on_disk.fetch_add(padding, Ordering::Relaxed);
         self.uncount_memory();
-        *self.place.lock() = Place::Parked(Arc::new(version));
+        *self.place.lock() = ChunkLocation::Parked(Arc::new(version));
     }
 
     fn uncount_memory(&self) {
@@ -120,23 +120,23 @@ impl Chunk {
         staged("memory").decrement(bytes as f64);
     }
 
-    pub async fn read(&self, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, Failure> {
+    pub async fn read(&self, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, MountCallError> {
         let version = match &*self.place.lock() {
-            Place::Memory(bytes) => return part(bytes, &range).map_err(local),
-            Place::Parked(version) => Arc::clone(version),
+            ChunkLocation::Memory(bytes) => return part(bytes, &range).map_err(local),
+            ChunkLocation::Parked(version) => Arc::clone(version),
         };
         let bytes = recent.read(version.reader().await?, &range).await?;
         if bytes.len() as u64 == range.end - range.start { Ok(bytes) } else { Err(Errno::IO.into()) }
     }
 }
 
-impl PartialEq for Chunk {
-    fn eq(&self, other: &Chunk) -> bool {
+impl PartialEq for OverflowChunk {
+    fn eq(&self, other: &OverflowChunk) -> bool {
         std::ptr::eq(self, other)
     }
 }
 
-impl Drop for Chunk {
+impl Drop for OverflowChunk {
     fn drop(&mut self) {
         self.uncount_memory();
         self.staging.on_disk.fetch_sub(*self.charged.get_mut(), Ordering::Relaxed);

@@ -9,19 +9,19 @@ use eggs_proto::limits::XATTR_BYTES_MAX;
 use eggs_proto::properties::{Property, RECORD};
 use eggs_proto::xattr_alias::drop_waiting;
 
-use super::{Task, now, reply};
+use super::{WritableFileTask, now, reply};
 use crate::backend::errors::errno;
-use crate::write::file::{Command, ReplyTo, SetAttributes};
+use crate::write::file::{FileCommand, ReplyTo, SetAttributes};
 
 fn size_of_xattrs(xattrs: &[(Bytes, Bytes)]) -> usize {
     xattrs.iter().map(|(name, value)| name.len() + value.len()).sum()
 }
 
-impl Task {
+impl WritableFileTask {
     pub(super) async fn set_attributes(&mut self, set: Box<SetAttributes>, answer: ReplyTo<()>) {
         // Defer the change, because the version being published would not include it.
         if self.publication.is_some() {
-            return self.later.push(Command::SetAttributes { changes: set, answer });
+            return self.later.push(FileCommand::SetAttributes { changes: set, answer });
         }
         let SetAttributes { changes, with, without } = *set;
         let xattrs = self.changed_xattrs(&changes);

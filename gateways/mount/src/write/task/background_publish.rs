@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
-use super::{Task, reply};
+use super::{WritableFileTask, reply};
 use crate::write::file::Write;
 
 /// The kernel is assumed to have sent all dirty pages if none arrives for this long.
@@ -25,7 +25,7 @@ const MAPPED_COPY_MAX: u64 = 4 << 20;
 /// A timer that resolves to whether versions of the file share their contents.
 pub(super) type Timer = BoxFuture<'static, bool>;
 
-impl Task {
+impl WritableFileTask {
     pub(super) fn timer(&self, time: Duration) -> Timer {
         let shared = Arc::clone(&self.shared);
         let directory = self.place.directory;

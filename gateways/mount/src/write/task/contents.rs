@@ -20,26 +20,26 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Task, reply};
+use super::{WritableFileTask, reply};
 use crate::backend::errors::errno;
-use crate::write::file::{Borrow, Command, Write};
-use crate::write::staging::Stage;
+use crate::write::file::{Borrow, FileCommand, Write};
+use crate::write::staging::StagedData;
 
 /// Resolves to the memory permit for a stream, or to `None` if the files that hold the permits are stalled.
 type NextStream = BoxFuture<'static, Option<OwnedSemaphorePermit>>;
 
 /// Writes that are waiting for a stream, in order.
 #[derive(Default)]
-pub(super) struct Blocked {
+pub(super) struct BlockedWrites {
     writes: Vec<Write>,
     /// The pending wait for a stream, which is set while writes are waiting.
     stream: Option<NextStream>,
     /// Whether a wait has failed. One program may be writing several files in turn, and only continue with
     /// the others after this one.
-    was_in_vain: bool,
+    wait_failed: bool,
 }
 
-impl Blocked {
+impl BlockedWrites {
     /// Waits for a stream. Never completes if no write is waiting.
     pub async fn stream(&mut self) -> Option<OwnedSemaphorePermit> {
         match &mut self.stream {
@@ -55,16 +55,16 @@ impl Blocked {
 }
 
 /// Where the bytes of a write go.
-struct Placed {
+struct WritePlacement {
     to: Destination,
     /// The memory permit for a new stream.
-    room: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
     /// Whether the bytes would have been streamed if other files had not taken all streams.
     lacks_stream: bool,
 }
 
 /// Why a write was not made.
-enum Unwritten {
+enum WriteRejection {
     Failed(Errno),
     /// The write is waiting for a stream.
     Blocked,
@@ -72,32 +72,32 @@ enum Unwritten {
     Full,
 }
 
-impl From<Errno> for Unwritten {
-    fn from(errno: Errno) -> Unwritten {
-        Unwritten::Failed(errno)
+impl From<Errno> for WriteRejection {
+    fn from(errno: Errno) -> WriteRejection {
+        WriteRejection::Failed(errno)
     }
 }
 
-impl Task {
-    /// Performs a write. `room` is the memory permit for a stream, if the write has waited for one.
-    pub(super) async fn write(&mut self, write: Write, room: Option<OwnedSemaphorePermit>) {
-        let streams = if room.is_some() || self.shared.staging.is_half_full() {
+impl WritableFileTask {
+    /// Performs a write. `permit` is the memory permit for a stream, if the write has waited for one.
+    pub(super) async fn write(&mut self, write: Write, permit: Option<OwnedSemaphorePermit>) {
+        let streams = if permit.is_some() || self.shared.staging.is_half_full() {
             Streams::OfAnyRun
         } else {
             Streams::OfNewContents
         };
-        let mut written = self.try_write(&write, streams, room).await;
-        if matches!(written, Err(Unwritten::Full)) && streams != Streams::OfAnyRun {
+        let mut written = self.try_write(&write, streams, permit).await;
+        if matches!(written, Err(WriteRejection::Full)) && streams != Streams::OfAnyRun {
             // This write, or another file, has used up the second half of the staging space in one go.
             written = self.try_write(&write, Streams::OfAnyRun, None).await;
         }
         match written {
             Ok(()) => self.answer_write(write),
             // The end of the publication frees its stages, or lets a stream begin.
-            Err(Unwritten::Full) if self.publication.is_some() => self.later.push(Command::Write(write)),
-            Err(Unwritten::Full) => reply(write.answer, Err(Errno::NOSPC)),
-            Err(Unwritten::Failed(errno)) => reply(write.answer, Err(errno)),
-            Err(Unwritten::Blocked) => {
+            Err(WriteRejection::Full) if self.publication.is_some() => self.later.push(FileCommand::Write(write)),
+            Err(WriteRejection::Full) => reply(write.answer, Err(Errno::NOSPC)),
+            Err(WriteRejection::Failed(errno)) => reply(write.answer, Err(errno)),
+            Err(WriteRejection::Blocked) => {
                 self.blocked.writes.push(write);
                 if self.blocked.stream.is_none() {
                     let shared = Arc::clone(&self.shared);
@@ -109,11 +109,11 @@ impl Task {
     }
 
     /// Resumes the writes that were waiting for a stream.
-    pub(super) async fn unblock(&mut self, mut room: Option<OwnedSemaphorePermit>) {
+    pub(super) async fn unblock(&mut self, mut permit: Option<OwnedSemaphorePermit>) {
         self.blocked.stream = None;
-        self.blocked.was_in_vain |= room.is_none();
+        self.blocked.wait_failed |= permit.is_none();
         for write in std::mem::take(&mut self.blocked.writes) {
-            self.write(write, room.take()).await;
+            self.write(write, permit.take()).await;
         }
     }
 
@@ -121,17 +121,17 @@ impl Task {
         &mut self,
         write: &Write,
         streams: Streams,
-        room: Option<OwnedSemaphorePermit>,
-    ) -> Result<(), Unwritten> {
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<(), WriteRejection> {
         let &Write { handle, offset, ref data, kind, .. } = write;
         if data.is_empty() {
             return Ok(());
         }
-        let Placed { to, room, lacks_stream } = self.place(write, streams, room).await?;
+        let WritePlacement { to, permit, lacks_stream } = self.place(write, streams, permit).await?;
         self.admit(to.range.end).await?;
         match to.target {
             Target::Stage(_) if lacks_stream && self.shared.staging.is_half_full() => {
-                return Err(Unwritten::Blocked);
+                return Err(WriteRejection::Blocked);
             }
             Target::Stage(stage) => {
                 let stage = self.sources.stages.entry(stage).or_insert_with(|| self.shared.staging.stage());
@@ -139,8 +139,8 @@ impl Task {
                 // After a failure to park, the chunk must not grow.
                 self.park_full_chunk(&stage).await?;
                 match stage.write(to.range.start, data.clone()).await {
-                    Err(Errno::NOSPC) if lacks_stream => return Err(Unwritten::Blocked),
-                    Err(Errno::NOSPC) => return Err(Unwritten::Full),
+                    Err(Errno::NOSPC) if lacks_stream => return Err(WriteRejection::Blocked),
+                    Err(Errno::NOSPC) => return Err(WriteRejection::Full),
                     written => written?,
                 }
                 // The stage has the bytes, so this write has succeeded. If parking fails, the next write
@@ -148,7 +148,7 @@ impl Task {
                 let _ = self.park_full_chunk(&stage).await;
             }
             Target::NewStream => {
-                self.begin_stream(to.range.start, room).await?;
+                self.begin_stream(to.range.start, permit).await?;
                 // If this fails, all earlier writes are still in their stage.
                 self.write_stream(to.range.start, data).await?;
             }
@@ -169,7 +169,7 @@ impl Task {
         Ok(())
     }
 
-    async fn park_full_chunk(&mut self, stage: &Stage) -> Result<(), Errno> {
+    async fn park_full_chunk(&mut self, stage: &StagedData) -> Result<(), Errno> {
         let Some(chunk) = stage.full_chunk() else { return Ok(()) };
         Box::pin(self.upload().park_chunk(&chunk)).await
     }
@@ -180,28 +180,28 @@ impl Task {
         &mut self,
         write: &Write,
         streams: Streams,
-        room: Option<OwnedSemaphorePermit>,
-    ) -> Result<Placed, Errno> {
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<WritePlacement, Errno> {
         let question = |core: &FileCore| core.place(write.offset, write.data.len() as u64, write.kind);
         self.core.allow_streams(streams);
         let to = self.ask(question).await?;
         if to.target != Target::NewStream {
-            return Ok(Placed { to, room: None, lacks_stream: false });
+            return Ok(WritePlacement { to, permit: None, lacks_stream: false });
         }
-        let room = room.or_else(|| Arc::clone(&self.shared.streams).try_acquire_owned().ok());
-        if room.is_some() {
-            return Ok(Placed { to, room, lacks_stream: false });
+        let permit = permit.or_else(|| Arc::clone(&self.shared.streams).try_acquire_owned().ok());
+        if permit.is_some() {
+            return Ok(WritePlacement { to, permit, lacks_stream: false });
         }
         self.core.allow_streams(Streams::None);
         let to = self.ask(question).await?;
-        Ok(Placed { to, room: None, lacks_stream: !self.blocked.was_in_vain })
+        Ok(WritePlacement { to, permit: None, lacks_stream: !self.blocked.wait_failed })
     }
 
-    async fn begin_stream(&mut self, start: u64, room: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
+    async fn begin_stream(&mut self, start: u64, permit: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
         let before = self.ask(|core| core.gap(0, start)).await?;
         // A stream gets its attributes when it begins.
         outdate(&mut self.xattrs, self.attributes.mtime);
-        let written = self.upload().write(&before, room).await;
+        let written = self.upload().write(&before, permit).await;
         self.stream = Some(written.map_err(|failure| failure.errno())?);
         Ok(())
     }

@@ -8,28 +8,28 @@ use eggs_mount_core::Errno;
 use eggs_proto::InodeId;
 use tokio::time::Instant;
 
-use super::Task;
+use super::WritableFileTask;
 use crate::backend::errors::errno;
 
 /// How often a growing file checks for new quotas. The check is usually answered from memory.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check while the cluster is not replying. This is longer because each check delays a write.
-const LOOK_AFTER_FAILURE: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// The quota claimed for data that is written but not yet published.
-pub(super) struct Growth {
+pub(super) struct QuotaGrowth {
     claim: Claim,
     /// The directory whose quotas were last looked up, and when that result expires.
     looked: Option<(InodeId, Instant)>,
 }
 
-impl Growth {
-    pub fn new(client: &Client) -> Growth {
-        Growth { claim: Claim::none(client), looked: None }
+impl QuotaGrowth {
+    pub fn new(client: &Client) -> QuotaGrowth {
+        QuotaGrowth { claim: Claim::none(client), looked: None }
     }
 }
 
-impl Task {
+impl WritableFileTask {
     /// Returns how much larger a file of this size is than its published version.
     fn unpublished(&self, size: u64) -> u64 {
         size.saturating_sub(self.core.version().map_or(0, |version| version.size))
@@ -55,10 +55,10 @@ impl Task {
     }
 
     async fn claim(&mut self, directory: InodeId, all: Amount) -> Result<(), Errno> {
-        let Growth { claim, looked } = &mut self.growth;
+        let QuotaGrowth { claim, looked } = &mut self.growth;
         if looked.is_none_or(|(there, until)| there != directory || until <= Instant::now()) {
             let found = self.shared.with_quotas(directory).await;
-            let believed_for = if found.is_some() { LOOK_AFTER } else { LOOK_AFTER_FAILURE };
+            let believed_for = if found.is_some() { RECHECK_INTERVAL } else { RECHECK_INTERVAL_AFTER_FAILURE };
             *looked = Some((directory, Instant::now() + believed_for));
             if let Some(found) = found {
                 claim.move_to(&found);

@@ -11,10 +11,10 @@ use eggs_mount_core::file::draft::{Origin, Part, Source};
 use eggs_mount_core::file::plan::{Contents, Plan, WINDOW_BYTES};
 use eggs_proto::limits::NAME_BYTES_MAX;
 
-use super::{Stream, Upload};
-use crate::backend::errors::{Failure, is_passing};
-use crate::write::sources::{Sources, StoredVersion};
-use crate::write::staging::overflow::Chunk;
+use super::{UploadStream, VersionUpload};
+use crate::backend::errors::{MountCallError, is_transient};
+use crate::write::sources::{ContentSources, StoredVersion};
+use crate::write::staging::overflow::OverflowChunk;
 
 /// Maximum number of names to try for buried contents. Each may be taken by a living file.
 const NAMES_MAX: u32 = 100;
@@ -22,16 +22,16 @@ const NAMES_MAX: u32 = 100;
 /// or earlier.
 const CHUNK_NAME: &[u8] = b".eggs-staged";
 
-impl Upload {
+impl VersionUpload {
     /// Finishes a stream as a version that can be read and shared. This waits for the cluster, because there
     /// is no other copy of the data.
-    pub async fn park(&self, stream: &mut Stream) -> Result<StoredVersion, ClientError> {
+    pub async fn park(&self, stream: &mut UploadStream) -> Result<StoredVersion, ClientError> {
         let client = &self.shared.client;
         loop {
             match stream.writer.park().await {
                 Ok(Some(parked)) => return Ok(StoredVersion::parked(client, parked)),
                 Err(error) if stream.writer.has_failed() => return Err(error),
-                Err(error) if is_passing(&error) => self.wait(&error).await,
+                Err(error) if is_transient(&error) => self.wait(&error).await,
                 // The shard may reach the required level slightly later than the cluster.
                 Err(error) => {
                     tracing::warn!(file = %self.name(), %error, "cannot park written data; keeping it as a deleted file");
@@ -45,7 +45,7 @@ impl Upload {
     }
 
     /// Moves a chunk of an overflow from memory to the cluster.
-    pub async fn park_chunk(mut self, chunk: &Chunk) -> Result<(), Errno> {
+    pub async fn park_chunk(mut self, chunk: &OverflowChunk) -> Result<(), Errno> {
         // A writer needs a name, which the file may not have.
         self.place.name = Bytes::from_static(CHUNK_NAME);
         let repeatable = Contents::Plan(Plan::new(Vec::new()));
@@ -58,7 +58,7 @@ impl Upload {
         Ok(())
     }
 
-    async fn try_park_chunk(&self, chunk: &Chunk) -> Result<(), Failure> {
+    async fn try_park_chunk(&self, chunk: &OverflowChunk) -> Result<(), MountCallError> {
         let size = chunk.bytes_in_memory();
         let room = self.shared.room(size, &self.moved).await?;
         let mut stream = self.write(&Plan::new(Vec::new()), Some(room)).await?;
@@ -73,7 +73,7 @@ impl Upload {
 
     /// Stores contents where they can be undeleted, and reports the location. `path` is the path of the
     /// file's directory, with a trailing slash.
-    pub async fn bury_all(mut self, contents: Contents, stream: Option<Stream>, path: String) {
+    pub async fn bury_all(mut self, contents: Contents, stream: Option<UploadStream>, path: String) {
         let place = self.place.clone();
         // Users will look for the file next to the name that they know.
         self.anchored = None;
@@ -98,9 +98,9 @@ impl Upload {
     async fn bury_stream(
         &mut self,
         rest: &Contents,
-        stream: Option<Stream>,
+        stream: Option<UploadStream>,
         path: &str,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, MountCallError> {
         let mut stream = self.finish(rest, stream).await?;
         if stream.directory == self.place.directory {
             match self.bury(&mut stream).await {
@@ -111,14 +111,14 @@ impl Upload {
         }
         let whole =
             Part { range: 0..stream.writer.written(), source: Source { origin: Origin::Base, at: 0 } };
-        self.sources = Sources::of(self.park(&mut stream).await?);
+        self.sources = ContentSources::of(self.park(&mut stream).await?);
         drop(stream);
         self.bury_nearby(&Contents::Plan(Plan::new(vec![whole])), path).await
     }
 
     /// Buries contents in the file's directory, or failing that in the directory now at `path`, or in an
     /// ancestor. Returns the path for `undelete`.
-    async fn bury_nearby(&mut self, contents: &Contents, path: &str) -> Result<String, Failure> {
+    async fn bury_nearby(&mut self, contents: &Contents, path: &str) -> Result<String, MountCallError> {
         let mut buried = self.write_and_bury(contents).await.map(|death| path_of(&death, path));
         // Make the file private, because other users may have access to the fallback directories.
         self.given.new.mode &= 0o700;
@@ -151,17 +151,17 @@ impl Upload {
         self.place.directory = loop {
             match self.shared.client.directory(path).await {
                 Ok(found) => break found.inode(),
-                Err(error) if is_passing(&error) => self.wait(&error).await,
+                Err(error) if is_transient(&error) => self.wait(&error).await,
                 Err(_) => return false,
             }
         };
         true
     }
 
-    async fn write_and_bury(&mut self, contents: &Contents) -> Result<Death, Failure> {
+    async fn write_and_bury(&mut self, contents: &Contents) -> Result<Death, MountCallError> {
         loop {
             let buried = match self.finish(contents, None).await {
-                Ok(mut written) => self.bury(&mut written).await.map_err(Failure::Cluster),
+                Ok(mut written) => self.bury(&mut written).await.map_err(MountCallError::Cluster),
                 Err(failure) => Err(failure),
             };
             match buried {
@@ -172,7 +172,7 @@ impl Upload {
     }
 
     /// Puts a file into the dead map of its directory, under the first name that is free.
-    async fn bury(&self, written: &mut Stream) -> Result<Death, ClientError> {
+    async fn bury(&self, written: &mut UploadStream) -> Result<Death, ClientError> {
         let mut taken = 0;
         loop {
             match written.writer.bury(dead_name(&self.place.name, taken)).await {
@@ -183,8 +183,8 @@ impl Upload {
     }
 }
 
-fn has_lost_directory(failure: &Failure) -> bool {
-    matches!(failure, Failure::Cluster(error) if error.is_not_found() || error.is_outside_grants())
+fn has_lost_directory(failure: &MountCallError) -> bool {
+    matches!(failure, MountCallError::Cluster(error) if error.is_not_found() || error.is_outside_grants())
 }
 
 fn path_of(death: &Death, directory: &str) -> String {

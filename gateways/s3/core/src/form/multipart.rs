@@ -4,7 +4,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use memchr::memmem;
 
-use super::Form;
+use super::PostForm;
 use crate::refusal::{Result, refuse};
 
 /// Maximum size of everything before the file, and separately of everything after it. S3 allows 20 KiB.
@@ -23,13 +23,13 @@ pub struct FieldReader {
     unread: BytesMut,
     /// The name of the current field, or `None` before the first part.
     field: Option<String>,
-    form: Form,
+    form: PostForm,
     read_bytes: usize,
 }
 
 /// Reads the contents of the file, and what follows it.
 #[derive(Debug)]
-pub struct FileReader {
+pub struct FormFileReader {
     delimiter: Vec<u8>,
     unread: BytesMut,
     has_ended: bool,
@@ -53,13 +53,13 @@ impl FieldReader {
             // The first delimiter may lack its line break.
             unread: BytesMut::from(&b"\r\n"[..]),
             field: None,
-            form: Form::default(),
+            form: PostForm::default(),
             read_bytes: 0,
         })
     }
 
     /// Takes the next bytes of the body. Returns the form once its file begins.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(Form, FileReader)>> {
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(PostForm, FormFileReader)>> {
         self.unread.extend_from_slice(bytes);
         while let Some(next) = self.next_part()? {
             if next.name != FILE {
@@ -67,14 +67,14 @@ impl FieldReader {
                 continue;
             }
             let form = std::mem::take(&mut self.form).with_filename(&next.filename.unwrap_or_default())?;
-            let file = FileReader {
+            let file = FormFileReader {
                 delimiter: self.delimiter.clone(),
                 unread: self.unread.split(),
                 has_ended: false,
             };
             return Ok(Some((form, file)));
         }
-        check_room(self.read_bytes + self.unread.len()).map(|()| None)
+        check_size(self.read_bytes + self.unread.len()).map(|()| None)
     }
 
     /// Finishes the current field, and reads the headers of the next part. Returns `None` if they have not
@@ -88,7 +88,7 @@ impl FieldReader {
         let Some(header_bytes) = memmem::find(rest, END_OF_HEADERS) else { return Ok(None) };
         let step = value_bytes + self.delimiter.len() + header_bytes + END_OF_HEADERS.len();
         self.read_bytes += step;
-        check_room(self.read_bytes)?;
+        check_size(self.read_bytes)?;
         let next = Disposition::of(&rest[..header_bytes])?;
         if let Some(name) = self.field.take() {
             self.form.add(name, text(&self.unread[..value_bytes])?)?;
@@ -98,7 +98,7 @@ impl FieldReader {
     }
 }
 
-impl FileReader {
+impl FormFileReader {
     /// Returns the number of bytes that were consumed but not yet returned.
     pub fn held_bytes(&self) -> usize {
         self.unread.len()
@@ -108,14 +108,14 @@ impl FileReader {
     pub fn take(&mut self, bytes: &[u8]) -> Result<Bytes> {
         self.unread.extend_from_slice(bytes);
         if self.has_ended {
-            return check_room(self.unread.len()).map(|()| Bytes::new());
+            return check_size(self.unread.len()).map(|()| Bytes::new());
         }
         let end = memmem::find(&self.unread, &self.delimiter);
         self.has_ended = end.is_some();
         // The last bytes may be the beginning of the delimiter.
         let known = end.unwrap_or(self.unread.len().saturating_sub(self.delimiter.len() - 1));
         let contents = self.unread.split_to(known).freeze();
-        check_room(self.unread.len()).map(|()| contents)
+        check_size(self.unread.len()).map(|()| contents)
     }
 
     /// Checks that the body has ended with the end of the form. Fields after the file are ignored, as in S3.
@@ -153,7 +153,7 @@ impl Disposition {
     }
 }
 
-fn check_room(bytes: usize) -> Result<()> {
+fn check_size(bytes: usize) -> Result<()> {
     if bytes > FIELDS_BYTES_MAX {
         refuse!(
             MaxPostPreDataLengthExceededError,
@@ -199,7 +199,7 @@ mod tests {
     const SUBMIT: &str = "--b\r\nContent-Disposition: form-data; name=\"submit\"\r\n\r\nGo\r\n";
 
     /// Parses the form and the file from a body that arrives in steps of this size.
-    fn read(body: &[u8], step: usize) -> Result<(Form, Vec<u8>)> {
+    fn read(body: &[u8], step: usize) -> Result<(PostForm, Vec<u8>)> {
         let mut reader = FieldReader::new("multipart/form-data; charset=utf-8; boundary=b")?;
         let mut steps = body.chunks(step);
         let (form, mut file) = loop {

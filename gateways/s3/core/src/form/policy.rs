@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Form, IGNORED};
+use super::{PostForm, IGNORED};
 use crate::refusal::{Result, refuse};
 
 /// The fields that need no condition. A checksum can only restrict an upload, and its signer has not seen the
@@ -100,7 +100,7 @@ impl Policy {
 
     /// Checks that the form meets every condition, and that every field has one (S3-1). A missing field is
     /// empty.
-    pub fn check(&self, form: &Form, now: SystemTime) -> Result<()> {
+    pub fn check(&self, form: &PostForm, now: SystemTime) -> Result<()> {
         if now >= self.expires_at {
             refuse!(AccessDenied, "the policy of the form has expired");
         }

@@ -4,12 +4,12 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn expire(id: &str, prefix: &str, days: u32) -> Rule {
-    Rule { id: id.to_owned(), prefix: prefix.to_owned(), expire_days: Some(days), ..Rule::default() }
+fn expire(id: &str, prefix: &str, days: u32) -> BucketLifecycleRule {
+    BucketLifecycleRule { id: id.to_owned(), prefix: prefix.to_owned(), expire_days: Some(days), ..BucketLifecycleRule::default() }
 }
 
-fn abort(prefix: &str, days: u32) -> Rule {
-    Rule { prefix: prefix.to_owned(), abort_days: Some(days), ..Rule::default() }
+fn abort(prefix: &str, days: u32) -> BucketLifecycleRule {
+    BucketLifecycleRule { prefix: prefix.to_owned(), abort_days: Some(days), ..BucketLifecycleRule::default() }
 }
 
 fn expiring(directories: &[(&str, u64)]) -> Policies {
@@ -17,13 +17,13 @@ fn expiring(directories: &[(&str, u64)]) -> Policies {
     Policies { words: words.collect(), uploads_ns: None }
 }
 
-fn put(rules: &[Rule]) -> Configuration {
+fn put(rules: &[BucketLifecycleRule]) -> Configuration {
     Configuration::new(rules.to_vec(), None).unwrap()
 }
 
 #[test]
 fn a_directory_gets_the_shortest_time_of_the_rules_above_it() {
-    let disabled = Rule { is_disabled: true, ..expire("off", "a", 1) };
+    let disabled = BucketLifecycleRule { is_disabled: true, ..expire("off", "a", 1) };
     let rules = put(&[expire("a", "a/", 60), expire("all", "", 30), expire("b", "a/b/", 2), disabled]);
     assert_eq!(rules.policies(), expiring(&[("", 30 * DAY_NS), ("a/", 30 * DAY_NS), ("a/b/", 2 * DAY_NS)]));
     assert_eq!(rules.expiring_rule("a/f", 30 * DAY_NS), Some("all"));
@@ -60,9 +60,9 @@ fn putting_back_what_was_shown_shortens_nothing() {
 
 #[test]
 fn a_rule_for_markers_holds_only_with_one_for_old_versions() {
-    let markers = Rule { prefix: "a/half".to_owned(), ends_markers: Some(true), ..Rule::default() };
+    let markers = BucketLifecycleRule { prefix: "a/half".to_owned(), ends_markers: Some(true), ..BucketLifecycleRule::default() };
     let versions =
-        |prefix: &str| Rule { prefix: prefix.to_owned(), noncurrent_days: Some(1), ..Rule::default() };
+        |prefix: &str| BucketLifecycleRule { prefix: prefix.to_owned(), noncurrent_days: Some(1), ..BucketLifecycleRule::default() };
     let refusal = Configuration::new(vec![markers.clone(), versions("a/half/")], None).unwrap_err();
     assert_eq!(refusal.code, "NotImplemented");
     let rules = put(&[markers, versions("a/")]);
@@ -97,26 +97,26 @@ fn wrong_rules_are_refused() {
         (vec![expire("x", "../", 1)], "InvalidArgument"),
         (vec![expire("x", ".eggs-uploads/", 1)], "InvalidArgument"),
         (vec![expire("x", "a/half", 1)], "NotImplemented"),
-        (vec![Rule { ends_markers: Some(true), ..expire("x", "", 1) }], "MalformedXML"),
-        (vec![Rule::default()], "InvalidRequest"),
+        (vec![BucketLifecycleRule { ends_markers: Some(true), ..expire("x", "", 1) }], "MalformedXML"),
+        (vec![BucketLifecycleRule::default()], "InvalidRequest"),
         (many.collect(), "InvalidArgument"),
     ] {
         assert_eq!(Configuration::new(rules, None).map_err(|refusal| refusal.code), Err(code));
     }
 }
 
-fn any_rule() -> impl Strategy<Value = Rule> {
+fn any_rule() -> impl Strategy<Value = BucketLifecycleRule> {
     let prefix = prop::sample::select(vec!["", "a/", "a/b/", "c/"]);
     let days = || prop::option::of(prop_oneof![1..4u32, Just(u32::MAX)]);
     (prefix, any::<bool>(), days(), days(), days()).prop_map(
-        |(prefix, is_disabled, expire_days, noncurrent_days, abort_days)| Rule {
+        |(prefix, is_disabled, expire_days, noncurrent_days, abort_days)| BucketLifecycleRule {
             prefix: prefix.to_owned(),
             is_disabled,
             expire_days,
             noncurrent_days,
             abort_days,
             ends_markers: Some(false),
-            ..Rule::default()
+            ..BucketLifecycleRule::default()
         },
     )
 }

@@ -16,7 +16,7 @@ pub struct MapPage<E> {
 
 /// The first key for which a map may have more entries.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct MergeBoundary {
     /// The key's first name. The caller reads this key separately.
     pub name: Bytes,
     /// The next pages begin after this name.
@@ -28,7 +28,7 @@ pub struct Merged<E> {
     /// All entries of the keys before the cut, by their first names.
     pub whole: BTreeMap<Bytes, Vec<E>>,
     /// Where the merge stopped, or `None` if all maps have ended.
-    pub cut: Option<Cut>,
+    pub cut: Option<MergeBoundary>,
 }
 
 /// Merges pages that all start after the same name.
@@ -45,11 +45,11 @@ pub fn by_key<E>(pages: Vec<MapPage<E>>) -> Merged<E> {
     Merged { whole, cut }
 }
 
-fn cut_at(last: &Bytes) -> Cut {
+fn cut_at(last: &Bytes) -> MergeBoundary {
     // Any name between a key's two names contains the byte 1, so no key maps to it.
     let name = last.slice(..last.iter().position(|&byte| byte == BESIDE[0]).unwrap_or(last.len()));
     let second = Bytes::from([&name[..], BESIDE].concat());
-    Cut { name, after: second.max(last.clone()) }
+    MergeBoundary { name, after: second.max(last.clone()) }
 }
 
 #[cfg(test)]

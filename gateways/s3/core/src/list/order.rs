@@ -9,9 +9,9 @@ pub enum Element {
 
 /// The kinds of a listing's elements, in the required order.
 #[derive(Debug, Clone, Default)]
-pub struct Order(Vec<Element>);
+pub struct VersionListOrder(Vec<Element>);
 
-impl Order {
+impl VersionListOrder {
     pub fn push(&mut self, element: Element) {
         self.0.push(element);
     }
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn markers_go_between_versions() {
-        let order = Order(vec![Element::Version, Element::Marker, Element::Version, Element::Marker]);
+        let order = VersionListOrder(vec![Element::Version, Element::Marker, Element::Version, Element::Marker]);
         let markers = "<R><DeleteMarker>2</DeleteMarker><DeleteMarker>4</DeleteMarker><VersionIdMarker/>";
         assert_eq!(order.apply(markers), markers);
         assert_eq!(

@@ -13,21 +13,21 @@ const ROUNDS_MAX: usize = 512;
 
 /// Some versions of a key, newest first. `V` describes a version.
 #[derive(Debug, Clone)]
-pub struct Versions<V> {
+pub struct KeyVersionBatch<V> {
     /// The versions, each with the version marker that resumes after it.
     pub read: VecDeque<(V, String)>,
     /// The version marker that resumes after everything read so far, if the key may have more versions.
     pub rest: Option<String>,
 }
 
-impl<V> Default for Versions<V> {
-    fn default() -> Versions<V> {
-        Versions { read: VecDeque::new(), rest: None }
+impl<V> Default for KeyVersionBatch<V> {
+    fn default() -> KeyVersionBatch<V> {
+        KeyVersionBatch { read: VecDeque::new(), rest: None }
     }
 }
 
-impl<V> Versions<V> {
-    pub fn into_node(self) -> Node<Versions<V>> {
+impl<V> KeyVersionBatch<V> {
+    pub fn into_node(self) -> Node<KeyVersionBatch<V>> {
         if self.read.is_empty() && self.rest.is_none() { Node::Other } else { Node::File(self) }
     }
 }
@@ -41,7 +41,7 @@ pub struct Marker {
 }
 
 #[derive(Debug)]
-pub enum Step {
+pub enum VersionListStep {
     /// Directory reads, each to be answered with [`VersionLister::take`]. They may run concurrently. A page
     /// must not end between the two names of a key.
     Directories(Vec<Read>),
@@ -56,9 +56,9 @@ pub enum Step {
 
 #[derive(Debug)]
 pub struct VersionLister<V> {
-    keys: Lister<Versions<V>>,
+    keys: Lister<KeyVersionBatch<V>>,
     /// Keys and common prefixes that are not in `items` yet, or only in part.
-    found: VecDeque<Item<Versions<V>>>,
+    found: VecDeque<Item<KeyVersionBatch<V>>>,
     items: Vec<Item<V>>,
     items_max: usize,
     next: Marker,
@@ -68,12 +68,12 @@ pub struct VersionLister<V> {
 
 impl<V> VersionLister<V> {
     /// Creates a lister. `query.after` is the key marker, and `top` is as for [`Lister::new`].
-    pub fn new(query: Query, version_marker: String, top: Node<Versions<V>>) -> VersionLister<V> {
+    pub fn new(query: Query, version_marker: String, top: Node<KeyVersionBatch<V>>) -> VersionLister<V> {
         let next = Marker { key: query.after.clone(), version: version_marker };
         let is_listed = next.key.starts_with(&query.prefix) && query.rolled_up(&next.key).is_none();
         let mut found = VecDeque::new();
         if is_listed && !next.version.is_empty() && query.items_max > 0 {
-            let rest = Versions { rest: Some(next.version.clone()), ..Versions::default() };
+            let rest = KeyVersionBatch { rest: Some(next.version.clone()), ..KeyVersionBatch::default() };
             found.push_back(Item::Object(next.key.clone(), rest));
         }
         VersionLister {
@@ -87,21 +87,21 @@ impl<V> VersionLister<V> {
         }
     }
 
-    pub fn step(&mut self) -> Step {
+    pub fn step(&mut self) -> VersionListStep {
         let step = self.wanted();
-        if self.rounds_left == 0 && !matches!(step, Step::Done) && self.stop_early(&step) {
+        if self.rounds_left == 0 && !matches!(step, VersionListStep::Done) && self.stop_early(&step) {
             self.has_more = true;
-            return Step::Done;
+            return VersionListStep::Done;
         }
         self.rounds_left = self.rounds_left.saturating_sub(1);
         step
     }
 
-    pub fn take(&mut self, directory: u64, page: Page<Versions<V>>) {
+    pub fn take(&mut self, directory: u64, page: Page<KeyVersionBatch<V>>) {
         self.keys.take(directory, page);
     }
 
-    pub fn take_versions(&mut self, more: Versions<V>) {
+    pub fn take_versions(&mut self, more: KeyVersionBatch<V>) {
         if let Some(Item::Object(_, versions)) = self.found.front_mut() {
             *versions = more;
         }
@@ -112,12 +112,12 @@ impl<V> VersionLister<V> {
         (self.items, self.has_more.then_some(self.next))
     }
 
-    fn room(&self) -> usize {
+    fn remaining(&self) -> usize {
         self.items_max - self.items.len()
     }
 
     /// Advances as far as the replies so far allow, and returns the next step.
-    fn wanted(&mut self) -> Step {
+    fn wanted(&mut self) -> VersionListStep {
         while !self.has_more {
             match self.found.pop_front() {
                 Some(Item::Prefix(prefix)) => self.add(Item::Prefix(prefix), String::new()),
@@ -126,25 +126,25 @@ impl<V> VersionLister<V> {
                         self.add(Item::Object(key.clone(), version), marker);
                     }
                     if let Some(version) = versions.rest.filter(|_| !self.has_more) {
-                        self.found.push_front(Item::Object(key.clone(), Versions::default()));
-                        return Step::Key { after: Marker { key, version }, limit: self.room() + 1 };
+                        self.found.push_front(Item::Object(key.clone(), KeyVersionBatch::default()));
+                        return VersionListStep::Key { after: Marker { key, version }, limit: self.remaining() + 1 };
                     }
                 }
                 None => {
-                    self.keys.query.items_max = self.room();
+                    self.keys.query.items_max = self.remaining();
                     let reads = self.keys.reads();
                     if self.keys.items.is_empty() {
-                        return if reads.is_empty() { Step::Done } else { Step::Directories(reads) };
+                        return if reads.is_empty() { VersionListStep::Done } else { VersionListStep::Directories(reads) };
                     }
                     self.found.extend(self.keys.items.drain(..));
                 }
             }
         }
-        Step::Done
+        VersionListStep::Done
     }
 
     fn add(&mut self, item: Item<V>, version: String) {
-        self.has_more = self.room() == 0;
+        self.has_more = self.remaining() == 0;
         if !self.has_more {
             self.next = Marker { key: item.key().to_owned(), version };
             self.items.push(item);
@@ -153,8 +153,8 @@ impl<V> VersionLister<V> {
 
     /// Moves the marker to the position that the reads have reached. Returns false if the next page would
     /// start at the same position as this one.
-    fn stop_early(&mut self, step: &Step) -> bool {
-        if let Step::Key { after, .. } = step {
+    fn stop_early(&mut self, step: &VersionListStep) -> bool {
+        if let VersionListStep::Key { after, .. } = step {
             let has_advanced = *after != self.next;
             self.next = after.clone();
             return has_advanced || !self.items.is_empty();
@@ -186,29 +186,29 @@ mod tests {
 
     use super::*;
     use crate::list::Shown;
-    use crate::list::tests::Tree;
+    use crate::list::tests::ModelDirectoryTree;
 
     /// A model store that records, for each entry of a key, whether it is a version. An entry is identified
     /// by its index.
-    struct Store {
+    struct ModelVersionStore {
         entries: BTreeMap<String, Vec<bool>>,
-        tree: Tree,
+        tree: ModelDirectoryTree,
         page_max: usize,
     }
 
-    impl Store {
-        fn new(entries: BTreeMap<String, Vec<bool>>, page_max: usize) -> Store {
-            Store { tree: Tree::of(&entries.keys().cloned().collect()), entries, page_max }
+    impl ModelVersionStore {
+        fn new(entries: BTreeMap<String, Vec<bool>>, page_max: usize) -> ModelVersionStore {
+            ModelVersionStore { tree: ModelDirectoryTree::of(&entries.keys().cloned().collect()), entries, page_max }
         }
 
-        fn versions(&self, key: &str, from: usize) -> Versions<usize> {
+        fn versions(&self, key: &str, from: usize) -> KeyVersionBatch<usize> {
             let all = &self.entries[key];
             let end = all.len().min(from + self.page_max);
             let read = (from..end).filter(|&index| all[index]).map(|index| (index, (index + 1).to_string()));
-            Versions { read: read.collect(), rest: (end < all.len()).then(|| end.to_string()) }
+            KeyVersionBatch { read: read.collect(), rest: (end < all.len()).then(|| end.to_string()) }
         }
 
-        fn node(&self, node: Node<String>) -> Node<Versions<usize>> {
+        fn node(&self, node: Node<String>) -> Node<KeyVersionBatch<usize>> {
             match node {
                 Node::File(key) => self.versions(&key, 0).into_node(),
                 Node::Directory(id, Shown::Always(key)) => {
@@ -232,7 +232,7 @@ mod tests {
                 VersionLister { rounds_left: rounds, ..VersionLister::new(query, marker.version, top) };
             for round in 0.. {
                 match lister.step() {
-                    Step::Directories(reads) => {
+                    VersionListStep::Directories(reads) => {
                         for read in reads {
                             let page = self.tree.page(&read, self.page_max);
                             let entries =
@@ -240,10 +240,10 @@ mod tests {
                             lister.take(read.directory, Page::new(entries.collect(), page.has_more));
                         }
                     }
-                    Step::Key { after, .. } => {
+                    VersionListStep::Key { after, .. } => {
                         lister.take_versions(self.versions(&after.key, after.version.parse().unwrap()));
                     }
-                    Step::Done => {
+                    VersionListStep::Done => {
                         let (items, next) = lister.finish();
                         return (items, next, round);
                     }
@@ -289,7 +289,7 @@ mod tests {
             deletes_pages in any::<bool>(),
         ) {
             entries.remove("");
-            let mut store = Store::new(entries, page_max);
+            let mut store = ModelVersionStore::new(entries, page_max);
             let query = Query { prefix, delimiter, after, items_max, is_encoded: true };
             let expected = store.expected(&query);
             let mut listed = Vec::new();
@@ -323,7 +323,7 @@ mod tests {
         let in_directories = (0..100).map(|n| (format!("a/{n:03}/x"), vec![false]));
         let side_by_side = (0..100).map(|n| (format!("b{n:03}"), vec![false]));
         let of_one_key = [("c".to_owned(), (0..=100).map(|n| n == 100).collect::<Vec<_>>())];
-        let store = Store::new(in_directories.chain(side_by_side).chain(of_one_key).collect(), 2);
+        let store = ModelVersionStore::new(in_directories.chain(side_by_side).chain(of_one_key).collect(), 2);
         let query = Query { items_max: 9, ..Query::default() };
         let mut listed = Vec::new();
         let mut next = Some(Marker::default());

@@ -46,7 +46,7 @@ impl Shard {
 
     /// Returns the error that Ann gets when she asks for a file's pieces, and checks that both kinds of
     /// request agree.
-    fn closure(&self, file: u64) -> Option<ShardError> {
+    fn pieces_refusal(&self, file: u64) -> Option<ShardError> {
         let refusal =
             |op| if let Reply::Error(error) = self.read_as_ann(&op) { Some(code(&error)) } else { None };
         let opened = refusal(Read::OpenMany(pb::OpenMany { inodes: vec![file] }));
@@ -71,23 +71,23 @@ fn a_borrower_is_closed_until_its_lenders_are_checked() {
     let near = link(shard.ok(borrow(top, "near", inside))).inode;
     let part = link(shard.ok(borrow(top, "part", outside))).inode;
     shard.step(marking(top));
-    assert_eq!([near, part].map(|file| shard.closure(file)), [Some(ShardError::Unauthorized); 2]);
+    assert_eq!([near, part].map(|file| shard.pieces_refusal(file)), [Some(ShardError::Unauthorized); 2]);
     assert_eq!(shard.as_ann(borrow(top, "copy", part)), Err(ShardError::NoLender));
 
     let reported = shard.step(checking(top)).borrowers;
     assert_eq!(reported, [pb::Borrower { file: part, directory: top, name: "part".into() }]);
-    assert_eq!([near, part].map(|file| shard.closure(file)), [None, Some(ShardError::Unauthorized)]);
+    assert_eq!([near, part].map(|file| shard.pieces_refusal(file)), [None, Some(ShardError::Unauthorized)]);
     shard.make_plain(part, b"ab");
-    assert_eq!(shard.closure(part), None);
+    assert_eq!(shard.pieces_refusal(part), None);
 
     // These writers did not know about the area yet.
     let harmless = link(shard.ok(borrow(top, "harmless", inside))).inode;
     let late = link(shard.ok(borrow(top, "late", outside))).inode;
-    assert_eq!([harmless, late].map(|file| shard.closure(file)), [None, Some(ShardError::Locked)]);
+    assert_eq!([harmless, late].map(|file| shard.pieces_refusal(file)), [None, Some(ShardError::Locked)]);
     let marked = ask!(shard, ListMarked { ..Default::default() }).files;
     assert_eq!(marked.iter().map(|marked| marked.file).collect::<Vec<_>>(), [late]);
     shard.ok(Op::Unmark(pb::Unmark { files: vec![late], checked_area: AREA }));
-    assert_eq!(shard.closure(late), None);
+    assert_eq!(shard.pieces_refusal(late), None);
     assert!(ask!(shard, ListMarked { ..Default::default() }).files.is_empty());
     shard.verify();
 }
@@ -100,7 +100,7 @@ fn a_borrower_that_an_earlier_release_has_marked_stays_open_and_is_reported() {
     let part = link(shard.ok(borrow(top, "part", outside))).inode;
     shard.step(marking(top));
     shard.raise();
-    assert_eq!(shard.closure(part), None);
+    assert_eq!(shard.pieces_refusal(part), None);
     assert!(shard.step(checking(top)).borrowers.is_empty());
     assert_eq!(shard.step(pb::MarkArea { checks_all: true, ..checking(top) }).borrowers.len(), 1);
 }

@@ -66,7 +66,7 @@ fn damage_is_found() {
         (file(third, &|row| row.nameless = true), "SH-3", "purged"),
     ] {
         let (mut shard, _) = sample();
-        shard.spoil(key, value);
+        shard.corrupt_row(key, value);
         let findings = shard.findings();
         assert!(
             findings.iter().any(|found| found.starts_with(invariant) && found.contains(words)),
@@ -78,7 +78,7 @@ fn damage_is_found() {
 #[test]
 fn a_lost_loan_is_made_again_and_no_other() {
     let (mut shard, [first, second, third]) = sample();
-    shard.spoil(schema::loan_key(first, second), None);
+    shard.corrupt_row(schema::loan_key(first, second), None);
     shard.batch(vec![lend(first.0, second.0), lend(first.0, third.0), lend(first.0, first.0)]);
     shard.verify();
 }

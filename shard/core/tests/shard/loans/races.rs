@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Tries a writer's next request, even if it has no receipt yet.
-    fn go_on(&mut self, mut writer: Writer) {
+    fn advance_writer(&mut self, mut writer: Writer) {
         if writer.has_pieces {
             return self.link(&writer.eden, writer.contents);
         }
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    fn give_up(&mut self, n: usize) -> Option<()> {
+    fn abandon_writer(&mut self, n: usize) -> Option<()> {
         let writer = self.writers.remove(pick(&self.writers, n)?);
         self.shard(writer.eden.file).ok(abandon(&writer.eden));
         Some(())
@@ -137,10 +137,10 @@ impl World {
             0..3 => self.begin(n),
             3..9 => {
                 let writer = self.writers.remove(pick(&self.writers, n)?);
-                self.go_on(writer);
+                self.advance_writer(writer);
             }
             9..15 => self.deliver(self.sent[pick(&self.sent, n)?]),
-            15 => self.give_up(n)?,
+            15 => self.abandon_writer(n)?,
             16..18 => self.purge(n)?,
             18 => self.look_for_garbage(),
             _ => {
@@ -181,7 +181,7 @@ proptest! {
             world.step(action, n);
             world.verify();
         }
-        while world.give_up(0).or_else(|| world.purge(0)).is_some() {}
+        while world.abandon_writer(0).or_else(|| world.purge(0)).is_some() {}
         // Each round frees at least one file of every chain.
         for _ in 0..=world.files.len() + 1 {
             while let Some(sent) = world.sent.pop() {

@@ -18,16 +18,16 @@ const KINDS: usize = 24;
 
 /// Either an operation that is likely to succeed, or an arbitrary one.
 #[derive(Debug, Clone)]
-enum Wish {
+enum GeneratedOp {
     Likely(usize, [usize; 4]),
     Any(Box<Op>),
 }
 
-fn wishes() -> impl Strategy<Value = Wish> {
+fn generated_ops() -> impl Strategy<Value = GeneratedOp> {
     let likely =
-        (0..KINDS, prop::array::uniform4(0usize..1000)).prop_map(|(kind, picks)| Wish::Likely(kind, picks));
+        (0..KINDS, prop::array::uniform4(0usize..1000)).prop_map(|(kind, picks)| GeneratedOp::Likely(kind, picks));
     let any = prop_oneof![client_ops(), local_ops(), steps(), janitor_ops()];
-    prop_oneof![4 => likely, 1 => any.prop_map(|op| Wish::Any(Box::new(op)))]
+    prop_oneof![4 => likely, 1 => any.prop_map(|op| GeneratedOp::Any(Box::new(op)))]
 }
 
 fn inodes(shard: &Shard) -> Vec<InodeId> {
@@ -159,7 +159,7 @@ fn covered(shard: &Shard, inode: InodeId) -> Option<pb::Attributes> {
 /// Applies a command while the reader has every hold that it can get.
 fn land_unseen(leader: &mut Leader, reader: pb::Reader, proposed: Proposed) {
     leader.now += LONG;
-    leader.obey(reader);
+    leader.acknowledge_recalls(reader);
     let held = leader.share(reader, &directories(&leader.shard));
     let shard = &leader.shard;
     let listed: BTreeMap<u64, _> = held.iter().map(|&id| (id, names(shard, id))).collect();
@@ -189,7 +189,7 @@ proptest! {
     /// The commands of a round are all prepared before the first is applied.
     #[test]
     #[ignore = "in the full suite"]
-    fn nothing_changes_under_a_hold(rounds in prop::collection::vec(prop::collection::vec(wishes(), 1..4), 1..12)) {
+    fn nothing_changes_under_a_hold(rounds in prop::collection::vec(prop::collection::vec(generated_ops(), 1..4), 1..12)) {
         let (mut leader, one, other) = Leader::new();
         for (directory, name) in [(ROOT, "c"), (one, "a"), (one, "b"), (one, "b"), (other, "a")] {
             leader.shard.put(directory, name, b"");
@@ -198,14 +198,14 @@ proptest! {
         let reader = leader.reader();
         for round in rounds {
             let mut flying = Vec::new();
-            for wish in round {
-                let op = match wish {
-                    Wish::Likely(kind, picks) => likely(&leader.shard, kind, picks),
-                    Wish::Any(op) => *op,
+            for generated in round {
+                let op = match generated {
+                    GeneratedOp::Likely(kind, picks) => likely(&leader.shard, kind, picks),
+                    GeneratedOp::Any(op) => *op,
                 };
                 let command = leader.command(op);
                 flying.push(leader.admit(command.clone(), None).unwrap_or_else(|_| {
-                    leader.obey(reader);
+                    leader.acknowledge_recalls(reader);
                     leader.admit(command, None).unwrap()
                 }));
             }

@@ -54,7 +54,7 @@ fn each_change_of_a_linked_file_recalls_its_one_name_also_from_the_writer() {
             Op::MarkLink(pb::MarkLink { link: made.link, named: false, at: u64::MAX }),
         ];
         assert!(leader.propose(changes[index].clone(), Some(reader)).is_err(), "{index}");
-        assert_eq!(leader.obey(reader), [one], "{index}");
+        assert_eq!(leader.acknowledge_recalls(reader), [one], "{index}");
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Tables {
 
 /// Parameters for skipping ids, which turns the restored groups into groups of a new cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Skip {
+pub(crate) struct IdSkip {
     pub restores: u32,
     pub now: Time,
 }
@@ -54,7 +54,7 @@ impl Tables {
 }
 
 /// Returns the result of a future that reads a [`Folder`]. Such a future is always ready.
-pub(crate) fn at_once<T>(reading: impl Future<Output = T>) -> T {
+pub(crate) fn expect_ready<T>(reading: impl Future<Output = T>) -> T {
     match pin!(reading).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => unreachable!("a folder answers at once"),
@@ -65,7 +65,7 @@ pub(crate) fn replay(
     folder: &Folder,
     manifest: &pb::BackupManifest,
     bug: Option<Bug>,
-    skip: Option<Skip>,
+    skip: Option<IdSkip>,
 ) -> Result<Tables, String> {
     let log = records(folder, &manifest.log)?;
     let cut = if bug == Some(Bug::CutAtLastEntry) { Time::MAX } else { Time(manifest.cut) };
@@ -96,12 +96,12 @@ fn replay_group<'a>(
     stored: &pb::BackupGroup,
     cut: Time,
     mut records: impl Iterator<Item = &'a pb::BackupRecord>,
-    skip: Option<Skip>,
+    skip: Option<IdSkip>,
 ) -> Result<MemoryTable, String> {
     let mut replay = GroupReplay::new(machine, MemoryTable::default(), stored, cut).map_err(text)?;
     records.try_for_each(|record| replay.take(record)).map_err(text)?;
     let mut replayed = replay.finish().map_err(text)?;
-    if let Some(Skip { restores, now }) = skip {
+    if let Some(IdSkip { restores, now }) = skip {
         replayed.skip_numbers(restores, now).map_err(text)?;
     }
     Ok(replayed.state)
@@ -111,7 +111,7 @@ fn records(folder: &Folder, runs: &[pb::BackupRun]) -> Result<Vec<pb::BackupReco
     let mut records = Vec::new();
     for run in runs {
         let mut reader = RunReader::new(run);
-        while let Some(record) = at_once(reader.next(folder)).map_err(text)? {
+        while let Some(record) = expect_ready(reader.next(folder)).map_err(text)? {
             records.push(record);
         }
     }

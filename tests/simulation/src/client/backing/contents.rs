@@ -10,11 +10,11 @@ use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::{InodeId, ShardError, ShardId, Time, pb};
 
-use super::Line;
+use super::BackupContext;
 use crate::bug::Bug;
 use crate::client::files::{FileError, policies};
 use crate::client::tiering::in_cloud;
-use crate::nodes::{Asking, go_on};
+use crate::nodes::{PendingRequest, go_on};
 use crate::violation::Check;
 
 /// The page size, small enough that a shard has several pages. The files of a page are copied concurrently.
@@ -22,9 +22,9 @@ const PAGE: u32 = 6;
 /// The total number of attempts to copy a span that repair changes during the copy.
 const TRIES_MAX: usize = 3;
 
-type Work = Asking<Result<(), FileError>>;
+type Work = PendingRequest<Result<(), FileError>>;
 
-impl Line {
+impl BackupContext {
     /// Copies the spans of the files that changed during or after `period` and were created by its end.
     pub(super) async fn copy_contents(
         &self,

@@ -15,7 +15,7 @@ use eggs_proto::{BlockServiceId, InodeId, Time, pb};
 
 use super::place::RemotePlace;
 use super::source::{Leaders, UNANSWERED};
-use super::{Line, Role};
+use super::{BackupContext, Role};
 use crate::bug::Bug;
 use crate::client::restriping::Gate;
 use crate::kernel::SECOND;
@@ -38,7 +38,7 @@ const SPENT_ROUNDS_FOR_BUG: u32 = 90;
 type Copied<T> = Result<T, String>;
 
 pub(super) struct BucketRound<'a> {
-    line: &'a Line,
+    line: &'a BackupContext,
     leaders: &'a Leaders,
     writer: &'a mut BackupWriter<RemotePlace>,
     is_budget_spent: bool,
@@ -46,7 +46,7 @@ pub(super) struct BucketRound<'a> {
 
 impl<'a> BucketRound<'a> {
     pub fn new(
-        line: &'a Line,
+        line: &'a BackupContext,
         leaders: &'a Leaders,
         writer: &'a mut BackupWriter<RemotePlace>,
     ) -> BucketRound<'a> {
@@ -139,7 +139,7 @@ impl<'a> BucketRound<'a> {
     }
 }
 
-impl Line {
+impl BackupContext {
     /// Adds the bucket as a backup destination, as an operator would.
     pub(super) async fn add_bucket(&self, id: BlockServiceId) {
         let bucket = pb::BackupBucket { block_service: id.0, keep_ns: KEEP, added_at: 0 };

@@ -10,7 +10,7 @@ use eggs_backup_core::{BackupStorage, PlaceError};
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, BlockServiceId, ServiceError, pb};
 
-use super::{Line, Role};
+use super::{BackupContext, Role};
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, Rpc};
 use crate::nodes::{decode, encode, request_header};
@@ -20,7 +20,7 @@ const ATTEMPT_TIMEOUT: u64 = 600 * MILLISECOND;
 
 #[derive(Clone)]
 pub(super) struct RemotePlace {
-    line: Line,
+    line: BackupContext,
     id: BlockServiceId,
     /// Whether the janitor has abandoned this destination.
     is_cleared: bool,
@@ -29,11 +29,11 @@ pub(super) struct RemotePlace {
 }
 
 impl RemotePlace {
-    pub fn new(line: Line, id: BlockServiceId) -> RemotePlace {
+    pub fn new(line: BackupContext, id: BlockServiceId) -> RemotePlace {
         RemotePlace { line, id, is_cleared: false, held_back: Rc::default() }
     }
 
-    pub fn to_clear(line: Line, id: BlockServiceId) -> RemotePlace {
+    pub fn to_clear(line: BackupContext, id: BlockServiceId) -> RemotePlace {
         RemotePlace { is_cleared: true, ..RemotePlace::new(line, id) }
     }
 

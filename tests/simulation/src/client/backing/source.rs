@@ -16,7 +16,7 @@ use eggs_proto::{GroupId, Time, pb};
 use eggs_wire_core::ask::Link as _;
 use rand::RngCore;
 
-use super::Line;
+use super::BackupContext;
 use crate::bug::Bug;
 use crate::client::calls::GaveUp;
 use crate::violation::Check;
@@ -34,7 +34,7 @@ const HESITATES_AFTER_CUT: u32 = 25;
 const STUBBORN: u32 = 30;
 
 pub(super) struct Leaders {
-    line: Line,
+    line: BackupContext,
     /// The index of the replica that is tried first in each group.
     favourite: Option<usize>,
     /// The end of each log when it was last read, for [`Bug::NoSecondPass`].
@@ -42,7 +42,7 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
-    pub fn new(line: Line) -> Leaders {
+    pub fn new(line: BackupContext) -> Leaders {
         let port = &line.calls.port;
         let is_stubborn =
             port.cluster.workload.seeks_stale_leaders(line.common.seed) || port.chance(STUBBORN);

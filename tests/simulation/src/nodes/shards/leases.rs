@@ -11,7 +11,7 @@ use eggs_proto::{ShardId, Time, pb};
 use eggs_shard_core::leases::{Effect, Timers, keeps, subject};
 use eggs_shard_core::{holds, schema};
 
-use super::{Reading, ShardStore, storage};
+use super::{PendingShardRead, ShardStore, storage};
 use crate::bug::Bug;
 use crate::kernel::{Kernel, MICROSECOND, Timer};
 use crate::nodes::encode;
@@ -100,7 +100,7 @@ impl ShardStore {
         let now = self.me.now(kernel).monotonic;
         let over: Vec<KeptRead> = self.leases.kept.extract_if(.., |read| read.until <= now).collect();
         for KeptRead { waiter, shard, op, .. } in over {
-            if let Some(answer) = self.read(kernel, Reading::new(waiter, shard, Op::AwaitChange(op), None))? {
+            if let Some(answer) = self.read(kernel, PendingShardRead::new(waiter, shard, Op::AwaitChange(op), None))? {
                 self.answer(kernel, waiter, answer);
             }
         }

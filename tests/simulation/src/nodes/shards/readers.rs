@@ -10,9 +10,9 @@ use eggs_proto::lease::READER_LEASE;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
-use eggs_shard_core::shared_holds::{Admission, Flight, SharedHolds, WRITE_WAIT_MAX, Wake};
+use eggs_shard_core::shared_holds::{SharedHoldAdmission, AdmittedWrite, SharedHolds, WRITE_WAIT_MAX, Wake};
 
-use super::{ShardStore, Writing, storage};
+use super::{ShardStore, PendingShardWrite, storage};
 use crate::bug::Bug;
 use crate::kernel::{Kernel, NodeId};
 use crate::nodes::encode;
@@ -30,27 +30,27 @@ pub(super) struct Readers {
     kept: Vec<(Duration, Waiter, ShardId, pb::AwaitRecall)>,
     held_back: Vec<HeldBack>,
     /// Writes in flight, keyed by the request that waits for each.
-    flights: BTreeMap<(NodeId, u64), Flight>,
+    flights: BTreeMap<(NodeId, u64), AdmittedWrite>,
     led_since: BTreeMap<ShardId, Duration>,
     /// The first and the latest attempt of each write that was held back.
     attempts: BTreeMap<(ShardId, Bytes), (Duration, Duration)>,
 }
 
 struct HeldBack {
-    writing: Writing,
+    writing: PendingShardWrite,
     again_at: Duration,
 }
 
 /// The context in which the leader calls the core: its node and the current time.
 #[derive(Clone, Copy)]
-pub(super) struct Leader {
+pub(super) struct LeaderContext {
     pub node: NodeId,
     pub now: Duration,
     pub bug: Option<Bug>,
 }
 
 impl Readers {
-    fn lead(&mut self, shard: ShardId, view: &MemoryTable, leader: Leader) -> Result<(), TableError> {
+    fn lead(&mut self, shard: ShardId, view: &MemoryTable, leader: LeaderContext) -> Result<(), TableError> {
         // Avoid the run's random number generator, so that workloads without readers behave the same for a
         // given seed.
         let session = || leader.now.as_nanos() as u64 ^ (leader.node.0 as u64) << 56;
@@ -74,7 +74,7 @@ impl Readers {
         (shard, view): (ShardId, &MemoryTable),
         share: &pb::Share,
         has_applied_all: bool,
-        leader: Leader,
+        leader: LeaderContext,
     ) -> Result<Option<pb::Shared>, TableError> {
         self.lead(shard, view, leader)?;
         if has_applied_all || leader.bug == Some(Bug::GrantInFlight) {
@@ -89,8 +89,8 @@ impl Readers {
         (shard, view): (ShardId, &MemoryTable),
         command: &mut pb::ShardCommand,
         writer: Option<pb::Reader>,
-        leader: Leader,
-    ) -> Result<Option<Admission>, TableError> {
+        leader: LeaderContext,
+    ) -> Result<Option<SharedHoldAdmission>, TableError> {
         let sets_attributes = |op: &pb::ChosenOp| {
             matches!(op.op.as_ref().and_then(|op| op.op.as_ref()), Some(Op::SetAttributes(_)))
         };
@@ -99,18 +99,18 @@ impl Readers {
         }
         self.lead(shard, view, leader)?;
         match self.holds.admit(shard, view, command, writer, leader.now)? {
-            Admission::Wait(_) if leader.bug == Some(Bug::WriteSkipsRecall) => Ok(None),
+            SharedHoldAdmission::Wait(_) if leader.bug == Some(Bug::WriteSkipsRecall) => Ok(None),
             admission => Ok(Some(admission)),
         }
     }
 
     /// Records a write in flight. A duplicate request keeps the flight of the first one, which completes
     /// earlier.
-    pub fn proposed(&mut self, waiter: Waiter, flight: Flight) {
+    pub fn proposed(&mut self, waiter: Waiter, flight: AdmittedWrite) {
         self.flights.entry((waiter.from, waiter.tag)).or_insert(flight);
     }
 
-    pub fn take_flight(&mut self, waiter: Waiter) -> Option<Flight> {
+    pub fn take_flight(&mut self, waiter: Waiter) -> Option<AdmittedWrite> {
         self.flights.remove(&(waiter.from, waiter.tag))
     }
 
@@ -121,7 +121,7 @@ impl Readers {
 
     /// Returns the total wait if it exceeds the bound of HO-12: one lease lifetime, after first waiting out
     /// the readers of an earlier leader.
-    fn waits_too_long(&mut self, writing: &Writing, until: Duration, now: Duration) -> Option<Duration> {
+    fn waits_too_long(&mut self, writing: &PendingShardWrite, until: Duration, now: Duration) -> Option<Duration> {
         self.attempts.retain(|_, (_, latest)| now - *latest < ATTEMPTS_APART_MAX);
         let (first, latest) =
             self.attempts.entry((writing.shard, encode(&writing.write))).or_insert((now, now));
@@ -133,8 +133,8 @@ impl Readers {
 }
 
 impl ShardStore {
-    pub(super) fn leader(&self, kernel: &Kernel) -> Leader {
-        Leader { node: self.me.id, now: self.me.now(kernel).monotonic, bug: self.cluster.bug }
+    pub(super) fn leader(&self, kernel: &Kernel) -> LeaderContext {
+        LeaderContext { node: self.me.id, now: self.me.now(kernel).monotonic, bug: self.cluster.bug }
     }
 
     /// Parks a write that must wait for readers, or refuses it as busy once it has waited for
@@ -142,7 +142,7 @@ impl ShardStore {
     pub(super) fn hold_back(
         &mut self,
         kernel: &mut Kernel,
-        writing: Writing,
+        writing: PendingShardWrite,
         until: Duration,
     ) -> Option<Answer> {
         let now = self.me.now(kernel).monotonic;

@@ -64,7 +64,7 @@ impl Action {
     }
 }
 
-struct World {
+struct ModelCluster {
     up: Up,
     s3: String,
     keys: BTreeMap<&'static str, Key>,
@@ -75,8 +75,8 @@ struct World {
 }
 
 /// One sequence of steps, in buckets of its own.
-struct Round<'a> {
-    world: &'a World,
+struct ModelRound<'a> {
+    world: &'a ModelCluster,
     site: String,
     team: String,
     vault: String,
@@ -85,9 +85,9 @@ struct Round<'a> {
     mount: MountedDirectory,
 }
 
-impl World {
+impl ModelCluster {
     /// Starts the cluster, passing the options to `up`.
-    fn start(options: &[&str]) -> World {
+    fn start(options: &[&str]) -> ModelCluster {
         let folder = scratch();
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let exports = BucketServer::start(Software::Minio, &folder.path().join("server"));
@@ -110,12 +110,12 @@ impl World {
             write_private(&folder.path().join(user), &ctl.add_user(user, role));
             (user, Key::add(&ctl, user))
         });
-        World { up, s3, keys: keys.into(), client, runtime, exports, folder }
+        ModelCluster { up, s3, keys: keys.into(), client, runtime, exports, folder }
     }
 
     /// Runs the steps in a new round. On failure, the error includes the command lines that were run.
     fn play(&self, number: u32, steps: &[Step]) -> Result<(), String> {
-        let mut round = Round::begin(self, number);
+        let mut round = ModelRound::begin(self, number);
         let mut lines = Vec::new();
         let played = steps.iter().try_for_each(|step| {
             let action = round.choose(step.seed);
@@ -140,14 +140,14 @@ impl World {
     }
 }
 
-impl<'a> Round<'a> {
-    fn begin(world: &'a World, number: u32) -> Round<'a> {
+impl<'a> ModelRound<'a> {
+    fn begin(world: &'a ModelCluster, number: u32) -> ModelRound<'a> {
         let [site, team, vault, plain] =
             ["site", "team", "vault", "plain"].map(|name| format!("{name}{number:03}"));
         let mountpoint = world.folder.path().join("mount");
         let mount =
             MountedDirectory::start(world.up.address(), &mountpoint, &["--allow-other", "--meta-ttl", "0"]);
-        let mut round = Round { world, site, team, vault, plain, ledger: Ledger::default(), mount };
+        let mut round = ModelRound { world, site, team, vault, plain, ledger: Ledger::default(), mount };
         let settings = Setting::ALL.map(verbs::setting).join("; ");
         let script = format!(
             "E mkdir -p /$SITE /$TEAM/b /$VAULT /$PLAIN; {settings}; for top in $SITE $TEAM $VAULT $PLAIN; do stage $top; done"
@@ -176,7 +176,7 @@ impl<'a> Round<'a> {
     }
 
     fn shell(&self, user: &str, script: &str) -> Outcome {
-        let World { up, s3, keys, exports, folder, .. } = self.world;
+        let ModelCluster { up, s3, keys, exports, folder, .. } = self.world;
         let mut shell = Command::new("sh");
         shell.arg("-ec").arg(format!(". \"$0\"; {script}")).arg(beside("model/doors.sh"));
         shell
@@ -254,7 +254,7 @@ impl<'a> Round<'a> {
 
 #[test]
 fn versions_locks_and_permissions_hold_through_every_door() {
-    let world = World::start(&[]);
+    let world = ModelCluster::start(&[]);
     let mut random = rng("steps");
     let mut numbers = 0..;
     let mut play = |steps: &[Step]| world.play(numbers.next().unwrap(), steps);

@@ -68,7 +68,7 @@ enum Step {
 }
 
 #[derive(Debug)]
-struct Taken {
+struct StepRecord {
     round: usize,
     step: Step,
     began: Time,
@@ -89,7 +89,7 @@ struct File {
 struct Worker {
     /// Name of the worker's subdirectory in each directory of [`PAIRS`].
     home: String,
-    history: Arc<Mutex<Vec<Taken>>>,
+    history: Arc<Mutex<Vec<StepRecord>>>,
     task: JoinHandle<Result<Infallible, ClientError>>,
 }
 
@@ -129,7 +129,7 @@ impl Churn {
             let failure = runtime.block_on(task);
             panic!("{:?}: {failure:?}", history.lock().unwrap().last());
         }
-        let has_begun = |taken: &Taken| taken.round >= ROUNDS_MIN;
+        let has_begun = |taken: &StepRecord| taken.round >= ROUNDS_MIN;
         self.0.iter().all(|worker| worker.history.lock().unwrap().last().is_some_and(has_begun))
     }
 
@@ -164,13 +164,13 @@ impl Churn {
 async fn work(
     client: Client,
     home: String,
-    history: Arc<Mutex<Vec<Taken>>>,
+    history: Arc<Mutex<Vec<StepRecord>>>,
 ) -> Result<Infallible, ClientError> {
     let mut rng = rng(&home);
     let mut round = 0;
     loop {
         for step in steps(&home, round, &mut rng) {
-            let taken = Taken { round, step: step.clone(), began: client.now(), ended: Time::MAX };
+            let taken = StepRecord { round, step: step.clone(), began: client.now(), ended: Time::MAX };
             history.lock().unwrap().push(taken);
             take(&client, step).await?;
             history.lock().unwrap().last_mut().unwrap().ended = client.now();
@@ -243,9 +243,9 @@ async fn take(client: &Client, step: Step) -> Result<(), ClientError> {
 }
 
 /// Returns the expected files after these steps, by path.
-fn files_after(history: &[Taken]) -> BTreeMap<String, File> {
+fn files_after(history: &[StepRecord]) -> BTreeMap<String, File> {
     let mut files: Vec<File> = Vec::new();
-    for Taken { step, .. } in history {
+    for StepRecord { step, .. } in history {
         let named = |files: &[File], path: &String| files.iter().position(|file| file.names.contains(path));
         let new = |path: &String, contents| File { contents, mode: MODE, names: vec![path.clone()] };
         if let Step::Put { path, .. } | Step::Remove(path) = step {

@@ -17,17 +17,17 @@ const REPLICAS: u16 = 3;
 
 /// The observable state that a backup round would change.
 #[derive(Debug, Default, PartialEq)]
-struct Traces {
+struct BackupActivity {
     files: BTreeMap<PathBuf, SystemTime>,
     log_reads: f64,
 }
 
-fn traces(up: &Up, places: &[Value]) -> Traces {
+fn traces(up: &Up, places: &[Value]) -> BackupActivity {
     let entries =
         places.iter().filter_map(|place| disk(place).join("backup").read_dir().ok()).flatten().flatten();
     let files = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?.modified().ok()?)));
     let log_reads = metric(up.address(), "eggs_shard_request_seconds_count", "\"read_log\"");
-    Traces { files: files.collect(), log_reads }
+    BackupActivity { files: files.collect(), log_reads }
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn an_idle_cluster_writes_no_backups_and_its_groups_sleep() {
 
     // The janitor's work on that file may cause further backup rounds. If the rounds never stop, this wait
     // times out.
-    let mut last = Traces::default();
+    let mut last = BackupActivity::default();
     let mut changed_at = Instant::now();
     until("the backups rest", TOO_LONG, || {
         let places = Some(ctl.backup_places()).filter(|places| places.len() == 3)?;

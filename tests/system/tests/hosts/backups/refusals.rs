@@ -20,16 +20,16 @@ use super::{copy_disks, cut};
 const MILESTONES: [&str; 6] =
     ["restoring", "disks/00/identity", "shuckle", "crossdir", "secret", "cluster.toml"];
 /// Polling interval. The last steps of a restore take only a few milliseconds each.
-const LOOK_INTERVAL: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Copies of a cluster's disks, in a data directory that has nothing else.
-struct Remains {
+struct SurvivingDisks {
     ctl: Ctl,
     data: PathBuf,
     disks: Vec<PathBuf>,
 }
 
-impl Remains {
+impl SurvivingDisks {
     /// Asserts that a restore is refused and changes nothing. `stranger` is the data directory of another
     /// cluster, one of whose disks is also passed to the restore.
     fn assert_refused(&self, stranger: Option<&Path>, words: &[&str]) {
@@ -68,7 +68,7 @@ impl Remains {
         let began = Instant::now();
         while restore.is_running() && !is_due() {
             assert!(began.elapsed() < TOO_LONG, "{}", restore.said());
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         restore.kill();
         let code = restore.wait(TOO_LONG).code();
@@ -120,7 +120,7 @@ fn a_restore_that_is_refused_or_killed_loses_nothing() {
     copy_disks(&site, &data);
     up.process().signal(Signal::CONT);
     let expected = tree(&up);
-    let remains = Remains { ctl, disks: default_disks(&data), data };
+    let remains = SurvivingDisks { ctl, disks: default_disks(&data), data };
 
     // The copied disks have no lock that would show that their cluster is still running.
     remains.assert_refused(None, &["still answers at", &up.address().to_string()]);

@@ -13,7 +13,7 @@ pub struct Browser {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct BrowserResponse {
     pub status: u16,
     headers: String,
     pub body: Vec<u8>,
@@ -51,24 +51,24 @@ impl Browser {
         Browser { origin: self.origin.clone(), headers: [&self.headers[..], &[header.to_owned()]].concat() }
     }
 
-    pub fn get(&self, route: &str) -> Answer {
+    pub fn get(&self, route: &str) -> BrowserResponse {
         self.send("GET", route, None)
     }
 
-    pub fn post(&self, route: &str, body: Value) -> Answer {
+    pub fn post(&self, route: &str, body: Value) -> BrowserResponse {
         self.send_json("POST", route, &body)
     }
 
-    pub fn send_json(&self, method: &str, route: &str, body: &Value) -> Answer {
+    pub fn send_json(&self, method: &str, route: &str, body: &Value) -> BrowserResponse {
         self.with("content-type: application/json").send(method, route, Some(body.to_string().as_bytes()))
     }
 
     /// Sends an API request. `route` is relative to `/api/v1`.
-    pub fn send(&self, method: &str, route: &str, body: Option<&[u8]>) -> Answer {
+    pub fn send(&self, method: &str, route: &str, body: Option<&[u8]>) -> BrowserResponse {
         self.open(method, &format!("/api/v1{route}"), body)
     }
 
-    pub fn open(&self, method: &str, path: &str, body: Option<&[u8]>) -> Answer {
+    pub fn open(&self, method: &str, path: &str, body: Option<&[u8]>) -> BrowserResponse {
         let mut curl = Command::new("curl");
         curl.args(["-qsSik", "--noproxy", "*", "--globoff", "-H", "expect:", "-X", method]);
         // Over HTTP/2, curl drops an error response that arrives before it has sent the body. No test sends a
@@ -81,7 +81,7 @@ impl Browser {
         let (headers, body) =
             outcome.stdout.split_at(end.unwrap_or_else(|| panic!("{path}: {}", outcome.stderr)));
         let headers = String::from_utf8_lossy(headers).into_owned();
-        Answer {
+        BrowserResponse {
             status: headers.split(' ').nth(1).unwrap().parse().unwrap(),
             headers,
             body: body[4..].to_vec(),
@@ -89,7 +89,7 @@ impl Browser {
     }
 }
 
-impl Answer {
+impl BrowserResponse {
     pub fn header(&self, name: &str) -> &str {
         let mut headers = self.headers.lines().filter_map(|line| line.split_once(": "));
         headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use eggs_tests::{Ctl, OtherUser, TOO_LONG, Up, bytes, scratch, until, write_private};
 
-use super::browser::{Answer, Browser};
+use super::browser::{BrowserResponse, Browser};
 
 struct Link {
     id: String,
@@ -27,11 +27,11 @@ impl Link {
         }
     }
 
-    fn get(&self, below: &str) -> Answer {
+    fn get(&self, below: &str) -> BrowserResponse {
         Browser::bare(&self.origin).open("GET", &format!("{}{below}", self.route), None)
     }
 
-    fn get_with(&self, below: &str, password: &str) -> Answer {
+    fn get_with(&self, below: &str, password: &str) -> BrowserResponse {
         let typed = data_encoding::BASE64.encode(format!("anybody:{password}").as_bytes());
         let browser = Browser::bare(&self.origin).with(&format!("authorization: Basic {typed}"));
         browser.open("GET", &format!("{}{below}", self.route), None)

@@ -45,7 +45,7 @@ struct Tree {
 }
 
 /// The caller, the operator, and their trees.
-struct Scene {
+struct AccessFixture {
     ann: Plain,
     /// A user who has the same rights as Ann, through a group.
     member: Plain,
@@ -149,7 +149,7 @@ async fn log_in(stranger: &Plain, line: &str) -> Plain {
 
 /// Sets up the fixture. Ann is an admin of `/teams/own`. `/teams/foreign` is on the same shard, which is the
 /// riskiest case.
-async fn scene(up: &Up) -> Scene {
+async fn scene(up: &Up) -> AccessFixture {
     let client = up.client().await;
     let stranger = Plain::connect(up.address()).await;
     let operator = stranger.in_role(up, Role::Admin);
@@ -174,11 +174,11 @@ async fn scene(up: &Up) -> Scene {
     let lease = lease(&operator, foreign.top).await;
     let lock = pb::SetLock { lease, sequence: 1, action: 0, lock: lock_of(foreign.file) };
     write(&operator, foreign.top, Op::SetLock(lock)).await;
-    Scene { ann, member, operator, teams, planted, own, foreign, past, lease }
+    AccessFixture { ann, member, operator, teams, planted, own, foreign, past, lease }
 }
 
 /// Returns everything that the operator sees of the foreign tree.
-async fn state(scene: &Scene) -> Vec<Option<Reply>> {
+async fn state(scene: &AccessFixture) -> Vec<Option<Reply>> {
     let mut state = Vec::new();
     for read in reads(&scene.foreign, scene.lease, 0)
         .into_iter()
@@ -194,7 +194,7 @@ fn is_denied(reply: &pb::ShardReply) -> bool {
     matches!(&reply.result, Some(Reply::Error(error)) if codes.contains(&error.code))
 }
 
-fn assert_tells_nothing(reply: &pb::ShardReply, foreign: &Tree) {
+fn assert_leaks_nothing(reply: &pb::ShardReply, foreign: &Tree) {
     let bytes = reply.encode_to_vec();
     for part in [SECRET.as_bytes(), &foreign.file.to_le_bytes(), &foreign.dead.to_le_bytes()] {
         assert!(!bytes.windows(part.len()).any(|window| window == part), "{reply:?}");
@@ -202,8 +202,8 @@ fn assert_tells_nothing(reply: &pb::ShardReply, foreign: &Tree) {
 }
 
 /// Returns the names of the operations that were tried.
-async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
-    let Scene { own, foreign, .. } = scene;
+async fn try_reads(scene: &AccessFixture, ann: &Plain) -> BTreeSet<&'static str> {
+    let AccessFixture { own, foreign, .. } = scene;
     let mut tried = BTreeSet::new();
     let own_lease = lease(ann, own.top).await;
     for at in [0, scene.past] {
@@ -249,7 +249,7 @@ async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
         ] {
             let reply = ann.about(foreign.top, read.clone()).await;
             assert!(!is_denied(&reply), "{read:?}: {reply:?}");
-            assert_tells_nothing(&reply, foreign);
+            assert_leaks_nothing(&reply, foreign);
             match reply.result {
                 Some(Reply::GetTotals(totals)) => assert_eq!(totals.reports, []),
                 Some(Reply::GetPlaces(places)) => assert_eq!(places.directories[0].retention, None),
@@ -270,7 +270,7 @@ async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
 
 /// Checks that the parent of both trees lists only the caller's tree, and gives the same reply for the
 /// foreign name as for a missing one.
-async fn try_ways(scene: &Scene, ann: &Plain) {
+async fn try_ways(scene: &AccessFixture, ann: &Plain) {
     let teams = scene.teams;
     for at in [0, scene.planted] {
         let list = pb::List { directory: teams, at, want_attributes: true, limit: 1, ..Default::default() };
@@ -304,8 +304,8 @@ async fn try_ways(scene: &Scene, ann: &Plain) {
     }
 }
 
-async fn try_writes(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
-    let Scene { own, foreign, .. } = scene;
+async fn try_writes(scene: &AccessFixture, ann: &Plain) -> BTreeSet<&'static str> {
+    let AccessFixture { own, foreign, .. } = scene;
     let code = async |op: &Op| match write(ann, own.top, op.clone()).await.result {
         Some(Written::Error(error)) => ShardError::from_code(error.code),
         Some(Written::Lend(lent)) if lent.receipts.is_empty() => Some(ShardError::NoLender),
@@ -368,13 +368,13 @@ async fn try_writes(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
         want_attributes: true,
         ..Default::default()
     };
-    assert_tells_nothing(&ann.about(directory, Read::Walk(twin)).await, foreign);
+    assert_leaks_nothing(&ann.about(directory, Read::Walk(twin)).await, foreign);
     let unlink = pb::Unlink { directory, name: "twin".into(), ..Default::default() };
     assert_eq!(code(&Op::Unlink(unlink)).await, None);
     tried
 }
 
-async fn try_all(scene: &Scene, ann: &Plain) {
+async fn try_all(scene: &AccessFixture, ann: &Plain) {
     let read = try_reads(scene, ann).await;
     let written = try_writes(scene, ann).await;
     try_ways(scene, ann).await;
@@ -437,7 +437,7 @@ fn a_block_is_read_only_with_the_users_own_ticket_for_it() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {
-        let Scene { ann, operator, own, foreign, .. } = scene(&up).await;
+        let AccessFixture { ann, operator, own, foreign, .. } = scene(&up).await;
         let first_block = async |caller: &Plain, file| {
             let reply = caller.about(file, Read::GetSpans(pb::GetSpans { file, ..Default::default() })).await;
             let Some(Reply::GetSpans(mut page)) = reply.result else { panic!("{reply:?}") };

@@ -11,15 +11,15 @@ const TLS: u8 = 0x16;
 pub struct Forger {
     pub address: SocketAddr,
     /// The first bytes received on each connection.
-    heard: Arc<Mutex<Vec<Vec<u8>>>>,
+    received: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
 impl Forger {
     /// Starts the listener, which runs until the test process exits.
     pub fn start(listener: TcpListener) -> Forger {
         let address = listener.local_addr().expect("an address");
-        let heard = Arc::<Mutex<Vec<_>>>::default();
-        let notes = Arc::clone(&heard);
+        let received = Arc::<Mutex<Vec<_>>>::default();
+        let notes = Arc::clone(&received);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let _ = stream.set_read_timeout(Some(Duration::from_secs(1)));
@@ -30,15 +30,15 @@ impl Forger {
                 let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n");
             }
         });
-        Forger { address, heard }
+        Forger { address, received }
     }
 
     /// Returns the number of connections so far, and asserts that all of them used TLS.
     pub fn count(&self) -> usize {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        for first in heard.iter() {
+        let received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        for first in received.iter() {
             assert!(first.first().is_none_or(|byte| *byte == TLS), "{}", String::from_utf8_lossy(first));
         }
-        heard.len()
+        received.len()
     }
 }

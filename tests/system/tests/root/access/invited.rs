@@ -62,7 +62,7 @@ fn only_invited_hosts_get_in_and_only_encrypted() {
 
     an_uninvited_host_is_refused(&network, &hosts, folder.path());
     plain_text_is_refused(&network, &hosts);
-    nobody_is_led_to_plain_text(&network, &mut hosts);
+    no_downgrade_to_plain_text(&network, &mut hosts);
 }
 
 /// Invites `host` and joins it, then checks that no other host can reuse the invitation.
@@ -122,7 +122,7 @@ fn plain_text_is_refused(network: &Arc<Network>, hosts: &Hosts) {
 
 /// Checks that programs which know the cluster is closed do not fall back to plain text for a peer that looks
 /// like an earlier version.
-fn nobody_is_led_to_plain_text(network: &Network, hosts: &mut Hosts) {
+fn no_downgrade_to_plain_text(network: &Network, hosts: &mut Hosts) {
     let forger = Forger::start(
         network.on_client(|| TcpListener::bind((network.client_address(), 0))).expect("a port"),
     );

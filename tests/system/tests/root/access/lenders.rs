@@ -33,14 +33,14 @@ async fn borrow(client: &Client, from: &str, range: Range<u64>, to: &str) -> Ino
 }
 
 /// Files that exist before the grant.
-struct Before {
+struct PreGrantFiles {
     /// A lender whose bytes are only partly referenced from the area.
     theirs: InodeId,
     rewritten: [InodeId; 3],
     shared: [InodeId; 2],
 }
 
-async fn fill(client: &Client) -> Before {
+async fn fill(client: &Client) -> PreGrantFiles {
     let theirs = put(client, "/team/y/theirs").await;
     let part = borrow(client, "/team/y/theirs", PART, "/team/x/part").await;
     let old = borrow(client, "/team/y/theirs", PART, "/team/x/old").await;
@@ -56,7 +56,7 @@ async fn fill(client: &Client) -> Before {
         client.make("/small").file("small").await.unwrap();
         client.rename("/small", format!("/team/x/{name}"), Replace::Refuse).await.unwrap();
     }
-    Before { theirs, rewritten: [part, old, clone_of_part], shared: [clone, edited] }
+    PreGrantFiles { theirs, rewritten: [part, old, clone_of_part], shared: [clone, edited] }
 }
 
 async fn replace_and_move(client: &Client) {

@@ -128,16 +128,16 @@ fn whoever_has_gone_already_is_a_stranger() {
     shell.args(["--norc", "-c", &format!("cat > /dev/tcp/{}/{}", address.ip(), address.port())]);
     user.runs(&mut shell);
     run(&mut shell, &request_bytes(REGISTRY, &add("leaves")), TOO_LONG).ok();
-    assert!(is_left(address.port()), "the connection waits for the daemon");
+    assert!(has_half_closed_connection(address.port()), "the connection waits for the daemon");
     up.process().signal(Signal::CONT);
-    until("the daemon has closed the connection", TOO_LONG, || (!is_left(address.port())).then_some(()));
+    until("the daemon has closed the connection", TOO_LONG, || (!has_half_closed_connection(address.port())).then_some(()));
     let users = ctl.ok("user ls --json").text();
     assert!(users.contains("waits") && !users.contains("leaves"), "{users}");
     up.stop();
 }
 
 /// Returns whether this port has a connection that the peer has closed.
-fn is_left(port: u16) -> bool {
+fn has_half_closed_connection(port: u16) -> bool {
     const CLOSE_WAIT: &str = "08";
     let connections = std::fs::read_to_string("/proc/net/tcp").expect("connections");
     connections.lines().skip(1).any(|line| {

@@ -32,7 +32,7 @@ const HIDDEN: &str = "hidden";
 const PINNED: &str = "pinned-";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Door {
+enum DestroyerInterface {
     Command,
     Library,
     CommandWithGrant,
@@ -47,18 +47,18 @@ enum Door {
     Limit,
 }
 
-fn doors(destroyer: Destroyer) -> &'static [Door] {
+fn interfaces(destroyer: Destroyer) -> &'static [DestroyerInterface] {
     match destroyer {
         Destroyer::Purge => &[
-            Door::Command,
-            Door::Library,
-            Door::CommandWithGrant,
-            Door::CommandOfMember,
-            Door::RequestWithGrant,
-            Door::RequestOfAdmin,
+            DestroyerInterface::Command,
+            DestroyerInterface::Library,
+            DestroyerInterface::CommandWithGrant,
+            DestroyerInterface::CommandOfMember,
+            DestroyerInterface::RequestWithGrant,
+            DestroyerInterface::RequestOfAdmin,
         ],
-        Destroyer::Collection => &[Door::Janitor],
-        Destroyer::HistoryLimit => &[Door::Limit],
+        Destroyer::Collection => &[DestroyerInterface::Janitor],
+        Destroyer::HistoryLimit => &[DestroyerInterface::Limit],
         // These columns need a bucket, and are in `foreign/cloud/needs.rs`.
         Destroyer::Restripe | Destroyer::Tiering => &[],
     }
@@ -114,15 +114,15 @@ fn cases(need: Need) -> &'static [Case] {
 
 /// Returns whether the interface overrides the need for an old name. A cluster admin may also purge the
 /// history of the former directory.
-fn overrides_old_name(need: Need, door: Door) -> bool {
-    need == Need::OldName && matches!(door, Door::Command | Door::Library)
+fn overrides_old_name(need: Need, door: DestroyerInterface) -> bool {
+    need == Need::OldName && matches!(door, DestroyerInterface::Command | DestroyerInterface::Library)
 }
 
 struct Cell {
     need: Need,
     case: Case,
     duty: Duty,
-    door: Door,
+    door: DestroyerInterface,
     work: String,
     planted: Planted,
 }
@@ -322,7 +322,7 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
 async fn plant_table(client: &Client, programs: &Programs, is_wanted: fn(Case) -> bool) -> Vec<Cell> {
     let mut cells = Vec::new();
     for destroyer in Destroyer::ALL {
-        for &door in doors(destroyer) {
+        for &door in interfaces(destroyer) {
             cells.extend(Box::pin(plant_column(client, programs, destroyer, door, is_wanted)).await);
         }
     }
@@ -335,12 +335,12 @@ async fn plant_column(
     client: &Client,
     programs: &Programs,
     destroyer: Destroyer,
-    door: Door,
+    door: DestroyerInterface,
     is_wanted: fn(Case) -> bool,
 ) -> Vec<Cell> {
     let mut cells = Vec::new();
     let is_lock = |need| matches!(need, Need::LockedSnapshot | Need::ObjectLock);
-    let needs = Need::ALL.into_iter().filter(|&need| door != Door::RequestOfAdmin || is_lock(need));
+    let needs = Need::ALL.into_iter().filter(|&need| door != DestroyerInterface::RequestOfAdmin || is_lock(need));
     let rows = needs.flat_map(|need| cases(need).iter().map(move |&case| (need, case)));
     for (need, case) in rows.filter(|&(_, case)| is_wanted(case)) {
         for place in ["near", "far"] {
@@ -409,7 +409,7 @@ impl Cell {
         let spared = if is_spared { json!({ self.need.name(): entries }) } else { json!({}) };
         // A user with a grant may learn of snapshots in the area and above it.
         let names_are_right = match self.door {
-            Door::Command => {
+            DestroyerInterface::Command => {
                 said.contains(PINNED) == matches!(self.need, Need::Snapshot | Need::LockedSnapshot)
             }
             _ => !said.contains(HIDDEN),
@@ -422,7 +422,7 @@ impl Cell {
     }
 
     async fn has_waste(&self, client: &Client) -> bool {
-        let is_retained = self.door == Door::Janitor && matches!(self.case, Case::Retained | Case::Expired);
+        let is_retained = self.door == DestroyerInterface::Janitor && matches!(self.case, Case::Retained | Case::Expired);
         !is_retained && self.deaths(client).await.iter().any(|death| death.name == "waste")
     }
 
@@ -437,7 +437,7 @@ impl Cell {
         let has_entry = self.deaths(client).await.iter().any(|death| death.target == self.planted.version);
         let has_waste = self.has_waste(client).await;
         // The expectation is deliberately independent of the product's table, which could be wrong.
-        let ends_retention = self.need == Need::Retention && self.door != Door::Janitor;
+        let ends_retention = self.need == Need::Retention && self.door != DestroyerInterface::Janitor;
         let must_stay = !ends_retention && !overrides_old_name(self.need, self.door);
         let is_right =
             matches!(read, Ok(true)) == must_stay && has_entry == (self.duty == Duty::Spare) && !has_waste;
@@ -500,17 +500,17 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     for cell in &cells {
         let dead = runtime.block_on(cell.deaths(&client));
         match cell.door {
-            Door::Command => faults.extend(cell.command(&ctl)),
-            Door::CommandWithGrant => faults.extend(cell.command(&ann)),
-            Door::CommandOfMember => faults.extend(cell.command(&member)),
-            Door::Library => dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death)))),
-            Door::RequestWithGrant => {
+            DestroyerInterface::Command => faults.extend(cell.command(&ctl)),
+            DestroyerInterface::CommandWithGrant => faults.extend(cell.command(&ann)),
+            DestroyerInterface::CommandOfMember => faults.extend(cell.command(&member)),
+            DestroyerInterface::Library => dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death)))),
+            DestroyerInterface::RequestWithGrant => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&plain, death)));
             }
-            Door::RequestOfAdmin => {
+            DestroyerInterface::RequestOfAdmin => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&admin, death)));
             }
-            Door::Janitor | Door::Limit => {
+            DestroyerInterface::Janitor | DestroyerInterface::Limit => {
                 until(&cell.work, TOO_LONG, || (!runtime.block_on(cell.has_waste(&client))).then_some(()));
             }
         }

@@ -7,10 +7,10 @@ use std::path::Path;
 use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, rounds, run, seed, until};
 use rustix::process::Signal;
 
-use super::{LATE, Scene, assert_has, finish, read};
+use super::{LATE, ChaosFixture, assert_has, finish, read};
 
 /// Runs `chaos WORDS -- sh -c SCRIPT`. In the script, `$a` and `$b` are the mounts.
-fn with_script(scene: &Scene, words: &str, script: &str) -> Outcome {
+fn with_script(scene: &ChaosFixture, words: &str, script: &str) -> Outcome {
     let script = format!("a=$CHAOS_MOUNT_1 b=$CHAOS_MOUNT_2; {script}");
     finish(scene.command(words).args(["--", "sh", "-ec", &script]))
 }
@@ -22,7 +22,7 @@ fn trace_in(said: &str) -> &str {
 /// Checks that a rule's incorrect script fails for `reason` within 20 seeds, and that its correct script
 /// passes.
 fn check_rule(rule: &str, knobs: &str, reason: &str) {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let hunt = |options: &str, which: &str| {
         let mut command = scene.command(&format!("run --seed {} {knobs} {options} -- sh", seed()));
         run(
@@ -65,7 +65,7 @@ rules! {
 
 #[test]
 fn a_failure_is_shrunk_kept_and_replayed() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     fs::write(scene.directory("first").join("needed"), "former").unwrap();
     let script = r#"
         for n in 1 2 3; do t=$(mktemp -p "$a"); [ -e "$b/${t##*/}" ] || :; done
@@ -94,7 +94,7 @@ fn a_failure_is_shrunk_kept_and_replayed() {
 
 #[test]
 fn a_replay_has_the_recorded_order_and_time() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--trace trace --meta-ttl 0 --rename-delay 1h"));
     fs::create_dir(b.join("lock")).unwrap();
     fs::create_dir(a.join("lock")).unwrap_err();
@@ -128,7 +128,7 @@ fn a_replay_has_the_recorded_order_and_time() {
 
 #[test]
 fn each_mount_runs_the_command() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let script = format!(
         r#"[ "$(pwd -P)" = "$CHAOS_MOUNT" ]; echo "$CHAOS_SEED $CHAOS_CLIENT" >>{}"#,
         scene.path("ran").display()
@@ -145,7 +145,7 @@ fn each_mount_runs_the_command() {
 
 #[test]
 fn what_is_no_finding_has_another_exit_code() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let broken = with_script(&scene, "run", "echo always; exit 3").code(2).stderr;
     assert_has(&broken, "  | always\neggsctl: chaos: the command failed with exit code 3 on a plain mirror");
     assert_has(
@@ -169,7 +169,7 @@ fn what_is_no_finding_has_another_exit_code() {
 
 #[test]
 fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     for signal in [Signal::INT, Signal::HUP, Signal::KILL] {
         // The tests may run under `nohup`.
         let mut command = std::process::Command::new("env");
@@ -191,14 +191,14 @@ fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
 
 #[test]
 fn the_last_mount_of_a_run_is_unmounted_without_a_wait() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let script = format!(r#"'{}' chaos umount --mount "$a""#, binary("eggsctl").display());
     assert_has(&with_script(&scene, "run --clients 1 --seeds 1", &script).code(0).text(), "nothing found");
 }
 
 #[test]
 fn the_demos_show_their_races() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let race = finish(scene.command("demo race").env("LOG_DIR", "logs")).ok().text();
     assert_has(&race, "<- stale");
     assert_eq!(race.lines().last().unwrap().matches("final=two").count(), 3, "{race}");

@@ -8,7 +8,7 @@ use std::process::Command;
 use eggs_tests::{OtherUser, Process, TOO_LONG, Up, binary, checkout, is_mounted, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LATE, Scene, assert_has, finish, read, server_in};
+use super::{LATE, ChaosFixture, assert_has, finish, read, server_in};
 
 fn kill(server: i32) {
     kill_process(Pid::from_raw(server).unwrap(), Signal::KILL).unwrap();
@@ -21,7 +21,7 @@ fn has_ended(server: i32) -> bool {
 
 #[test]
 fn places_that_are_not_fit_are_refused() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     for directory in ["empty", "full/x", "backing/inside"] {
         scene.directory(directory);
     }
@@ -65,7 +65,7 @@ fn places_that_are_not_fit_are_refused() {
 
 #[test]
 fn bad_values_are_wrong_usage() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     for (option, reason) in [
         ("--meta-ttl -5", "a time from 0"),
         ("--write-delay soon", "a time from 0"),
@@ -88,7 +88,7 @@ fn bad_values_are_wrong_usage() {
 
 #[test]
 fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     symlink(binary("eggsctl"), scene.path("chaosfs")).unwrap();
     let chaosfs = |words: &str, variables: &[(&str, &str)]| {
         let mut command = Command::new(scene.path("chaosfs"));
@@ -134,7 +134,7 @@ fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
 
 #[test]
 fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     let mountpoint = scene.directory("m");
     for signal in [Some(Signal::INT), Some(Signal::TERM), Some(Signal::KILL), None] {
         let mut mount = Process::spawn("mount", &mut scene.command("mount backing m --debug"));
@@ -159,7 +159,7 @@ fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
 
 #[test]
 fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     scene.directory("other");
     let (dead, server) = scene.mount_from("other", "dead", "");
     kill(server);
@@ -185,7 +185,7 @@ fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
 
 #[test]
 fn mounts_that_start_at_once_get_one_server() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let mount = |name| {
         scene.directory(name);
         Process::spawn("mount", &mut scene.command(&format!("mount backing {name} --background")))
@@ -196,7 +196,7 @@ fn mounts_that_start_at_once_get_one_server() {
 
 #[test]
 fn orders_from_another_mount_namespace_are_refused() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     scene.mount("a", "");
     let mut settle = Command::new("unshare");
     scene.prepare(settle.arg("--mount").arg(binary("eggsctl")).args(["chaos", "settle", "m/a"]));
@@ -205,7 +205,7 @@ fn orders_from_another_mount_namespace_are_refused() {
 
 #[test]
 fn users_need_no_root() {
-    let scene = Scene::new();
+    let scene = ChaosFixture::new();
     let user = OtherUser::new();
     // All processes that the script started are killed when it ends, so no process waits for a mount forever.
     let mut script = Command::new("unshare");
@@ -216,7 +216,7 @@ fn users_need_no_root() {
 
 #[test]
 fn a_cluster_is_a_backing() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     let up = Up::start(&scene.path("data"));
     up.ctl().ok("mkdir /shared");
     let options = format!("--cluster --shuckle {} {LATE}", up.address());

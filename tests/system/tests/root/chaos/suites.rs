@@ -8,7 +8,7 @@ use std::process::Command;
 use eggs_tests::{rng, rounds};
 use rand::Rng as _;
 
-use super::{Scene, finish};
+use super::{ChaosFixture, finish};
 
 /// Configuration for pjdfstest. The users `bin` and `daemon` both exist on Linux.
 const PJDFSTEST: &str = r#"
@@ -24,7 +24,7 @@ weights = { read = 9, write = 9, mapread = 9, mapwrite = 3, truncate = 3, punch_
 
 #[test]
 fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     fs::set_permissions(scene.path(""), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(scene.path("settings"), PJDFSTEST).unwrap();
     let mount = scene.mount("a", "--preset none --allow-other");
@@ -45,7 +45,7 @@ fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
 /// see those bytes (CH-2).
 #[test]
 fn one_client_reads_what_it_has_written() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     fs::write(scene.path("settings"), FSX).unwrap();
     let mut random = rng("fsx");
     for preset in ["none", "classic", "nfs"] {

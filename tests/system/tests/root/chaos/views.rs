@@ -14,7 +14,7 @@ use rand::Rng as _;
 use rustix::io::Errno;
 use serde_json::Value;
 
-use super::{LATE, Scene, assert_has, read};
+use super::{LATE, ChaosFixture, assert_has, read};
 
 fn names(directory: &Path) -> Vec<String> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
@@ -26,7 +26,7 @@ fn errno<T>(result: io::Result<T>) -> Option<Errno> {
 
 #[test]
 fn clients_see_each_other_late_and_the_trace_says_why() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     for name in ["written", "moved", "removed"] {
         fs::write(scene.path("backing").join(name), "former").unwrap();
     }
@@ -68,7 +68,7 @@ fn clients_see_each_other_late_and_the_trace_says_why() {
 
 #[test]
 fn with_other_users_modes_and_owners_are_never_stale() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     fs::write(scene.path("backing/f"), "former").unwrap();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --allow-other")).join("f"));
     fs::write(&a, "new").unwrap();
@@ -80,7 +80,7 @@ fn with_other_users_modes_and_owners_are_never_stale() {
 
 #[test]
 fn only_what_is_named_is_late_slow_or_fails() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --only *.late")));
     for name in ["f.late", "f"] {
         fs::write(a.join(name), "").unwrap();
@@ -107,7 +107,7 @@ fn only_what_is_named_is_late_slow_or_fails() {
 
 #[test]
 fn a_lock_is_waited_for_and_the_wait_can_be_ended() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--preset nfs --debug"));
     let held = File::create(a.join("lock")).unwrap();
     held.lock().unwrap();
@@ -127,7 +127,7 @@ fn a_lock_is_waited_for_and_the_wait_can_be_ended() {
 
 #[test]
 fn a_removed_file_stays_until_it_is_closed() {
-    let mut scene = Scene::new();
+    let mut scene = ChaosFixture::new();
     let a = scene.mount("a", "--preset nfs");
     let mut open = File::create(a.join("f")).unwrap();
     fs::write(a.join("g"), "new").unwrap();
@@ -143,7 +143,7 @@ fn a_removed_file_stays_until_it_is_closed() {
 
 /// Lets two clients change names and bytes at random, and repeats each successful change in a plain folder.
 /// Returns whether the backing ends up equal to that folder.
-fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
+fn is_like_its_twin(scene: &mut ChaosFixture, name: &str, options: &str) -> bool {
     let backing = scene.directory(name);
     let twin = scene.directory(&format!("{name}.twin"));
     let mut random = rng(name);
@@ -187,7 +187,7 @@ fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
 #[test]
 fn the_backing_is_what_the_successful_changes_make_it() {
     for round in 0..rounds(1) {
-        let mut scene = Scene::new();
+        let mut scene = ChaosFixture::new();
         assert!(is_like_its_twin(&mut scene, &format!("dropped{round}"), "--drop-prob 0.1"), "CH-1");
         // `after` failures are the one exception to the rule, and show that the check can fail.
         assert!(!is_like_its_twin(&mut scene, "after", "--fail change:*:EIO:0.3:after"));

@@ -60,7 +60,7 @@ fn spans(directory: &Path) -> Vec<PathBuf> {
     files_below(directory).into_iter().filter(is_span).collect()
 }
 
-fn room(directory: &Path) -> u64 {
+fn cached_bytes(directory: &Path) -> u64 {
     spans(directory).iter().map(|path| fs::metadata(path).unwrap().blocks() * 512).sum()
 }
 
@@ -77,9 +77,9 @@ fn what_one_program_has_read_or_written_is_a_hit_for_the_next() {
         all.push(bytes(3 * MIB, 9));
         first.make("/d/3").file(all[3].clone()).await.unwrap();
         first.close().await;
-        until_true(|| room(&directory) >= 3 * MIB as u64);
+        until_true(|| cached_bytes(&directory) >= 3 * MIB as u64);
         // On a busy machine the cache is occasionally too slow, and then stores nothing from that read.
-        while room(&directory) < all.iter().map(|it| it.len() as u64).sum() {
+        while cached_bytes(&directory) < all.iter().map(|it| it.len() as u64).sum() {
             assert!(first.metrics().block_bytes_read < 1 << 30, "the cache is not filled");
             read_all(&first, &all).await;
         }
@@ -109,9 +109,9 @@ fn until_true(is_true: impl Fn() -> bool) {
 }
 
 /// Guard that stops the readers when dropped, even after a panic.
-struct Over<'a>(&'a AtomicBool);
+struct StopReadersGuard<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopReadersGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -136,7 +136,7 @@ fn files_that_are_flipped_cut_swapped_and_deleted_under_readers_are_misses() {
     };
     open(&directory, 0);
     let metrics = std::thread::scope(|scope| {
-        let over = Over(&is_over);
+        let over = StopReadersGuard(&is_over);
         let readers = [(); 4].map(|()| scope.spawn(read));
         for round in 0..40 {
             let is_full = |files: &Vec<PathBuf>| files.len() == all.len();
@@ -229,7 +229,7 @@ fn eight_programs_keep_to_the_size_and_a_scan_leaves_hits() {
     assert!(hits[2] > 40, "{hits:?} hits in passes over twice the size; plain LRU has none");
     open(&directory, size).clear().unwrap();
     std::thread::scope(|scope| (0..8).for_each(|_| _ = scope.spawn(pass)));
-    assert!((size / 4..size + 8 * 110_000).contains(&room(&directory)), "{}", room(&directory));
+    assert!((size / 4..size + 8 * 110_000).contains(&cached_bytes(&directory)), "{}", cached_bytes(&directory));
     up.stop();
 }
 
@@ -255,7 +255,7 @@ fn commands_warm_list_drop_and_prune() {
     let said = run("cache warm /links").code(0).stderr;
     assert!(said.contains("/links/directory: it is left out") && said.contains("/links/circle"), "{said}");
     assert_eq!(json("cache warm /d")["cached_bytes"], SIZES.iter().sum::<usize>());
-    assert_eq!(json("cache ls")["used_bytes"], room(&directory));
+    assert_eq!(json("cache ls")["used_bytes"], cached_bytes(&directory));
     assert_eq!(json("why /d/1")["read"]["cached_bytes"], SIZES[1]);
     assert!(json("cache drop /d/1")["freed_bytes"].as_u64().unwrap() >= SIZES[1] as u64);
     assert_eq!(json("cache ls /d/1")[0]["cached_bytes"], 0);
@@ -264,7 +264,7 @@ fn commands_warm_list_drop_and_prune() {
     let [old, foreign] = [spans(&directory)[0].clone(), spans(&directory)[0].with_extension("txt")];
     File::open(&old).unwrap().set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
     fs::write(&foreign, "not ours").unwrap();
-    assert_eq!(json("cache prune")["used_bytes"], room(&directory));
+    assert_eq!(json("cache prune")["used_bytes"], cached_bytes(&directory));
     assert!(!old.exists() && spans(&directory).len() == 1);
     assert_eq!(json("cache drop --all")["used_bytes"], 0);
     assert!(foreign.exists());
@@ -310,7 +310,7 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     fs::create_dir(mount.path().join("held")).unwrap();
     until("a full cache", TOO_LONG, || {
         (0..3).for_each(|n| assert!(read(n).unwrap()));
-        (room(&folder.path().join("m.cache")) >= SIZES.iter().sum::<usize>() as u64).then_some(())
+        (cached_bytes(&folder.path().join("m.cache")) >= SIZES.iter().sum::<usize>() as u64).then_some(())
     });
     assert_eq!(names(&top), ["0", "1", "2"]);
     (0..8).for_each(|n| fs::write(mount.path().join(format!("held/{n}")), "").unwrap());

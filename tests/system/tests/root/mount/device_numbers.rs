@@ -7,7 +7,7 @@ use std::path::Path;
 use eggs_tests::{MountedDirectory, TOO_LONG, Up, scratch, until};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::guarded::Place;
+use super::guarded::GuardedMountpoint;
 
 /// Returns the device number of the lowest mount at `place`.
 fn device_number(place: &Path) -> String {
@@ -36,7 +36,7 @@ fn with_reused_number(act: impl Fn(&Up, &Path) -> String) {
 #[test]
 fn a_guard_is_not_mistaken_for_the_former_mount() {
     with_reused_number(|up, place| {
-        let guarded = Place(place.to_owned());
+        let guarded = GuardedMountpoint(place.to_owned());
         let mut mount = guarded.mount(&up.ctl());
         mount.wait_for("mounted", TOO_LONG, |line| line.starts_with("mounted ").then_some(()));
         mount.stop();

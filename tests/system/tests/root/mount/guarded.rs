@@ -13,9 +13,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::names;
 
 /// A mountpoint that is made removable again on drop.
-pub(super) struct Place(pub PathBuf);
+pub(super) struct GuardedMountpoint(pub PathBuf);
 
-impl Place {
+impl GuardedMountpoint {
     pub fn mount(&self, ctl: &Ctl) -> Process {
         let mut command =
             ctl.command(["mount", "--foreground", "--keep-mounted", "--no-holds", "--cache-dir"]);
@@ -34,7 +34,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for GuardedMountpoint {
     fn drop(&mut self) {
         self.uncover();
         if let Ok(directory) = File::open(&self.0) {
@@ -52,7 +52,7 @@ fn assert_refuses(place: &Path) {
 #[test]
 fn a_mountpoint_is_covered_before_between_and_after_its_mounts() {
     let folder = scratch();
-    let place = Place(folder.path().join("m"));
+    let place = GuardedMountpoint(folder.path().join("m"));
     let mut early = place.mount(&Ctl::new(reserve_port()));
     until("the guard", TOO_LONG, || is_mounted(&place.0).then_some(()));
     assert_refuses(&place.0);
@@ -91,7 +91,7 @@ fn a_mountpoint_is_covered_before_between_and_after_its_mounts() {
 fn files_below_the_mount_do_not_keep_it_from_starting() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let place = Place(folder.path().join("m"));
+    let place = GuardedMountpoint(folder.path().join("m"));
     fs::create_dir(&place.0).unwrap();
     fs::write(place.0.join("stray"), "").unwrap();
     let mut mount = place.mount(&up.ctl());

@@ -53,13 +53,13 @@ fn fuse_reports_birth_times() -> bool {
 }
 
 /// Collects everything that `stat` reports for the entries of a tree, except the block counts.
-fn facts(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) {
+fn collect_stats(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) {
     let it = fs::symlink_metadata(path.join(below)).unwrap();
     let created = fuse_reports_birth_times().then(|| it.created().unwrap());
     let times = (it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec(), created);
     all.insert(below.display().to_string(), format!("{} {:o} {} {times:?}", it.ino(), it.mode(), it.len()));
     if it.is_dir() {
-        names(&path.join(below)).iter().for_each(|name| facts(path, &below.join(name), all));
+        names(&path.join(below)).iter().for_each(|name| collect_stats(path, &below.join(name), all));
     }
 }
 
@@ -81,7 +81,7 @@ fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
             fs::set_permissions(file(n).with_extension("new"), fs::Permissions::from_mode(0o640)).unwrap();
             fs::rename(file(n).with_extension("new"), file(n)).unwrap();
             symlink("somewhere", file(n).with_extension("link")).unwrap();
-            facts(&top, file(n).strip_prefix(&top).unwrap(), &mut shown);
+            collect_stats(&top, file(n).strip_prefix(&top).unwrap(), &mut shown);
         }
         sync(&top).unwrap();
         let reads = counted(metrics, "eggs_client_requests_total", "shard_read");
@@ -89,7 +89,7 @@ fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
 
         let other = MountedDirectory::start(up.address(), &folder.join("other"), &[]);
         let mut stored = BTreeMap::new();
-        facts(&other.path().join("d"), Path::new(""), &mut stored);
+        collect_stats(&other.path().join("d"), Path::new(""), &mut stored);
         shown.iter().for_each(|(path, shown)| assert_eq!(*shown, stored[path], "{path}"));
         (0..400).for_each(|n| {
             assert!(fs::read(other.path().join(format!("d/{}/{n}", n / 50))).unwrap() == contents(n));
@@ -172,10 +172,10 @@ fn appends_to_a_file_with_pieces_ask_nothing_and_are_stored_as_they_were_shown()
             assert!(reads < 70.0, "{reads} reads; each append took one without this");
 
             let [mut shown, mut stored] = [BTreeMap::new(), BTreeMap::new()];
-            facts(mount.path(), Path::new("d/own/log"), &mut shown);
+            collect_stats(mount.path(), Path::new("d/own/log"), &mut shown);
             assert!(fs::read(&log).unwrap() == written);
             let other = MountedDirectory::start(up.address(), &folder.join("other"), &[]);
-            facts(other.path(), Path::new("d/own/log"), &mut stored);
+            collect_stats(other.path(), Path::new("d/own/log"), &mut stored);
             assert_eq!(shown, stored);
             assert!(fs::read(other.path().join("d/own/log")).unwrap() == written);
             other.stop();

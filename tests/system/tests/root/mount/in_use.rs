@@ -40,7 +40,7 @@ const OPEN: [&str; 7] = [
 ];
 
 /// A scenario that removes or replaces a directory while files in it are being written.
-struct Fate {
+struct RemovalScenario {
     directory: &'static str,
     commands: &'static [&'static str],
     /// The directory in which the files can be undeleted.
@@ -49,12 +49,12 @@ struct Fate {
 
 /// The scenarios to test. `/unshared` has `share=off`, and the mount that writes in `/ann` has a grant for
 /// that directory only.
-const FATES: [Fate; 5] = [
-    Fate { directory: "/removed", commands: &["rm -r /removed"], kept_in: "" },
-    Fate { directory: "/a/b/purged", commands: &["rm -r /a/b", "purge /a --yes"], kept_in: "/a" },
-    Fate { directory: "/site", commands: &["mkdir /next", "publish /next /site"], kept_in: "/site" },
-    Fate { directory: "/unshared/copied", commands: &["rm -r /unshared/copied"], kept_in: "/unshared" },
-    Fate {
+const SCENARIOS: [RemovalScenario; 5] = [
+    RemovalScenario { directory: "/removed", commands: &["rm -r /removed"], kept_in: "" },
+    RemovalScenario { directory: "/a/b/purged", commands: &["rm -r /a/b", "purge /a --yes"], kept_in: "/a" },
+    RemovalScenario { directory: "/site", commands: &["mkdir /next", "publish /next /site"], kept_in: "/site" },
+    RemovalScenario { directory: "/unshared/copied", commands: &["rm -r /unshared/copied"], kept_in: "/unshared" },
+    RemovalScenario {
         directory: "/ann/granted",
         commands: &["rm -r /ann/granted", "purge /ann --yes"],
         kept_in: "/ann",
@@ -127,7 +127,7 @@ fn a_purge_leaves_what_programs_use_until_they_close_it() {
 
 /// Writes files during a scenario, and checks that they can be undeleted. `folder` contains the original
 /// files.
-fn write_through(fate: &Fate, admin: &Ctl, user: &Ctl, folder: &Path) {
+fn write_through(fate: &RemovalScenario, admin: &Ctl, user: &Ctl, folder: &Path) {
     let (_, case) = fate.directory.rsplit_once('/').unwrap();
     admin.ok(&format!("mkdir -p {}", fate.directory));
     let mount = MountedDirectory::start_by(user, &folder.join(case), "/", EARLY_STREAMS);
@@ -224,7 +224,7 @@ fn written_bytes_can_be_undeleted_whatever_has_happened_to_their_directory() {
         drop(admin.run(command.split(' ')).code(0));
     }
     std::thread::scope(|scope| {
-        for fate in &FATES {
+        for fate in &SCENARIOS {
             let user = if fate.kept_in == "/ann" { ann } else { admin };
             scope.spawn(move || write_through(fate, admin, user, folder));
         }

@@ -14,8 +14,8 @@ use rand::Rng as _;
 use rustix::process::Signal;
 
 /// Mount options with which no lock expires while a test runs.
-const PATIENT: &[&str] = &["--lock-ttl", "10min", "--meta-ttl", "1h"];
-const HASTY: &[&str] = &["--lock-ttl", "3s"];
+const LONG_LOCK_TTL: &[&str] = &["--lock-ttl", "10min", "--meta-ttl", "1h"];
+const SHORT_LOCK_TTL: &[&str] = &["--lock-ttl", "3s"];
 
 fn python<'a>(function: &str, mounts: impl IntoIterator<Item = &'a MountedDirectory>) -> Command {
     let mut command = Command::new("python3");
@@ -35,7 +35,7 @@ fn with_mounts<const N: usize>(options: [&[&str]; N], test: impl FnOnce(&Up, [Mo
 }
 
 fn passes<const N: usize>(function: &str) {
-    with_mounts([PATIENT; N], |_, mounts| {
+    with_mounts([LONG_LOCK_TTL; N], |_, mounts| {
         run(&mut python(function, &mounts), b"", 3 * TOO_LONG).ok();
         mounts.into_iter().for_each(MountedDirectory::stop);
     });
@@ -75,7 +75,7 @@ fn holders_see_changes_without_the_expiry_of_names() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().with_variables(&[("EGGS_TEST_NO_EXPIRE_ONLY", "1".to_owned())]);
     let mounts =
-        ["0", "1"].map(|name| MountedDirectory::start_by(&ctl, &folder.path().join(name), "/", PATIENT));
+        ["0", "1"].map(|name| MountedDirectory::start_by(&ctl, &folder.path().join(name), "/", LONG_LOCK_TTL));
     for function in ["directories", "freshness"] {
         run(&mut python(function, &mounts), b"", 3 * TOO_LONG).ok();
     }
@@ -116,7 +116,7 @@ fn a_wal_is_used_by_one_mount_at_a_time() {
 
 #[test]
 fn waiters_are_interrupted_and_a_killed_holder_lets_go() {
-    with_mounts([PATIENT, PATIENT, &["--locks", "host"]], |_, [one, other, apart]| {
+    with_mounts([LONG_LOCK_TTL, LONG_LOCK_TTL, &["--locks", "host"]], |_, [one, other, apart]| {
         let mut holder = holder(&mut python("hold", [&one]));
         for mount in [&one, &other] {
             assert_eq!(shell(mount, "flock -n f true"), Some(1));
@@ -134,7 +134,7 @@ fn waiters_are_interrupted_and_a_killed_holder_lets_go() {
 
 #[test]
 fn flock_meets_eggsctl_lock() {
-    with_mounts([PATIENT], |up, [mount]| {
+    with_mounts([LONG_LOCK_TTL], |up, [mount]| {
         let ctl = up.ctl();
         let file = mount.path().join("f");
         let inside = ctl.run(["lock", "/f", "--", "flock", "-n", "-E", "42", file.to_str().unwrap(), "true"]);
@@ -149,7 +149,7 @@ fn flock_meets_eggsctl_lock() {
 
 #[test]
 fn a_stopped_mount_loses_its_lock_and_stores_nothing_more() {
-    with_mounts([HASTY, PATIENT], |up, [mut one, other]| {
+    with_mounts([SHORT_LOCK_TTL, LONG_LOCK_TTL], |up, [mut one, other]| {
         fs::write(other.path().join("f"), "none").unwrap();
         let mut holder = holder(&mut python("hold", [&one]));
         one.process().hold();
@@ -198,7 +198,7 @@ fn commit_through(mut mounts: [MountedDirectory; 2], set_away: impl Fn(usize, &m
 
 #[test]
 fn sqlite_keeps_every_commit_while_mounts_are_stopped() {
-    with_mounts([HASTY; 2], |_, mounts| {
+    with_mounts([SHORT_LOCK_TTL; 2], |_, mounts| {
         commit_through(mounts, |_, mount, is_away| {
             mount.process().signal(if is_away { Signal::STOP } else { Signal::CONT });
         });
@@ -215,7 +215,7 @@ fn sqlite_keeps_every_commit_through_partitions() {
     let shuckle = cluster.address(0, "shuckle");
     let mounts = [1, 2].map(|host| {
         network
-            .on_host(host, || MountedDirectory::start(shuckle, &folder.path().join(host.to_string()), HASTY))
+            .on_host(host, || MountedDirectory::start(shuckle, &folder.path().join(host.to_string()), SHORT_LOCK_TTL))
     });
     commit_through(
         mounts,

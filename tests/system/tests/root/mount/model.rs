@@ -103,7 +103,7 @@ impl Call {
             Call::Rename(from, to, flags) => rename(&root.join(from), &root.join(to), *flags)?,
             Call::Remove(path) => fs::remove_file(root.join(path))?,
             Call::RemoveDirectory(path) => fs::remove_dir(root.join(path))?,
-            Call::Look(path) => return look(&root.join(path)),
+            Call::Look(path) => return describe(&root.join(path)),
         }
         Ok(String::new())
     }
@@ -114,7 +114,7 @@ fn contents(size: usize) -> Vec<u8> {
 }
 
 /// Describes the type and contents of the entry at `path`.
-fn look(path: &Path) -> io::Result<String> {
+fn describe(path: &Path) -> io::Result<String> {
     let kind = fs::symlink_metadata(path)?.file_type();
     if kind.is_symlink() {
         return Ok(format!("a link to {}", fs::read_link(path)?.display()));
@@ -127,12 +127,12 @@ fn look(path: &Path) -> io::Result<String> {
     Ok(format!("{} bytes, crc {:08x}", contents.len(), crc32fast::hash(&contents)))
 }
 
-/// Describes an entry like `look`, and adds its permissions. These may be briefly stale if another mount has
+/// Describes an entry like `describe`, and adds its permissions. These may be briefly stale if another mount has
 /// changed them.
-fn look_closely(path: &Path) -> io::Result<String> {
+fn describe_with_mode(path: &Path) -> io::Result<String> {
     let found = fs::symlink_metadata(path)?;
     let mode = if found.is_symlink() { 0 } else { found.mode() };
-    Ok(format!("{mode:o}, {}", look(path)?))
+    Ok(format!("{mode:o}, {}", describe(path)?))
 }
 
 /// Runs `steps` in a new directory, both in the mounts and in memory. Returns an error that describes the
@@ -152,7 +152,7 @@ fn compare(steps: &[Step], mounts: &[MountedDirectory; 2], memory: &Path) -> Res
     }
     for path in paths() {
         for (mount, root) in roots.iter().enumerate() {
-            let looks = (look_closely(&expected.path().join(&path)), look_closely(&root.join(&path)));
+            let looks = (describe_with_mode(&expected.path().join(&path)), describe_with_mode(&root.join(&path)));
             same(&format!("{} in mount {mount} in the end", path.display()), looks.0, looks.1)?;
         }
     }

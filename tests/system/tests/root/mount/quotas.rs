@@ -23,7 +23,7 @@ fn df(path: &Path) -> [u64; 4] {
     [space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize, space.f_files, space.f_ffree]
 }
 
-fn programs_meet_a_quota(options: &[&str]) {
+fn check_quota_enforcement(options: &[&str]) {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -84,12 +84,12 @@ fn programs_meet_a_quota(options: &[&str]) {
 
 #[test]
 fn programs_get_edquot() {
-    programs_meet_a_quota(&[]);
+    check_quota_enforcement(&[]);
 }
 
 #[test]
 fn programs_get_edquot_while_changes_are_queued() {
-    programs_meet_a_quota(&["--durable", "fsync"]);
+    check_quota_enforcement(&["--durable", "fsync"]);
 }
 
 #[test]

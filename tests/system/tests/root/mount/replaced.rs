@@ -57,7 +57,7 @@ fn a_mount_follows_its_path() {
     // The mount follows its directory when that is moved, until another directory takes the original path.
     for (command, moved) in [("mv /a/site /renamed", "/renamed"), ("mv /a /above", "/above/site")] {
         ctl.ok(command);
-        std::thread::sleep(super::BELIEVED);
+        std::thread::sleep(super::CACHE_EXPIRY_WAIT);
         fs::write(at("along"), command).unwrap();
         assert_eq!(ctl.ok(&format!("cat {moved}/along")).text(), command);
         let then = ctl.ok(&format!("stat --json {moved}/along")).json()["created_at_ns"].to_string();

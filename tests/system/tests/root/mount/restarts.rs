@@ -25,17 +25,17 @@ use super::replaced::{begin_removal, is_stale};
 use super::{InBackground, names};
 
 /// A bind mount, like the volume of a container.
-struct Bound(PathBuf);
+struct BindMount(PathBuf);
 
-impl Bound {
-    fn new(directory: &Path, at: PathBuf) -> Bound {
+impl BindMount {
+    fn new(directory: &Path, at: PathBuf) -> BindMount {
         fs::create_dir(&at).unwrap();
         rustix::mount::mount_bind(directory, &at).unwrap();
-        Bound(at)
+        BindMount(at)
     }
 }
 
-impl Drop for Bound {
+impl Drop for BindMount {
     fn drop(&mut self) {
         let _ = rustix::mount::unmount(&self.0, UnmountFlags::DETACH);
     }
@@ -98,7 +98,7 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
     let mount = InBackground::new(&ctl, folder.path());
     let _watchdog = mount.mount();
     let root = &mount.mountpoint;
-    let volume = Bound::new(&root.join("volume"), folder.path().join("volume"));
+    let volume = BindMount::new(&root.join("volume"), folder.path().join("volume"));
     let [work, other] = ["volume/work", "other"].map(|path| File::open(root.join(path)).unwrap());
     let inside = |directory: &File| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
 
@@ -158,7 +158,7 @@ fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
     begin_removal(&up, "/a");
     let mount = InBackground::new(&ctl, folder.path());
     let _watchdog = mount.mount();
-    let volume = Bound::new(&mount.mountpoint.join("a/b/volume"), folder.path().join("volume"));
+    let volume = BindMount::new(&mount.mountpoint.join("a/b/volume"), folder.path().join("volume"));
     mount.kill();
     assert_eq!(names(&volume.0), ["f"]);
     let killed = r#"exec >"$0"; echo half; kill -9 $$"#;
@@ -170,7 +170,7 @@ fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
 
     // After this move, the mount does not know any path to the volume.
     ctl.ok("mv /a/b /undeleted/b");
-    std::thread::sleep(super::BELIEVED);
+    std::thread::sleep(super::CACHE_EXPIRY_WAIT);
     fs::write(volume.0.join("g"), "").unwrap();
     assert_eq!(names(&volume.0), ["f", "g"]);
     up.stop();
@@ -189,7 +189,7 @@ fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
     ctl.refused(&format!("{command} /missing"), &["/missing"]);
     ctl.ok(&format!("{command} /site"));
     let _watchdog = Watchdog::over(root);
-    let volume = Bound::new(&root.join("volume"), folder.path().join("volume"));
+    let volume = BindMount::new(&root.join("volume"), folder.path().join("volume"));
     ctl.ok("mv /site /renamed");
     mount.kill();
     assert_eq!(names(root), ["volume"]);
@@ -211,7 +211,7 @@ fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
     let ctl = up.ctl();
     let [stored, lost] = ["stored", "lost"].map(|name| {
         let mount = MountedDirectory::start(up.address(), &folder.path().join(name), &["--grace", "3s"]);
-        let copy = Bound::new(mount.path(), folder.path().join(format!("{name}-copy")));
+        let copy = BindMount::new(mount.path(), folder.path().join(format!("{name}-copy")));
         let server = super::ends::Server::start(&mount.path().join(name));
         (server, File::open(copy.0.join(name)).unwrap(), copy, mount)
     });
@@ -469,7 +469,7 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
     let mut systemd = Systemd::new(folder.path());
     let mut process = systemd.start(&up, "/");
     let _watchdog = Watchdog::over(&mount.mountpoint);
-    let volume = Bound::new(&mount.mountpoint.join("volume"), folder.path().join("volume"));
+    let volume = BindMount::new(&mount.mountpoint.join("volume"), folder.path().join("volume"));
 
     // Watchdog pings must continue while the cluster is stalled, because a replacement process would wait for
     // it as well.

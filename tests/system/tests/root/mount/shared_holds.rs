@@ -27,7 +27,7 @@ fn reads(metrics: SocketAddr) -> String {
 
 /// Repeatedly lists a directory, opens its files and looks up a missing name, until a whole pass sends no
 /// request.
-fn until_nothing_is_asked(directory: &Path, metrics: SocketAddr) {
+fn until_served_from_cache(directory: &Path, metrics: SocketAddr) {
     let pass = || {
         for name in names(directory) {
             File::open(directory.join(name)).unwrap();
@@ -57,7 +57,7 @@ fn a_mount_asks_nothing_of_a_quiet_tree_and_misses_no_change() {
         let directory = mount.path().join(event);
         fs::create_dir(&directory).unwrap();
         (0..FILES).for_each(|n| fs::write(directory.join(n.to_string()), "old").unwrap());
-        until_nothing_is_asked(&directory, metrics);
+        until_served_from_cache(&directory, metrics);
         if event == "stopped" {
             mount.process().hold();
         } else if event == "restarted" {

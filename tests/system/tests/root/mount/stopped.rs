@@ -14,7 +14,7 @@ use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, Watchdog, binary, scra
 use super::two_mounts;
 use super::writing::script;
 
-const BLIND: &str = "cannot tell who closes files";
+const UNKNOWN_CLOSERS_WARNING: &str = "cannot tell who closes files";
 
 /// Runs `closers.py`, then calls `then` to inspect the files that it left.
 fn end_writers(options: &[&str], then: impl FnOnce(&Up)) {
@@ -46,7 +46,7 @@ fn killed_writers_keep_what_they_wrote_and_destroy_nothing() {
         assert_undeleted(up, "/kill-old.unfinished");
         let listed = up.ctl().ok("mounts").text();
         let command = "eggsctl undelete /many-open-kill-old.unfinished";
-        assert!(listed.contains(command) && !up.ctl().run(["doctor"]).text().contains(BLIND), "{listed}");
+        assert!(listed.contains(command) && !up.ctl().run(["doctor"]).text().contains(UNKNOWN_CLOSERS_WARNING), "{listed}");
     });
 }
 
@@ -116,12 +116,12 @@ fn a_mount_that_cannot_see_its_programs_empties_no_file_and_says_so() {
 
         for command in [&["mounts"][..], &["mounts", "--here"], &["doctor"]] {
             let place = mountpoint.to_str().unwrap();
-            let says = |line: &str| line.contains(place) && line.contains(BLIND);
+            let says = |line: &str| line.contains(place) && line.contains(UNKNOWN_CLOSERS_WARNING);
             until("a warning", TOO_LONG, || ctl.run(command).text().lines().any(says).then_some(()));
         }
         rustix::mount::unmount(&mountpoint, rustix::mount::UnmountFlags::DETACH).unwrap();
         assert!(mount.wait(TOO_LONG).success());
-        assert_eq!(mount.said().matches(BLIND).count(), 1, "{}", mount.said());
+        assert_eq!(mount.said().matches(UNKNOWN_CLOSERS_WARNING).count(), 1, "{}", mount.said());
     }
     up.stop();
 }

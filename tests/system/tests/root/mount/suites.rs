@@ -60,7 +60,7 @@ const NOT_MAPPED: &str = "mapread = 0\nmapwrite = 0\n";
 const MAPPED: &str = "mapread = 20\nmapwrite = 3\ninvalidate = 1\n";
 
 /// Prefix of the reason for a test that fails only in some runs.
-const AT_TIMES: &str = "at times: ";
+const FLAKY_PREFIX: &str = "at times: ";
 
 #[test]
 fn names_and_attributes_are_as_on_ext4() {
@@ -85,7 +85,7 @@ fn names_and_attributes_are_as_on_ext4() {
         .filter(|(name, _)| !accepted.contains_key(name.as_str()))
         .map(|(name, why)| format!("{name}: {why}"))
         .collect();
-    let always = accepted.into_iter().filter(|(_, why)| !why.starts_with(AT_TIMES)).map(|(name, _)| name);
+    let always = accepted.into_iter().filter(|(_, why)| !why.starts_with(FLAKY_PREFIX)).map(|(name, _)| name);
     let gone: Vec<&str> = always.filter(|name| !differences.contains_key(*name)).collect();
     assert!(
         new.is_empty() && gone.is_empty(),

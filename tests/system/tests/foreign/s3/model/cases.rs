@@ -3,7 +3,7 @@
 
 use eggs_tests::reserve_port;
 
-use super::{Round, World};
+use super::{ModelRound, ModelCluster};
 
 const CASES: [(&str, &str); 18] = [
     ("expire does not go where files are kept longer",
@@ -73,8 +73,8 @@ assert (file.compress_type, len(zip.read(file))) == (zipfile.ZIP_DEFLATED, 70 <<
 #[test]
 fn features_meet_as_the_manual_says() {
     let links = reserve_port();
-    let world = World::start(&["--tier-interval=1s", &format!("--links-listen={links}")]);
-    let round = Round::begin(&world, 0);
+    let world = ModelCluster::start(&["--tier-interval=1s", &format!("--links-listen={links}")]);
+    let round = ModelRound::begin(&world, 0);
     let mut failures = Vec::new();
     for (name, script) in CASES {
         let outcome = round.shell("admin", &format!("LINKS={links}; set -x; {script}"));

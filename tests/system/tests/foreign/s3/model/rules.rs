@@ -8,19 +8,19 @@ use eggs_tests::{Outcome, bytes};
 
 use super::ledger::{Moment, Tree, Version, elements, parse};
 use super::verbs::Verb;
-use super::{Action, QUOTA_BYTES, Round};
+use super::{Action, QUOTA_BYTES, ModelRound};
 
 /// Timeout for a `chmod` to apply to history. A mount applies it within a second.
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 
-type Verdict = Result<(), String>;
+type RuleCheckResult = Result<(), String>;
 
-fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Verdict {
+fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> RuleCheckResult {
     if holds { Ok(()) } else { Err(otherwise()) }
 }
 
-impl Round<'_> {
-    pub(super) fn check(&mut self, action: &Action, outcome: &Outcome) -> Verdict {
+impl ModelRound<'_> {
+    pub(super) fn check(&mut self, action: &Action, outcome: &Outcome) -> RuleCheckResult {
         let tree = self.tree();
         self.check_versions(action, outcome, &tree)?;
         self.check_locks(action, outcome)?;
@@ -35,7 +35,7 @@ impl Round<'_> {
 
     /// Checks, after the collector has run, that all versions still have their bytes and that listing in
     /// short pages gives the same result.
-    pub(super) fn check_at_last(&mut self) -> Verdict {
+    pub(super) fn check_at_last(&mut self) -> RuleCheckResult {
         let listed = self.versions(1000)?;
         let paged = self.versions(2)?;
         let files = |all: &[(Version, bool)]| {
@@ -96,13 +96,13 @@ impl Round<'_> {
         Ok(all)
     }
 
-    fn check_bytes(&self, version: &Version) -> Verdict {
+    fn check_bytes(&self, version: &Version) -> RuleCheckResult {
         let Some(size) = version.size else { return Ok(()) };
         let found = self.read(&format!("{}?versionId={}", version.path, version.id), "")?.stdout;
         ensure(found == bytes(size as usize, size), || format!("{version:?} has {} other bytes", found.len()))
     }
 
-    fn check_versions(&mut self, action: &Action, outcome: &Outcome, tree: &Tree) -> Verdict {
+    fn check_versions(&mut self, action: &Action, outcome: &Outcome, tree: &Tree) -> RuleCheckResult {
         let listed = self.versions(1000)?;
         let ids = listed.iter().map(|(version, _)| (&version.path, &version.id)).collect::<BTreeSet<_>>();
         ensure(ids.len() == listed.len(), || format!("an id is there twice: {listed:#?}"))?;
@@ -147,7 +147,7 @@ impl Round<'_> {
         action.user != "member" || action.a.starts_with(&self.team)
     }
 
-    fn check_locks(&mut self, action: &Action, outcome: &Outcome) -> Verdict {
+    fn check_locks(&mut self, action: &Action, outcome: &Outcome) -> RuleCheckResult {
         let metadata = |round: &Self, version: &Version| {
             let head = round.read(&format!("{}?versionId={}", version.path, version.id), "-I")?.text();
             Ok::<String, String>(
@@ -170,7 +170,7 @@ impl Round<'_> {
     }
 
     /// Rule 3.
-    fn check_notes(&self, action: &Action, outcome: &Outcome) -> Verdict {
+    fn check_notes(&self, action: &Action, outcome: &Outcome) -> RuleCheckResult {
         let has_moved = matches!(action.verb, Verb::Move | Verb::MoveTree | Verb::Exchange | Verb::Link)
             && outcome.code == Some(0);
         for (bucket, word) in [(&self.plain, "expire"), (&self.site, "share link")] {
@@ -194,7 +194,7 @@ impl Round<'_> {
 
     /// Checks rule 4: a file that another user cannot read now is not readable for that user in history
     /// either.
-    fn check_revoked(&self, tree: &Tree) -> Verdict {
+    fn check_revoked(&self, tree: &Tree) -> RuleCheckResult {
         let readable =
             |paths: Vec<String>| self.shell("admin", &format!("readable {}", paths.join(" "))).text();
         let open = readable(tree.keys().cloned().collect());
@@ -217,7 +217,7 @@ impl Round<'_> {
     }
 
     /// Rule 5.
-    fn check_quota(&self, action: &Action, outcome: &Outcome, tree: &Tree) -> Verdict {
+    fn check_quota(&self, action: &Action, outcome: &Outcome, tree: &Tree) -> RuleCheckResult {
         let client = &self.world.client;
         let held: u64 =
             tree.iter().filter(|(path, _)| path.starts_with(&self.team)).map(|(_, size)| size).sum();
