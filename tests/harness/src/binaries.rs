@@ -1,6 +1,7 @@
-//! The programs under test: those in `EGGS_BIN_DIR`, or else those of the build that the test belongs to.
+//! Locates the programs under test: in `EGGS_BIN_DIR` if it is set, and otherwise in the build that the test
+//! belongs to.
 //!
-//! Nothing is built here. `cargo test` builds `eggsctl`, and `cargo xtask test` builds all programs.
+//! This module builds nothing. `cargo test` builds `eggsctl`, and `cargo xtask test` builds all programs.
 
 use std::path::{Path, PathBuf};
 

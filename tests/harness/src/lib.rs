@@ -1,8 +1,8 @@
-//! What tests and benchmarks with real programs need: the binaries, processes that never outlive a test,
-//! clusters, trees of odd files, plain HTTP and HTTP/2.
+//! Support for tests and benchmarks that run real programs: the binaries, processes that never outlive a
+//! test, clusters, trees of unusual files, and plain HTTP and HTTP/2.
 //!
-//! Tests are in `tests/`, a file for each theme. They start the real binaries (built once for a run, or those
-//! in `EGGS_BIN_DIR`) on reserved ports in scratch directories. Every wait has a deadline; chance comes from
+//! Tests are in `tests/`, one file per topic. They start the real binaries (built once per run, or taken from
+//! `EGGS_BIN_DIR`) on reserved ports in scratch directories. Every wait has a deadline. Randomness comes from
 //! a seed that is printed and can be set with `EGGS_TEST_SEED`.
 //!
 //! This crate is built without optimisation, so code that a benchmark times does not belong here.
@@ -69,10 +69,10 @@ use eggs_client::Client;
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{InodeId, InodeType, ShardId};
 
-/// A scratch directory, removed when dropped.
+/// Creates a scratch directory that is removed when dropped.
 ///
 /// # Panics
-/// When there is no room for one.
+/// If it cannot be created.
 pub fn scratch() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("eggs-tests-").tempdir().expect("no scratch directory")
 }
@@ -86,15 +86,15 @@ pub fn write_private(path: &Path, text: &str) {
     std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).expect("chmod");
 }
 
-/// How many rounds a test goes: `EGGS_TEST_ROUNDS`, or `usual` if nobody has asked for a longer run.
+/// Returns the number of rounds a test runs: `EGGS_TEST_ROUNDS` if it is set, and `usual` otherwise.
 pub fn rounds(usual: u32) -> u32 {
     std::env::var("EGGS_TEST_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
 
-/// How large a test is, or how long it takes: the number in the variable, or `usual` if it is not set.
+/// Returns a test's size or duration from an environment variable, or `usual` if the variable is not set.
 ///
 /// # Panics
-/// When it is no number.
+/// If the value is not a number.
 pub fn sized(variable: &str, usual: u64) -> u64 {
     match std::env::var(variable) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is a number, not '{text}'")),
@@ -102,10 +102,10 @@ pub fn sized(variable: &str, usual: u64) -> u64 {
     }
 }
 
-/// All files below a folder. A running program may remove the folders in it meanwhile.
+/// Returns all files under a folder. Subfolders that a running program removes during the scan are skipped.
 ///
 /// # Panics
-/// When it cannot be read.
+/// If the folder cannot be read.
 pub fn files_below(top: &std::path::Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut waiting = vec![top.to_owned()];
@@ -123,15 +123,15 @@ pub fn files_below(top: &std::path::Path) -> Vec<PathBuf> {
     found
 }
 
-/// Removes a folder with all that is in it, also while a program goes on writing there.
+/// Removes a folder recursively, even while a program keeps writing to it.
 ///
 /// # Panics
-/// When there is none, or it cannot be removed.
+/// If the folder does not exist or cannot be removed.
 pub fn remove_folder(folder: impl AsRef<std::path::Path>) {
     let folder = folder.as_ref();
     assert!(folder.is_dir(), "{} is no folder", folder.display());
     until(&format!("{} is removed", folder.display()), TOO_LONG, || {
-        // What was written meanwhile is left: then once more.
+        // Files written during the removal may remain, in which case the removal is retried.
         let _ = std::fs::remove_dir_all(folder);
         (!folder.exists()).then_some(())
     });
@@ -145,27 +145,27 @@ pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime")
 }
 
-/// Waits until every host knows that all of them can do what has come since 0.1.0. In a new cluster that
-/// takes a moment.
+/// Waits until every host knows that all hosts support the features added since 0.1.0. This takes a moment in
+/// a new cluster.
 ///
 /// # Panics
-/// When it takes too long.
+/// If this times out.
 pub async fn until_upgraded(client: &Client) {
     until_level(client, LEVEL).await;
 }
 
-/// The same for a cluster of a release, which reaches only `level`.
+/// Like `until_upgraded`, for a cluster of an earlier release, which only reaches `level`.
 ///
 /// # Panics
-/// When it takes too long.
+/// If this times out.
 pub async fn until_level(client: &Client, level: u32) {
     let began = Instant::now();
     while client.cluster_map().await.expect("a map").level < level {
         assert!(began.elapsed() < TOO_LONG, "the cluster has not switched to level {level}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Each leader raises its shard when it has the new map. Until then it refuses holds, even of a file that
-    // does not exist.
+    // Each leader raises its shard's level once it has the new map. Until then it refuses keep-alive
+    // requests, even for a file that does not exist.
     for shard in ShardId::all() {
         while let Err(error) = client.hold_files(&[InodeId::new(InodeType::File, shard, 1 << 39)]).await {
             assert!(began.elapsed() < TOO_LONG, "shard {shard} has not switched to level {level}: {error}");

@@ -112,7 +112,7 @@ impl LoopDrive {
         path
     }
 
-    /// Unmounts the drive. Its contents stay.
+    /// Unmounts the drive, keeping its contents.
     pub fn unplug(&self) {
         unmount(&self.at);
     }

@@ -59,7 +59,7 @@ impl Default for Reader {
         shell.env("HOME", &home).env("TMPDIR", temporary).env("TZ", "UTC");
         shell.env("PATH", format!("{}:{system}", programs.display()));
         shell.env(DISK_BYTES.0, DISK_BYTES.1);
-        // The defaults of these are fixed ports, and for root directories of the system.
+        // These variables default to fixed ports and, for the root user, to system directories.
         shell.env("EGGS_LISTEN", registry.to_string()).env("EGGS_SHUCKLE", registry.to_string());
         shell.env("EGGS_CACHE_LISTEN", cache.to_string());
         shell.env("EGGS_CACHE_DIR", home.join(".cache/eggsfs"));

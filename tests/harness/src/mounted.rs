@@ -1,6 +1,6 @@
-//! A directory of a cluster, mounted for a test. Whoever touches it waits for its process, in a way that no
-//! signal ends. So each mount has a limit: after that a watchdog cuts the connection of the kernel with the
-//! process, and everything that waits gets an error.
+//! Mounts a directory of a cluster for a test. Any access to a mount waits uninterruptibly for its process,
+//! so each mount has a time limit. When it expires, a watchdog aborts the kernel's connection to the process,
+//! and everything that is waiting gets an error.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -14,35 +14,36 @@ use rustix::process::Signal;
 
 use crate::{Ctl, Process, TOO_LONG, until};
 
-/// Connections of the kernel with mount processes, by the minor numbers of their mounts.
+/// The directory of the kernel's FUSE connections, which are named by the minor numbers of their mounts.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
-/// No mount of a test lasts longer.
+/// Maximum lifetime of a test's mount.
 const LIMIT: Duration = Duration::from_secs(240);
-/// Longer than a mount waits for programs that use it. Other tests make network namespaces, in each of which
-/// the mount is used, too.
+/// Timeout for stopping a mount. It exceeds the time that a mount waits for programs that use it. Other tests
+/// create network namespaces, each of which also keeps the mount in use.
 const END: Duration = Duration::from_secs(90);
 
-/// Cuts a mount off after a while, unless it is dropped before.
+/// Aborts a mount after a timeout, unless it is dropped first.
 #[derive(Debug)]
 pub struct Watchdog {
     connection: PathBuf,
     limit: Duration,
-    /// The thread ends when this is gone.
+    /// Dropping this sender ends the thread.
     end: Option<Sender<()>>,
-    /// Whether it had to do something.
+    /// The watchdog's thread, which returns whether it aborted the mount.
     watching: Option<JoinHandle<bool>>,
 }
 
 impl Watchdog {
-    /// Of the mount that is at `mountpoint` now.
+    /// Starts a watchdog for the mount that is currently at `mountpoint`.
     ///
     /// # Panics
-    /// When there is none.
+    /// If nothing is mounted there.
     pub fn over(mountpoint: &Path) -> Watchdog {
         Watchdog::over_for(mountpoint, LIMIT)
     }
 
-    /// Of the mount whose device has these major and minor numbers; `None` if that is not a FUSE mount.
+    /// Starts a watchdog for the mount with these major and minor device numbers. Returns `None` if it is not
+    /// a FUSE mount.
     pub fn over_device((major, minor): (u32, u32), limit: Duration) -> Option<Watchdog> {
         let connection = Path::new(CONNECTIONS).join(minor.to_string());
         // Disks have other major numbers.
@@ -52,7 +53,7 @@ impl Watchdog {
     fn over_for(mountpoint: &Path, limit: Duration) -> Watchdog {
         let connection = Path::new(CONNECTIONS).join(minor_number(mountpoint).expect("a mount"));
         if !connection.exists() {
-            // A sandbox may not have it. The command fails if another test was faster.
+            // A sandbox may not have fusectl mounted. The command fails if another test mounted it first.
             let mounted = Command::new("mount").args(["-t", "fusectl", "fusectl", CONNECTIONS]).output();
             assert!(is_mounted(Path::new(CONNECTIONS)), "no way to cut mounts off: {mounted:?}");
         }
@@ -72,7 +73,7 @@ impl Watchdog {
         Watchdog { connection, limit, end: Some(end), watching: Some(watching) }
     }
 
-    /// Everything that waits for the mount gets an error now.
+    /// Aborts the mount now, so that everything waiting for it gets an error.
     pub fn cut(&self) {
         cut(&self.connection);
     }
@@ -90,7 +91,7 @@ impl Drop for Watchdog {
     }
 }
 
-/// From the line of the table of mounts that the kernel shows last.
+/// Returns a mount's minor device number, from the last matching line of the kernel's mount table.
 fn minor_number(mountpoint: &Path) -> Option<String> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     let escaped = mountpoint.to_str()?.replace(' ', r"\040");
@@ -106,9 +107,9 @@ pub fn is_mounted(mountpoint: &Path) -> bool {
 /// How a program shows that its mount is ready.
 #[derive(Debug, Clone, Copy)]
 pub enum Readiness {
-    /// It prints `mounted`, as `eggsctl mount` does.
+    /// The program prints `mounted`, as `eggsctl mount` does.
     Printed,
-    /// The mount appears in the kernel's table, and answers.
+    /// The mount appears in the kernel's mount table and responds.
     Answers,
 }
 
@@ -121,18 +122,18 @@ pub struct MountedDirectory {
 }
 
 impl MountedDirectory {
-    /// Mounts at `mountpoint`, which is made, and waits until it is ready.
+    /// Creates `mountpoint`, mounts the cluster there, and waits until the mount is ready.
     ///
     /// # Panics
-    /// When it does not come to that.
+    /// If it does not become ready.
     pub fn start(shuckle: impl Display, mountpoint: &Path, options: &[&str]) -> MountedDirectory {
         MountedDirectory::start_of(shuckle, mountpoint, "/", options)
     }
 
-    /// As [`MountedDirectory::start`], for one directory of the cluster.
+    /// Like [`MountedDirectory::start`], for one directory of the cluster.
     ///
     /// # Panics
-    /// When it does not come to that.
+    /// If the mount does not become ready.
     pub fn start_of(
         shuckle: impl Display,
         mountpoint: &Path,
@@ -142,10 +143,10 @@ impl MountedDirectory {
         MountedDirectory::start_by(&Ctl::new(shuckle), mountpoint, path, options)
     }
 
-    /// As [`MountedDirectory::start_of`], with the program and the login of `ctl`.
+    /// Like [`MountedDirectory::start_of`], with the program and the login of `ctl`.
     ///
     /// # Panics
-    /// When it does not come to that.
+    /// If the mount does not become ready.
     pub fn start_by(ctl: &Ctl, mountpoint: &Path, path: &str, options: &[&str]) -> MountedDirectory {
         std::fs::create_dir_all(mountpoint).expect("a mountpoint");
         let mountpoint = mountpoint.canonicalize().expect("a mountpoint");
@@ -191,20 +192,20 @@ impl MountedDirectory {
         &mut self.process
     }
 
-    /// Unmounts, and waits until the program has ended with 0.
+    /// Unmounts, and waits for the program to exit.
     ///
     /// # Panics
-    /// When it does not, within `limit`.
+    /// If it does not exit with code 0 within `limit`.
     pub fn unmount(mut self, limit: Duration) {
         rustix::mount::unmount(&self.mountpoint, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
             .expect("unmount");
         self.process.wait_for_success(limit);
     }
 
-    /// SIGTERM: it unmounts, and exits with 0.
+    /// Stops the program with SIGTERM.
     ///
     /// # Panics
-    /// When it does not.
+    /// If it does not unmount and exit with code 0.
     pub fn stop(mut self) {
         self.process.signal(Signal::TERM);
         let status = self.process.wait(END);

@@ -1,5 +1,5 @@
-//! Hosts with addresses of their own on this machine: network namespaces on one bridge, and ways to cut them
-//! off.
+//! Simulated hosts with their own addresses on this machine: network namespaces on one bridge, and ways to
+//! partition them.
 //!
 //! ```text
 //!   host 1        host 2        host 3       client
@@ -9,8 +9,8 @@
 //!      └─────────────┴── bridge ───┴─────────────┘          a namespace: the cables and the switch
 //! ```
 //!
-//! Packets are dropped at the bridge's ports by classic BPF filters of `tc`, so nobody is told: no carrier is
-//! lost, no connection is reset. Needs root and `ip`/`tc` (iproute2).
+//! Classic BPF filters of `tc` drop packets at the bridge's ports, so the loss is silent: no carrier is lost
+//! and no connection is reset. Needs root and `ip`/`tc` (iproute2).
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
@@ -28,31 +28,33 @@ use crate::{Home, Tap};
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const NAMES: &str = "eggs-test-";
 
-/// Namespaces that go when it is dropped.
+/// A set of network namespaces that are removed on drop.
 #[derive(Debug)]
 pub struct Network {
-    /// Of the namespaces' names: no two runs have the same.
+    /// Prefix of the namespaces' names, unique to this run.
     prefix: String,
     hosts: usize,
 }
 
-/// What a host is cut off from.
+/// How a host is partitioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// Everybody, both ways.
+    /// All traffic is dropped in both directions.
     Off,
-    /// It hears no other host. Others, and all clients, hear it; clients reach it.
+    /// The host receives nothing from other hosts, but they still receive its packets. Client traffic is
+    /// unaffected.
     Deaf,
-    /// No other host hears it. It hears them; clients reach it.
+    /// Other hosts receive nothing from the host, but it still receives their packets. Client traffic is
+    /// unaffected.
     Mute,
 }
 
-/// What happens to the packets from one place to a host.
+/// How packets from one source to a host are blocked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// All are dropped silently, so no connection works in either direction.
+    /// All packets are dropped silently, so no connection works in either direction.
     Dropped,
-    /// Connections to its services fail at once. The host can still open its own.
+    /// Connections to the host's services fail immediately. The host can still open its own connections.
     Refused,
 }
 
@@ -99,7 +101,7 @@ impl Network {
         for host in 0..self.hosts {
             tc(&["-n", &self.hub(), "qdisc", "add", "dev", &port(host), "clsact"])?;
         }
-        // Whether packets can be dropped is better known now.
+        // Check early that packets can be dropped.
         self.drop_packets(0, "ingress", &everything())?;
         self.try_heal(0)
     }
@@ -116,36 +118,36 @@ impl Network {
         format!("{}-client", self.prefix)
     }
 
-    /// Of a host, from 0.
+    /// Returns the address of a host. Hosts are numbered from 0.
     pub fn address(&self, host: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).expect("few hosts"))
     }
 
-    /// Of the clients.
+    /// Returns the address of the clients.
     pub fn client_address(&self) -> Ipv4Addr {
         CLIENT
     }
 
-    /// Runs it where that host is; programs it starts are there too.
+    /// Calls `run` in a host's namespace. Programs that it starts inherit the namespace.
     ///
     /// # Panics
-    /// When it does.
+    /// If `run` panics.
     pub fn on_host<T: Send>(&self, host: usize, run: impl FnOnce() -> T + Send) -> T {
         inside(&self.host(host), run)
     }
 
-    /// Runs it where the clients are.
+    /// Calls `run` in the clients' namespace.
     ///
     /// # Panics
-    /// When it does.
+    /// If `run` panics.
     pub fn on_client<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
         inside(&self.client(), run)
     }
 
-    /// Runs it where the bridge is.
+    /// Calls `run` in the bridge's namespace.
     ///
     /// # Panics
-    /// When it does.
+    /// If `run` panics.
     pub fn on_hub<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
         inside(&self.hub(), run)
     }
@@ -179,10 +181,10 @@ impl Network {
         count.and_then(|count| count.parse().ok()).expect("a count")
     }
 
-    /// A runtime whose threads are where the clients are.
+    /// Creates a runtime whose threads are in the clients' namespace.
     ///
     /// # Panics
-    /// When the system has no threads left.
+    /// If the system has no threads left.
     pub fn client_runtime(self: &Arc<Self>) -> Runtime {
         let network = Arc::clone(self);
         let enter = move || enter(&network.client());
@@ -190,10 +192,10 @@ impl Network {
         builder.worker_threads(2).enable_all().on_thread_start(enter).build().expect("runtime")
     }
 
-    /// Looks for words in all that passes from now on.
+    /// Starts searching all traffic for `words`.
     ///
     /// # Panics
-    /// When it may not.
+    /// If this process may not capture packets.
     pub fn tap(&self, words: &[&str]) -> Tap {
         inside(&self.hub(), || Tap::new(words))
     }
@@ -203,7 +205,8 @@ impl Network {
     /// # Panics
     /// When it cannot.
     pub fn cut(&self, host: usize, cut: Cut) {
-        // At the bridge's port: what the host sends comes in, what it is sent goes out.
+        // The directions are relative to the bridge's port: ingress is what the host sends, and egress is
+        // what it receives.
         let filters = match cut {
             Cut::Off => vec![("ingress", everything()), ("egress", everything())],
             Cut::Deaf => vec![("egress", unless_client(SOURCE))],
@@ -214,16 +217,18 @@ impl Network {
         }
     }
 
+    /// Removes a host's packet filters.
+    ///
     /// # Panics
-    /// When it cannot.
+    /// If they cannot be removed.
     pub fn heal(&self, host: usize) {
         self.try_heal(host).expect("filters removed");
     }
 
-    /// From now on, host `from` does not reach host `to`. `None` stands for the clients.
+    /// Blocks traffic from host `from` to host `to`. `None` stands for the clients.
     ///
     /// # Panics
-    /// When it cannot.
+    /// If the filter cannot be added.
     pub fn separate(&self, from: Option<usize>, to: usize, loss: Loss) {
         let source = from.map_or(CLIENT, |host| self.address(host));
         let done = match loss {
@@ -276,7 +281,7 @@ fn port(host: usize) -> String {
     format!("h{}", host + 1)
 }
 
-/// Where an IPv4 packet has its addresses, in an Ethernet frame.
+/// Offsets of the IPv4 source and destination addresses in an Ethernet frame.
 pub(crate) const SOURCE: u32 = 26;
 pub(crate) const DESTINATION: u32 = 30;
 
@@ -316,7 +321,7 @@ fn command(program: &str, arguments: &[&str]) -> Result<String, String> {
     Err(format!("{program} {}: {said}", arguments.join(" ")))
 }
 
-/// Moves this thread.
+/// Moves this thread into a network namespace.
 fn enter(namespace: &str) {
     let file = std::fs::File::open(Path::new("/run/netns").join(namespace)).expect("a namespace");
     move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).expect("setns");
@@ -343,13 +348,13 @@ fn namespaces() -> Vec<String> {
 fn remove(prefix: &str) {
     for name in namespaces() {
         if name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('-')) {
-            // Nobody is left to be told.
+            // This is best-effort cleanup, so errors are ignored.
             let _ = ip(&["netns", "delete", &name]);
         }
     }
 }
 
-/// The id of the process that has made a namespace. `None`: the harness has not made it.
+/// Returns the id of the process that created a namespace, or `None` if the harness did not create it.
 fn process_of(namespace: &str) -> Option<&str> {
     namespace.strip_prefix(NAMES)?.split('-').next()
 }

@@ -1,4 +1,4 @@
-//! A second user of this machine: to a closed cluster of the first one, a stranger.
+//! A second user of this machine, who has no access to the first user's closed cluster.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -11,12 +11,12 @@ use tempfile::TempDir;
 
 use crate::{Home, TOO_LONG, binary, run, scratch};
 
-/// The id of a user who need not exist. It is not that of `nobody`, which in containers also stands for all
-/// users that are unknown there.
+/// The id of a user who need not exist. It differs from `nobody`, which in containers also stands for all
+/// unmapped users.
 const OTHER: u32 = 54_321;
 
-/// Another user than the one who runs the tests, with a folder that has `eggsctl`: the folder where that was
-/// built may be private.
+/// A user other than the one running the tests. The user's folder has its own `eggsctl`, because the build
+/// folder may be private.
 #[derive(Debug)]
 pub struct OtherUser {
     home: TempDir,
@@ -45,13 +45,13 @@ impl OtherUser {
         self.home.path()
     }
 
-    /// Lets this user run a command.
+    /// Makes a command run as this user.
     pub fn runs(&self, command: &mut Command) {
         become_user(command, self.home());
     }
 }
 
-/// Lets the user with this folder run a command, which finds the user's own settings there.
+/// Makes a command run as the user whose home and settings are in `home`.
 pub(crate) fn become_user(command: &mut Command, home: &Path) {
     Home::remove_from(command);
     command.uid(OTHER).gid(OTHER).current_dir(home).env("HOME", home);

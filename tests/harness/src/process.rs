@@ -1,4 +1,4 @@
-//! A process that ends with its test, and what it says.
+//! A child process that does not outlive its test, and its captured output.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How often what cannot be waited for is looked at.
+/// Polling interval for events that cannot be waited on.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The output of a process that has ended may still be in its pipes. A child of it may keep those open for
-/// ever.
+/// How long to wait for output that is still in the pipes of an exited process. The wait is bounded because
+/// its children may keep the pipes open forever.
 const LAST_WORDS: Duration = Duration::from_secs(2);
 
 /// A running program. Killed with SIGKILL when dropped.
@@ -32,7 +32,7 @@ struct Said {
 #[derive(Debug, Default)]
 struct State {
     lines: Vec<String>,
-    /// Streams that have ended, of two.
+    /// Number of output streams that have ended, out of two.
     ended: usize,
 }
 
@@ -57,17 +57,18 @@ impl Said {
     }
 }
 
-/// The most memory a process had resident, since it began or [`forget_peak`]; `None` once it has ended.
+/// Returns a process's peak resident memory since its start or the last [`forget_peak`], or `None` if it has
+/// exited.
 pub fn peak_bytes(process: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     peak.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
 }
 
-/// From now on the most it has counts.
+/// Resets a process's peak resident memory.
 ///
 /// # Panics
-/// When it has ended.
+/// If the process has exited.
 pub fn forget_peak(process: u32) {
     std::fs::write(format!("/proc/{process}/clear_refs"), "5").expect("a process of ours");
 }
@@ -88,7 +89,7 @@ impl Process {
         self.child.id()
     }
 
-    /// All it has said so far, on both streams.
+    /// Returns all output so far, from both stdout and stderr.
     pub fn said(&self) -> String {
         if self.status.is_some() {
             self.try_wait_for(LAST_WORDS, |_| None::<()>);
@@ -96,10 +97,10 @@ impl Process {
         self.said.state().lines.join("\n")
     }
 
-    /// The first line that `find` takes something from.
+    /// Waits for the first line of output for which `find` returns a value.
     ///
     /// # Panics
-    /// When it ends, or `limit` passes, without such a line.
+    /// If the process exits, or `limit` passes, without such a line.
     pub fn wait_for<T>(&self, what: &str, limit: Duration, find: impl Fn(&str) -> Option<T>) -> T {
         match self.try_wait_for(limit, find) {
             Some(found) => found,
@@ -109,7 +110,8 @@ impl Process {
         }
     }
 
-    /// As [`Process::wait_for`]; `None` when it ends or the time passes without.
+    /// Like [`Process::wait_for`], but returns `None` if the process exits or the time passes without a
+    /// match.
     pub fn try_wait_for<T>(&self, limit: Duration, find: impl Fn(&str) -> Option<T>) -> Option<T> {
         let deadline = Instant::now() + limit;
         let mut state = self.said.state();
@@ -146,10 +148,10 @@ impl Process {
         kill_process(pid, signal).expect("kill");
     }
 
-    /// SIGSTOP; returns when all its threads stand still. SIGCONT lets it go on.
+    /// Suspends the process with SIGSTOP, and waits until all its threads have stopped. SIGCONT resumes it.
     ///
     /// # Panics
-    /// When they do not.
+    /// If they do not stop.
     pub fn hold(&mut self) {
         self.signal(Signal::STOP);
         let tasks = format!("/proc/{}/task", self.id());
@@ -163,10 +165,10 @@ impl Process {
         });
     }
 
-    /// Its exit status.
+    /// Waits for the process to exit and returns its status.
     ///
     /// # Panics
-    /// When it does not end within `limit`.
+    /// If it does not exit within `limit`.
     pub fn wait(&mut self, limit: Duration) -> ExitStatus {
         let deadline = Instant::now() + limit;
         loop {
@@ -196,14 +198,14 @@ impl Process {
         self.wait_for_success(crate::TOO_LONG);
     }
 
-    /// SIGKILL, without waiting for its end.
+    /// Sends SIGKILL without waiting for the process to exit.
     pub fn send_kill(&mut self) {
         if self.status.is_none() {
             let _ = self.child.kill();
         }
     }
 
-    /// SIGKILL; returns when it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         if self.status.is_none() {
             let _ = self.child.kill();

@@ -1,4 +1,4 @@
-//! Chance from one seed.
+//! Reproducible randomness, derived from one seed.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -7,10 +7,11 @@ use std::sync::OnceLock;
 use rand::{RngCore as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-/// The seed of this run: `EGGS_TEST_SEED`, else a new one; printed once in each test.
+/// Returns the seed of this run: `EGGS_TEST_SEED` if it is set, and otherwise a random one. It is printed
+/// once per test.
 ///
 /// # Panics
-/// When the variable is no number.
+/// If the variable is not a number.
 pub fn seed() -> u64 {
     static SEED: OnceLock<u64> = OnceLock::new();
     thread_local! {
@@ -26,13 +27,13 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// A source of chance for one part of a test; parts do not disturb each other.
+/// Returns a random number generator for one part of a test, independent of the other parts.
 pub fn rng(part: &str) -> ChaCha8Rng {
     let part = part.bytes().fold(0u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
     ChaCha8Rng::seed_from_u64(seed() ^ part.rotate_left(32))
 }
 
-/// Contents that tell where a byte is from: no two files of other numbers are alike.
+/// Returns pseudo-random contents that differ for each `number`, so that misplaced bytes are detected.
 pub fn bytes(size: usize, number: u64) -> Vec<u8> {
     let mut bytes = vec![0; size];
     ChaCha8Rng::seed_from_u64(number).fill_bytes(&mut bytes);

@@ -1,4 +1,4 @@
-//! Reads whole trees of a cluster, to compare them with those of another cluster or instant.
+//! Reads whole trees of a cluster, to compare them across clusters or instants.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use bytes::Bytes;
 use eggs_client::{ListOptions, View};
 use eggs_proto::{InodeId, Time};
 
-/// In the past it is the number of the present.
+/// This xattr is ignored, because historical views report the current link count.
 const LINK_COUNT: &str = "eggs.links";
 
-/// What a name shows. It has nothing that a view of the past takes from the present.
+/// The visible state of a name. It excludes everything that a historical view takes from the present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shown {
-    /// Hard links of one file have the same.
+    /// The inode, which is the same for all hard links of a file.
     pub inode: InodeId,
     pub mode: u32,
     pub uid: u32,
@@ -25,7 +25,7 @@ pub struct Shown {
     pub contents: (usize, u32),
 }
 
-/// As [`Shown::contents`].
+/// Summarises `bytes` in the form of [`Shown::contents`].
 pub fn length_and_crc(bytes: &[u8]) -> (usize, u32) {
     (bytes.len(), crc32fast::hash(bytes))
 }
@@ -73,8 +73,10 @@ async fn read(view: &View, path: &str) -> Result<Shown, eggs_client::ClientError
     })
 }
 
+/// Asserts that two trees are equal.
+///
 /// # Panics
-/// When they differ, or are empty; says where.
+/// If they are empty or differ. The message names the path that differs.
 pub fn assert_same_shown(expected: &BTreeMap<String, Shown>, found: &BTreeMap<String, Shown>) {
     assert!(!expected.is_empty(), "nothing to compare");
     for path in expected.keys().chain(found.keys()) {

@@ -1,11 +1,11 @@
-//! Makes a random failure short.
+//! Minimises the steps of a failing randomised test.
 
 use std::time::{Duration, Instant};
 
-/// Leaving out calls ends by then, so that the mounts are not cut off.
+/// Time limit for shrinking, so that it ends before the mounts are aborted.
 const SHRINKING_MAX: Duration = Duration::from_secs(60);
 
-/// Leaves out steps as long as the others still fail, or until it has taken too long.
+/// Removes steps for as long as the remaining ones still fail, or until the time limit.
 pub fn shrink<T: Clone>(mut steps: Vec<T>, mut fail: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let began = Instant::now();
     let mut length = steps.len();

@@ -1,5 +1,5 @@
-//! A disk that is slow: a file system of its own that is frozen most of the time. What writes to it waits in
-//! the kernel until it thaws, as for a device that does not keep up; nothing of ours knows.
+//! Simulates a slow disk with a separate file system that is frozen most of the time. Writers wait in the
+//! kernel until it thaws, as they would for an overloaded device, and EggsFS is unaware of the simulation.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
-/// Freezes and thaws for as long as the test lives: a killed test must not leave it frozen.
+/// A script that freezes and thaws the file system only while the test is alive, so that a killed test does
+/// not leave it frozen.
 const CYCLE: &str = r#"
 while kill -0 "$1" 2>/dev/null; do
     fsfreeze --freeze "$2" && sleep "$3"
@@ -17,14 +18,14 @@ while kill -0 "$1" 2>/dev/null; do
     sleep "$4"
 done"#;
 
-/// `EXT4_IOC_SHUTDOWN`, and its flag that neither data nor the journal is written first.
+/// `EXT4_IOC_SHUTDOWN`, and its flag that skips flushing both the data and the journal.
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
 const NO_LOG_FLUSH: u32 = 2;
 
-/// Made by this process.
+/// Number of disks created by this process.
 static DISKS: AtomicU32 = AtomicU32::new(0);
 
-/// Mounted until it is dropped.
+/// A file system that can be slowed down. It stays mounted until it is dropped.
 #[derive(Debug)]
 pub struct SlowDisk {
     image: PathBuf,
@@ -33,11 +34,11 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. Root has no more of it
-    /// than others.
+    /// Mounts a file system of at most `bytes` at `at`. It is initially as fast as memory, and reserves no
+    /// space for root.
     ///
     /// # Panics
-    /// Without root, a loop device or room for it.
+    /// Without root, a loop device or enough free space.
     pub fn mount(at: &Path, bytes: u64) -> SlowDisk {
         let memory = Path::new("/dev/shm");
         let folder = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
@@ -76,20 +77,21 @@ impl SlowDisk {
         eggs_daemon::directory::free_and_capacity(&self.at).expect("free space").0
     }
 
-    /// Makes a file in its root that leaves at most `left` bytes free. That takes no time and no memory.
+    /// Creates a file in the root directory that leaves at most `left` bytes free. This takes no time and no
+    /// memory.
     ///
     /// # Panics
-    /// When there can be no such file.
+    /// If the file cannot be created.
     pub fn fill(&self, name: &str, left: u64) {
         let file = std::fs::File::create(self.at.join(name)).expect("a filler");
-        // Others write and free meanwhile, so a failure only ends it.
+        // Ignore a failure, because other processes allocate and free space concurrently.
         let _ = fallocate(&file, FallocateFlags::empty(), 0, self.free().saturating_sub(left));
     }
 
-    /// From now on it stands still for so many seconds, works for so many, and again.
+    /// Starts alternating between being frozen for `frozen` seconds and working for `thawed` seconds.
     ///
     /// # Panics
-    /// When there is no shell.
+    /// If the shell cannot be started.
     pub fn slow_down(&mut self, frozen: &str, thawed: &str) {
         let parent = std::process::id().to_string();
         let mut shell = Command::new("sh");
@@ -98,20 +100,20 @@ impl SlowDisk {
         self.cycle = Some(shell.spawn().expect("a shell"));
     }
 
-    /// From now on its device fails every request. The page cache still takes writes for a while.
+    /// Makes the device fail every request. The page cache still accepts writes for a while.
     ///
     /// # Panics
-    /// When the device cannot be changed.
+    /// If the device cannot be changed.
     pub fn kill(&self) {
         let script = r#"truncate -s 0 "$1" && losetup --set-capacity "$(findmnt -no SOURCE -M "$2")""#;
         must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
     }
 
-    /// Loses what has not reached the device, as a power cut does, and mounts what is left. Its users must
-    /// have ended.
+    /// Simulates a power cut: discards everything that has not reached the device, and mounts what is left.
+    /// All programs that use the disk must have exited.
     ///
     /// # Panics
-    /// When it is not mounted any more, or cannot be mounted again.
+    /// If it is no longer mounted, or cannot be mounted again.
     pub fn cut_power(&self) {
         let root = std::fs::File::open(&self.at).expect("its root");
         let above = std::fs::metadata(self.at.join("..")).expect("the folder above");
@@ -129,12 +131,12 @@ impl SlowDisk {
         must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
     }
 
-    /// As fast as memory again.
+    /// Stops the slowdown, making the disk as fast as memory again.
     pub fn speed_up(&mut self) {
         let Some(mut cycle) = self.cycle.take() else { return };
         let _ = cycle.kill();
         let _ = cycle.wait();
-        // A freeze that was under way as it was killed may still come: until nothing is left to thaw.
+        // Thaw twice, because a freeze that was in progress when the script was killed may still take effect.
         for _ in 0..2 {
             let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.at).stderr(Stdio::null()).status();
             std::thread::sleep(std::time::Duration::from_millis(50));

@@ -1,4 +1,4 @@
-//! Blocks where they lie on a disk, found by the public layout of its segments: to be counted and damaged.
+//! Locates blocks on a disk using the public segment layout, so that tests can count and corrupt them.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -17,11 +17,11 @@ pub struct StoredBlock {
     pub size: u32,
 }
 
-/// The blocks on a disk that are not erased, in the order they lie; of one that is in use, those of some
-/// instant.
+/// Returns the blocks on a disk that are not erased, in on-disk order. For a disk in use, the result reflects
+/// some moment during the call.
 ///
 /// # Panics
-/// When it is no disk.
+/// If the path is not a disk.
 pub fn stored_blocks(disk: &Path) -> Vec<StoredBlock> {
     let identity =
         fs::read(disk.join("identity")).unwrap_or_else(|error| panic!("{}: {error}", disk.display()));
@@ -31,7 +31,7 @@ pub fn stored_blocks(disk: &Path) -> Vec<StoredBlock> {
         let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
         let Ok(number) = u32::from_str_radix(name, 16) else { continue };
         let bytes = match fs::read(&file) {
-            // Its last block was erased meanwhile.
+            // The segment was removed because its last block was erased in the meantime.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             read => read.expect("segment"),
         };

@@ -1,4 +1,4 @@
-//! What somebody on the cables of a [`Network`](crate::Network) can read.
+//! Captures what an eavesdropper on a [`Network`](crate::Network) can read.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -14,14 +14,14 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, eth, recv, 
 
 use crate::net::{DESTINATION, SOURCE};
 
-/// Longer than what the kernel hands on as one packet between namespaces.
+/// A size larger than any packet that the kernel passes between namespaces.
 const FRAME_BYTES_MAX: usize = 1 << 17;
-/// For packets that come while one is searched.
+/// Socket buffer for packets that arrive while another is being searched.
 const BUFFER_BYTES: usize = 64 << 20;
-/// How often the end is noticed when nothing passes.
+/// How often the stop flag is checked when there is no traffic.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// From whom to whom a packet goes.
+/// The source and destination addresses of a packet.
 pub type Way = (Ipv4Addr, Ipv4Addr);
 
 /// Searches all packets for some words.
@@ -32,7 +32,7 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// Of the network of this thread.
+    /// Starts capturing in this thread's network namespace.
     pub(crate) fn new(words: &[&str]) -> Tap {
         let socket =
             socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(eth::ALL))
@@ -48,10 +48,10 @@ impl Tap {
         Tap { stop, thread }
     }
 
-    /// For each word, on which ways it was seen.
+    /// Stops capturing and returns, for each word, the address pairs between which it was seen.
     ///
     /// # Panics
-    /// When the packets could not be read.
+    /// If the packets could not be read.
     pub fn finish(self) -> Vec<BTreeSet<Way>> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the tap")
@@ -62,8 +62,8 @@ fn search(socket: &OwnedFd, words: &[String], stop: &AtomicBool) -> Vec<BTreeSet
     let mut seen = vec![BTreeSet::new(); words.len()];
     let mut frame = vec![0; FRAME_BYTES_MAX];
     loop {
-        // In the end, what has come is read. Hosts always say something, so nobody waits until they are
-        // silent.
+        // When stopping, only drain the packets that have already arrived. Hosts always send something, so
+        // waiting for silence would never end.
         let ends = stop.load(Ordering::Relaxed);
         let flags = if ends { RecvFlags::DONTWAIT } else { RecvFlags::empty() };
         let length = match recv(socket, &mut frame[..], flags) {
@@ -82,7 +82,7 @@ fn search(socket: &OwnedFd, words: &[String], stop: &AtomicBool) -> Vec<BTreeSet
     }
 }
 
-/// `None`: not a packet of IPv4 with contents.
+/// Returns a frame's IPv4 addresses, or `None` if it is too short to have them.
 fn way(frame: &[u8]) -> Option<Way> {
     let address = |at: u32| {
         let bytes: [u8; 4] = frame.get(at as usize..)?.first_chunk().copied()?;

@@ -1,4 +1,4 @@
-//! Local trees: making odd ones, and comparing them byte for byte.
+//! Generates local trees with unusual contents, and compares trees byte for byte.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -11,11 +11,11 @@ use rand::Rng as _;
 
 use crate::{bytes, rng};
 
-/// Sizes on both sides of everything that is stored another way.
+/// File sizes on both sides of every threshold at which the storage format changes.
 const SIZES: [usize; 14] =
     [0, 1, 2, 4095, 4096, 4097, 16_384, 16_385, 65_535, 65_536, 65_537, 1 << 20, (1 << 20) + 1, 3_333_333];
 
-/// Names that people and programs make, and that programs get wrong.
+/// Returns unusual names that occur in practice and that programs often mishandle.
 pub fn odd_names() -> Vec<OsString> {
     let mut names: Vec<OsString> = [
         "plain",
@@ -150,7 +150,7 @@ pub fn listing(root: &Path) -> BTreeMap<Vec<u8>, String> {
             } else if metadata.is_symlink() {
                 format!("link to {:?}", fs::read_link(&path).expect("link"))
             } else if !metadata.is_file() {
-                // To read a pipe may take for ever.
+                // Reading a pipe could block forever.
                 format!("special {:o}, {:x}, mtime {}", metadata.mode(), metadata.rdev(), metadata.mtime())
             } else {
                 let contents = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -163,10 +163,10 @@ pub fn listing(root: &Path) -> BTreeMap<Vec<u8>, String> {
     found
 }
 
-/// Same names, kinds, permissions, times of files, targets and bytes.
+/// Asserts that two trees have the same names, kinds, permissions, file times, link targets and contents.
 ///
 /// # Panics
-/// When they differ; says where.
+/// If they differ. The message names the path that differs.
 pub fn assert_same_tree(left: &Path, right: &Path) {
     let left = listing(left);
     let right = listing(right);

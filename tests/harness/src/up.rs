@@ -30,10 +30,10 @@ impl Up {
         Up::start_with(data, &[])
     }
 
-    /// With more options.
+    /// Like `start`, with additional options.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the cluster does not start.
     pub fn start_with(data: &Path, options: &[&str]) -> Up {
         let process = Up::spawn(data, options);
         Up::ready(process, data)
@@ -48,19 +48,19 @@ impl Up {
         Up::start_to_collect_after(data, 6)
     }
 
-    /// The same for another number of seconds, at most an hour.
+    /// Like `start_to_collect`, with a grace period of `seconds`, which must be at most an hour.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the cluster does not start.
     pub fn start_to_collect_after(data: &Path, seconds: u64) -> Up {
         Up::start_to_collect_with(data, seconds, &["--collect-interval", "200ms", "--garbage-interval", "1s"])
     }
 
-    /// The same with other options. Without any, the collector is as slow to look and to hurry as in every
-    /// cluster.
+    /// Like `start_to_collect_after`, with other options. Without options, the collector scans and catches up
+    /// at the default pace.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the cluster does not start.
     pub fn start_to_collect_with(data: &Path, seconds: u64, options: &[&str]) -> Up {
         let mut command = Up::command(data, options);
         Up::ready(Process::spawn("up", command.env(GRACE_SECONDS, seconds.to_string())), data)
@@ -83,30 +83,30 @@ impl Up {
         Process::spawn("up", &mut Up::command(data, options))
     }
 
-    /// What starts it.
+    /// Returns the command that starts the cluster.
     pub fn command(data: &Path, options: &[&str]) -> Command {
         Up::command_of(program("eggsctl"), data, options)
     }
 
-    /// The same with another `eggsctl`, or another environment.
+    /// Like `command`, but based on a given command, which may use another `eggsctl` or environment.
     pub fn command_of(mut command: Command, data: &Path, options: &[&str]) -> Command {
         let first = reserve_ports(Ipv4Addr::LOCALHOST, HOSTS_MAX).to_string();
         command.arg("up").arg("--data").arg(data).args(["--listen", &first]).args(options);
         command
     }
 
-    /// Waits until it is ready.
+    /// Waits until the cluster is ready.
     ///
     /// # Panics
-    /// When it does not come to that.
+    /// If it does not become ready.
     pub fn ready(process: Process, data: &Path) -> Up {
         Up::ready_within(process, data, TOO_LONG)
     }
 
-    /// The same for a start that may take up to `limit`.
+    /// Like `ready`, for a start that may take up to `limit`.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If the cluster does not become ready.
     pub fn ready_within(process: Process, data: &Path, limit: Duration) -> Up {
         process.wait_for("ready", limit, |line| line.starts_with("ready in ").then_some(()));
         let address = process.wait_for("address", TOO_LONG, |line| {
@@ -138,21 +138,23 @@ impl Up {
         Ctl::new(self.address)
     }
 
+    /// Connects a client.
+    ///
     /// # Panics
-    /// When it is not to be reached.
+    /// If the cluster is unreachable.
     pub async fn client(&self) -> Client {
         Client::connect(Options::new(self.address.to_string())).await.expect("connect")
     }
 
-    /// SIGKILL.
+    /// Kills the cluster with SIGKILL.
     pub fn kill(mut self) {
         self.process.kill();
     }
 
-    /// SIGTERM; it drains and exits with 0.
+    /// Stops the cluster gracefully with SIGTERM.
     ///
     /// # Panics
-    /// When it does not.
+    /// If it does not exit with code 0.
     pub fn stop(mut self) {
         self.process.stop();
     }

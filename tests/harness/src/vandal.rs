@@ -1,4 +1,4 @@
-//! Damage: steps of transactions that nobody has begun.
+//! Corrupts metadata by sending steps of transactions that were never started.
 
 use eggs_client::Client;
 use eggs_daemon::Secret;
@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::Up;
 
-/// Sends what only a coordinator sends: steps of transactions that nobody has begun.
+/// Acts as a coordinator, sending shards the steps of transactions that were never started.
 #[derive(Debug)]
 pub struct Vandal {
     shards: ShardServiceClient<Channel>,
@@ -18,8 +18,10 @@ pub struct Vandal {
 }
 
 impl Vandal {
+    /// Connects to a cluster using its secret.
+    ///
     /// # Panics
-    /// When the cluster's secret cannot be read, or its address is none.
+    /// If the secret cannot be read, or the address is invalid.
     pub fn new(up: &Up, client: &Client) -> Vandal {
         let secret = Secret::load(&up.data().join("secret")).expect("secret");
         let header = pb::RequestHeader {
@@ -33,10 +35,10 @@ impl Vandal {
         Vandal { shards: ShardServiceClient::new(channel), header }
     }
 
-    /// The inode it made, if it made one.
+    /// Sends one step to a shard, and returns the inode that it created, if any.
     ///
     /// # Panics
-    /// When it is refused.
+    /// If the step is refused.
     pub async fn step(&mut self, shard: ShardId, op: Op) -> InodeId {
         let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], ..Default::default() };
         let request = pb::ShardRequest {

@@ -1,4 +1,4 @@
-//! For tests that change, or depend on, what a whole process shares.
+//! Isolation for tests that change or depend on process-wide state.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Real servers for buckets, on loopback, with made-up keys and without reports of their usage. rclone is the
+//! Real object storage servers on loopback, with dummy keys and usage reporting disabled. rclone serves as an
 //! independent client.
 
 use std::fs::File;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::reserve_port;
 
-/// In the form that Garage asks for.
+/// A key id in the format that Garage requires.
 const KEY_ID: &str = "GK0123456789abcdef01234567";
 const ACCOUNT: &str = "eggs";
 const REGION: &str = "us-east-1";
@@ -31,7 +31,7 @@ impl Software {
         }
     }
 
-    /// The first of the server and rclone that is not in `PATH`.
+    /// Returns the name of the server or of rclone, whichever is first found to be missing from `PATH`.
     pub fn missing(self) -> Option<&'static str> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         [self.program(), "rclone"]
@@ -51,13 +51,13 @@ pub struct BucketServer {
 
 impl BucketServer {
     pub const BUCKET: &str = "eggs";
-    /// Both hexadecimal and Base64, so that all servers take it.
+    /// A secret that is valid as both hexadecimal and Base64, so that all servers accept it.
     pub const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e70123";
 
-    /// Starts it in `folder`, which is made.
+    /// Creates `folder` and starts the server in it.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn start(software: Software, folder: &Path) -> BucketServer {
         std::fs::create_dir_all(folder).expect("a folder");
         let address = reserve_port();
@@ -112,7 +112,7 @@ impl BucketServer {
         std::fs::read_to_string(self.folder.join("log")).unwrap_or_default()
     }
 
-    /// Waits before the next try of a step of the start, which has failed with `error`.
+    /// Waits before retrying a startup step that failed with `error`.
     fn pause(&self, began: Instant, error: &str) {
         assert!(began.elapsed() < START_MAX, "{:?} has not started: {error}\n{}", self.software, self.log());
         std::thread::sleep(Duration::from_millis(50));
@@ -163,17 +163,18 @@ impl BucketServer {
         self.child.id()
     }
 
-    /// A path in the bucket, as EggsFS writes it.
+    /// Returns the URL that EggsFS uses for a path in the bucket.
     pub fn url(&self, path: &str) -> String {
         format!("{}://{}/{path}", if self.software == Software::Azurite { "az" } else { "s3" }, Self::BUCKET)
     }
 
-    /// The same for [`BucketServer::rclone`].
+    /// Returns the name that [`BucketServer::rclone`] uses for a path in the bucket.
     pub fn remote(path: &str) -> String {
         format!("server:{}/{path}", Self::BUCKET)
     }
 
-    /// The variables with which a program reaches it at `address`: its own, or that of a proxy.
+    /// Returns the environment variables that point a program at `address`, which is the server's or a
+    /// proxy's.
     pub fn variables(&self, address: SocketAddr) -> Vec<(&'static str, String)> {
         let url = format!("http://{address}");
         let secret = Self::SECRET.to_owned();
@@ -194,12 +195,12 @@ impl BucketServer {
         ]
     }
 
-    /// rclone, which knows it as `server:`.
+    /// Returns an rclone command in which the server is the remote `server:`.
     pub fn rclone(&self) -> Command {
         self.rclone_at(self.address)
     }
 
-    /// The same through a proxy.
+    /// Like `rclone`, but connects through a proxy at `address`.
     pub fn rclone_at(&self, address: SocketAddr) -> Command {
         let url = format!("http://{address}");
         let mut command = Command::new("rclone");

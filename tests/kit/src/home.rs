@@ -22,10 +22,10 @@ const DIRECTORIES: [(&str, &str); 4] = [
     // Root ignores `XDG_CACHE_HOME`, and would use the cache of the whole host.
     ("EGGS_CACHE_DIR", ".cache/eggsfs"),
 ];
-/// These are set only for the programs under test. Cargo and other tools need the user's own.
+/// Variables that are set only for the programs under test. Cargo and other tools need the user's own values.
 const PROGRAM_DIRECTORIES: [(&str, &str); 2] = [("XDG_CACHE_HOME", ".cache"), ("XDG_RUNTIME_DIR", RUNTIME)];
 const RUNTIME: &str = ".run";
-/// What a user may have exported to work with a cluster.
+/// Variables that a user may have exported to work with a cluster.
 const SETTINGS: [&str; 8] = [
     "EGGS_ADVERTISE",
     "EGGS_DATA",
@@ -48,7 +48,7 @@ static HOMES: LazyLock<PathBuf> = LazyLock::new(|| {
 });
 
 thread_local! {
-    /// Each test has a thread of its own.
+    /// The current test's home. Each test runs on its own thread.
     static CURRENT: RefCell<Option<Home>> = const { RefCell::new(None) };
 }
 
@@ -117,7 +117,7 @@ pub unsafe extern "C" fn replace_environment() {
     }
     let home = Home::create();
     for (variable, directory) in DIRECTORIES {
-        // SAFETY: as above.
+        // SAFETY: no other thread exists that could read the environment.
         unsafe { std::env::set_var(variable, home.0.join(directory)) };
     }
 }

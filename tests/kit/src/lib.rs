@@ -1,5 +1,5 @@
-//! What the tests of all crates share: how a test runs alone, its own home and ports, and servers that stand
-//! in for clouds. It imports nothing of ours.
+//! Test helpers shared by all crates: running a test in its own process, per-test homes and ports, and
+//! servers that stand in for clouds. This crate depends on no other EggsFS crate.
 
 mod alone;
 mod buckets;

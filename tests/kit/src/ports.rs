@@ -1,8 +1,8 @@
-//! Ports that belong to a test until it ends, also while none of its programs listens there.
+//! Ports that stay reserved for a test until it ends, even while none of its programs listens on them.
 //!
-//! A socket that is bound and does not listen holds each port. The kernel then gives the port to no other
-//! socket, and refuses connections to it. Servers bind with `SO_REUSEADDR`, so they can listen there all the
-//! same.
+//! Each port is held by a socket that is bound but not listening. The kernel then assigns the port to no
+//! other socket, and refuses connections to it. Servers bind with `SO_REUSEADDR`, so they can still listen on
+//! it.
 
 use std::cell::RefCell;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -12,20 +12,20 @@ use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-/// Reserved ports are below those that Linux gives to connections, and above those that programs refuse:
-/// browsers do not connect to 10080, and MinIO keeps 13333 for its console, also when that is off.
+/// The range of reserved ports. It is below Linux's ephemeral ports and above the ports that programs refuse:
+/// browsers do not connect to 10080, and MinIO reserves 13333 for its console even when that is off.
 const PORTS: Range<u16> = 14_000..32_000;
 const TRIES: usize = 1000;
 
 thread_local! {
-    /// Each test has a thread of its own.
+    /// The sockets that hold the current test's ports. Each test runs on its own thread.
     static HELD: RefCell<Vec<OwnedFd>> = RefCell::default();
 }
 
-/// The first of `count` ports in a row, which are reserved until this thread ends.
+/// Reserves `count` consecutive ports until this thread ends, and returns the first.
 ///
 /// # Panics
-/// When it finds no free ports.
+/// If no free ports are found.
 pub fn reserve_ports(ip: Ipv4Addr, count: u16) -> SocketAddr {
     let first = (0..TRIES).find_map(|_| {
         let first = PORTS.start + (RandomState::new().build_hasher().finish() % PORTS.len() as u64) as u16;
@@ -36,14 +36,14 @@ pub fn reserve_ports(ip: Ipv4Addr, count: u16) -> SocketAddr {
     first.expect("free ports in a row")
 }
 
-/// An address of the loopback that refuses connections, until the test starts a server there.
+/// Reserves a loopback address, which refuses connections until the test starts a server on it.
 pub fn reserve_port() -> SocketAddr {
     reserve_ports(Ipv4Addr::LOCALHOST, 1)
 }
 
 fn hold(address: SocketAddr) -> Option<OwnedFd> {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).ok()?;
-    // Without the option, binding fails if another test holds the port.
+    // Bind before setting `SO_REUSEADDR`, so that binding fails if another test holds the port.
     bind(&socket, &address).ok()?;
     sockopt::set_socket_reuseaddr(&socket, true).ok()?;
     Some(socket)

@@ -1,4 +1,4 @@
-//! A proxy for HTTP/1.1 that makes a server on loopback as far away and as unreliable as a cloud.
+//! An HTTP/1.1 proxy that makes a loopback server as slow and unreliable as a cloud service.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -8,15 +8,15 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 const PIECE_BYTES: usize = 256 << 10;
-/// A connection that has been idle may send at once what the rate allows in this time. So threads that wake
-/// late lose nothing.
+/// An idle connection may send a burst of this much time's worth of bytes, so that threads that wake up late
+/// lose no bandwidth.
 const BURST: Duration = Duration::from_millis(10);
 
-/// What a rule knows of a request.
+/// The details of a request that are passed to a rule.
 #[derive(Debug, Clone)]
 pub struct Asked {
     pub method: String,
-    /// With the query.
+    /// The request's path and query.
     pub target: String,
     pub accepts_gzip: bool,
     pub has_md5: bool,
@@ -28,23 +28,23 @@ impl Asked {
     }
 }
 
-/// What happens to one request.
+/// The fault to inject into one request.
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
     None,
-    /// It is answered with this status, and the server does not see it.
+    /// Responds with this status, without forwarding the request.
     Status(u16),
-    /// It gets this text as its whole answer, and the connection ends. The server does not see it.
+    /// Sends this text as the whole response and closes the connection, without forwarding the request.
     Answer(&'static str),
-    /// The connection ends, and the server does not see it.
+    /// Closes the connection without forwarding the request.
     Dropped,
-    /// The server does it, and the connection ends without the answer.
+    /// Forwards the request, and closes the connection without a response.
     Unanswered,
-    /// The connection ends in the middle of the answer's body.
+    /// Closes the connection in the middle of the response body.
     Cut,
-    /// The server does it, and the answer comes this much later.
+    /// Forwards the request, and delays the response by this long.
     Late(Duration),
-    /// The answer's text is changed.
+    /// Rewrites the response body.
     Edited(fn(&str) -> String),
 }
 
@@ -53,7 +53,7 @@ type Rule = Box<dyn FnMut(&Asked) -> Fault + Send>;
 struct Shared {
     behind: SocketAddr,
     rule: Mutex<Rule>,
-    /// Bytes per second in each direction; 0 is no limit.
+    /// Bytes per second in each direction, or 0 for unlimited.
     rate: AtomicU64,
     up: Direction,
     down: Direction,
@@ -65,7 +65,7 @@ struct Direction {
     free_at: Mutex<Instant>,
 }
 
-/// Takes connections until it is dropped.
+/// A proxy that accepts connections until it is dropped.
 pub struct Proxy {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -89,7 +89,7 @@ impl Proxy {
         spawn(move || {
             for near in listener.incoming().flatten().take_while(|_| !shared.has_ended.load(Relaxed)) {
                 let shared = Arc::clone(&shared);
-                // Either end may go at any time.
+                // Either end may disconnect at any time.
                 spawn(move || drop(shared.serve(near)));
             }
         });
@@ -100,15 +100,15 @@ impl Proxy {
         self.address
     }
 
-    /// Decides about each request from now on.
+    /// Sets the rule that chooses the fault for each further request.
     ///
     /// # Panics
-    /// When an earlier rule has panicked.
+    /// If an earlier rule has panicked.
     pub fn set_rule(&self, rule: impl FnMut(&Asked) -> Fault + Send + 'static) {
         *self.shared.rule.lock().expect("a rule") = Box::new(rule);
     }
 
-    /// Limits the bodies of all connections together, in each direction. 0 is no limit.
+    /// Limits the combined rate of the bodies of all connections, in each direction. 0 means unlimited.
     pub fn set_rate(&self, bytes_per_second: u64) {
         self.shared.rate.store(bytes_per_second, Relaxed);
     }
@@ -118,7 +118,7 @@ impl Proxy {
         self.shared.down.bytes.load(Relaxed)
     }
 
-    /// The same for those that it was sent.
+    /// Returns the bytes of all bodies that were sent to the server.
     pub fn bytes_up(&self) -> u64 {
         self.shared.up.bytes.load(Relaxed)
     }
@@ -131,7 +131,7 @@ impl Drop for Proxy {
     }
 }
 
-/// The lines before a body, with their ends, and without the empty one.
+/// The head of an HTTP message: its lines with their line endings, without the final empty line.
 struct Head(Vec<String>);
 
 impl Head {
@@ -164,7 +164,7 @@ impl Head {
         self.value("content-length").and_then(|length| length.parse().ok()).unwrap_or(0)
     }
 
-    /// Leaves out the headers in `without`, and ends with `more`.
+    /// Writes the head, omitting the headers in `without` and appending `more`.
     fn write(&self, to: &mut TcpStream, without: &[&str], more: &str) -> io::Result<()> {
         let is_kept = |line: &&str| !without.iter().any(|name| line.to_ascii_lowercase().starts_with(name));
         to.write_all(

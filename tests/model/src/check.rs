@@ -1,4 +1,4 @@
-//! What must be true in every state, and at the end.
+//! Invariants that must hold in every state, and in final states.
 
 use crate::Protocol;
 use crate::scenario::{Directory, ROOT};

@@ -6,10 +6,10 @@ use crate::scenario::{Directory, EdgeId, Op, Transaction};
 use crate::state::{Reply, State, Step, bit, has};
 use crate::violation::{Check, Violation};
 
-/// The death of a name, and whether the dead edge owns the directory that died.
+/// The state of a name's deletion, including whether the dead edge owns the deleted directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Death {
-    /// It has not died yet.
+    /// The name has not been deleted yet.
     #[default]
     ToCome,
     /// The dead edge owns the directory. The number is the transaction that has locked the edge.
@@ -94,7 +94,7 @@ impl Protocol {
         }
     }
 
-    /// The same for a purge.
+    /// Runs a step of a purge on its shard.
     pub(crate) fn run_purge(&self, state: &mut State, transaction: Transaction, step: Step) -> bool {
         let Op::Purge { target, death } = self.scenario.ops[transaction] else { unreachable!() };
         let at = usize::from(target);
@@ -144,7 +144,7 @@ impl Protocol {
         }
     }
 
-    /// A shard's answer; as [`Protocol::go_on`].
+    /// Handles a shard's reply to a step of an undelete, like [`Protocol::go_on`].
     pub(crate) fn go_on_undelete(&self, state: &mut State, transaction: Transaction, step: Step, done: bool) {
         let Op::Undelete { death, new, .. } = self.scenario.ops[transaction] else { return };
         let (old, _) = self.scenario.deaths[usize::from(death)];
@@ -170,7 +170,7 @@ impl Protocol {
         }
     }
 
-    /// A shard's answer; as [`Protocol::go_on`].
+    /// Handles a shard's reply to a step of a purge, like [`Protocol::go_on`].
     pub(crate) fn go_on_purge(&self, state: &mut State, transaction: Transaction, step: Step, done: bool) {
         match (step, done) {
             (Step::LockDirectory, true) => state.send(transaction, Step::PurgeDeadEdge),
@@ -184,7 +184,7 @@ impl Protocol {
         }
     }
 
-    // ---- what must be so ----
+    // ---- invariants ----
 
     /// SH-16: one edge owns a directory, living or dead. A purged directory does not exist anywhere.
     pub(crate) fn check_owned(

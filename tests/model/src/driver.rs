@@ -1,4 +1,5 @@
-//! What the driver does: queues for base locks, reads ancestors, clears moves, sends steps, recovers.
+//! The driver's behaviour: queueing for base locks, reading ancestors, clearing moves, sending steps and
+//! recovering.
 
 use crate::Protocol;
 use crate::Weakness::{
@@ -19,8 +20,8 @@ impl Protocol {
         state.driver.jobs[transaction].phase = Phase::Queued { cleared };
     }
 
-    /// Each queue is strictly first come, first served, so a transaction has all its locks if nothing before
-    /// it conflicts with it.
+    /// Returns whether the transaction holds all its locks. Each queue is strictly first come, first served,
+    /// so this is true if no earlier transaction conflicts with it.
     fn has_locks(&self, state: &State, transaction: Transaction) -> bool {
         let queue = &state.driver.queue;
         let before = queue.iter().map(|&t| usize::from(t)).take_while(|&t| t != transaction);
@@ -46,7 +47,7 @@ impl Protocol {
         }
     }
 
-    // ---- reading and leave ----
+    // ---- reading ancestors and clearing moves ----
 
     fn read_anew(&self, state: &mut State, transaction: Transaction) {
         let mut parents = self.scenario.new_parents(transaction).into_iter();
@@ -54,7 +55,7 @@ impl Protocol {
         state.driver.jobs[transaction].phase = Phase::Reading { at, read: 0, changed: 0, then };
     }
 
-    /// The directories that a move claims.
+    /// Returns the directories that a move claims.
     fn targets(&self, transaction: Transaction) -> Set {
         let mut targets = self.scenario.targets(transaction);
         if self.is(ClaimOneOfTwo) {
@@ -93,7 +94,8 @@ impl Protocol {
         };
     }
 
-    /// The new parent whose ancestors are read now, if `then` is still to be read.
+    /// Returns the new parent whose ancestors are currently being read. `then` is the other new parent, if it
+    /// has not been read yet.
     fn began_at(&self, transaction: Transaction, then: Option<Directory>) -> Option<Directory> {
         let parents = self.scenario.new_parents(transaction);
         if then.is_some() { parents.first().copied() } else { parents.last().copied() }
@@ -119,7 +121,7 @@ impl Protocol {
         }
     }
 
-    /// Whether the move is clear and unfinished.
+    /// Returns whether the move is cleared and unfinished.
     fn is_clear(&self, state: &State, transaction: Transaction) -> bool {
         self.is_move(transaction)
             && match state.driver.jobs[transaction].phase {
@@ -140,7 +142,7 @@ impl Protocol {
         !self.is(OvertakeWaiting) && state.driver.jobs[..transaction].iter().any(relies)
     }
 
-    /// Refuses a move. It blocks no other move from here on, but keeps its locks.
+    /// Refuses a move. The refused move stops blocking other moves, but keeps its locks.
     fn refuse(&self, state: &mut State, transaction: Transaction, reply: Reply) {
         self.check_refusal(state, transaction, reply);
         if self.is(AnswerBeforeRecorded) {
@@ -153,8 +155,8 @@ impl Protocol {
         }
     }
 
-    /// Checks that a refusal is true when it is decided, if the driver is the newest one and can have it
-    /// recorded.
+    /// Checks that a refusal is correct at the moment it is decided. Only the newest driver is checked,
+    /// because only that driver can get the refusal recorded.
     fn check_refusal(&self, state: &mut State, transaction: Transaction, reply: Reply) {
         let was_true = reply == Reply::Loop && has(state.was_loop, transaction);
         let newest = state.driver.stage == Stage::Made { number: state.number };
@@ -163,7 +165,8 @@ impl Protocol {
         }
     }
 
-    /// Why a move would be refused if it read the ancestors of all its new parents at this moment.
+    /// Returns the reasons for which a move would be refused if it read the ancestors of all its new parents
+    /// now.
     pub(crate) fn reasons(&self, state: &State, transaction: Transaction) -> Vec<Reply> {
         let targets = self.scenario.targets(transaction);
         let above = |mut at| loop {
@@ -179,7 +182,7 @@ impl Protocol {
 
     // ---- steps ----
 
-    /// Handles a shard's answer to the transaction's current step.
+    /// Handles a shard's reply to the transaction's current step.
     pub(crate) fn go_on(&self, state: &mut State, transaction: Transaction, step: Step, done: bool) {
         match self.scenario.ops[transaction] {
             Op::Undelete { .. } => return self.go_on_undelete(state, transaction, step, done),
@@ -228,7 +231,8 @@ impl Protocol {
         self.release(state, transaction);
     }
 
-    /// Ends a move for the other moves: those that waited, and that nothing blocks any more, read again.
+    /// Stops a move from blocking other moves. Waiting moves that are no longer blocked read their ancestors
+    /// again.
     fn move_over(&self, state: &mut State, transaction: Transaction, phase: Phase) {
         let ran = self.is_clear(state, transaction);
         let waited = state.driver.jobs[transaction].waits.is_some();
@@ -262,7 +266,7 @@ impl Protocol {
         self.start_what_can(state);
     }
 
-    // ---- what the log says ----
+    // ---- applied log entries ----
 
     pub(crate) fn on_cleared(&self, state: &mut State, transaction: Transaction) {
         if state.driver.jobs[transaction].phase == Phase::Clearing {
@@ -270,8 +274,8 @@ impl Protocol {
         }
     }
 
-    /// The end is durable: a refusal for what was read is answered now, and the shards forget the
-    /// transaction.
+    /// Handles a transaction's end becoming durable. A refusal that was based on reading ancestors is sent to
+    /// the caller now, and the shards forget the transaction.
     pub(crate) fn on_finished(&self, state: &mut State, transaction: Transaction, reply: Reply) {
         let phase = state.driver.jobs[transaction].phase;
         // The end was proposed by another driver.
@@ -284,14 +288,14 @@ impl Protocol {
         self.release(state, transaction);
     }
 
-    /// Forgets at once, which is the worst case. A late step is refused below the floor, or cannot be that
-    /// late (XD-10).
+    /// Makes the shards forget the transaction immediately, which is the worst case. A late step is either
+    /// refused for being below the floor, or cannot arrive that late (XD-10).
     fn forget(&self, state: &mut State, transaction: Transaction) {
         state.steps[transaction] = Default::default();
         state.forgotten |= bit(transaction);
     }
 
-    /// Another driver has taken over after this one read its view.
+    /// Handles a takeover by another driver after this driver read its view.
     pub(crate) fn on_replaced(&self, state: &mut State) {
         if !self.is(IgnoreReplaced) {
             self.make_anew(state);
@@ -300,7 +304,7 @@ impl Protocol {
 
     // ---- recovery ----
 
-    /// Another host takes over, while the driver continues without knowing it.
+    /// Lets another host take over while the old driver keeps running, unaware that it was replaced.
     pub(crate) fn leave_behind(&self, state: &mut State) {
         let earlier = state.lost.take().map_or([0; TRANSACTIONS_MAX], |lost| lost.sent);
         let mut sent = [0; TRANSACTIONS_MAX];
@@ -311,7 +315,7 @@ impl Protocol {
         self.make_anew(state);
     }
 
-    /// The driver, or the attempt to make one, is gone, and another attempt begins.
+    /// Discards the current driver, or the attempt to create one, and begins a new attempt.
     pub(crate) fn make_anew(&self, state: &mut State) {
         if self.is(LateView) && matches!(state.driver.stage, Stage::Viewing { .. }) {
             state.dormant = true;
@@ -322,7 +326,7 @@ impl Protocol {
         state.propose(Proposal::TakeOver { attempt });
     }
 
-    /// Makes the driver from its rows, cleared moves first (XD-5).
+    /// Rebuilds the driver from its rows, queueing cleared moves first (XD-5).
     pub(crate) fn recover(&self, state: &mut State) {
         let Stage::Viewing { view } = state.driver.stage else { return };
         state.driver.stage = Stage::Made { number: state.number };
@@ -336,7 +340,7 @@ impl Protocol {
             self.join(state, transaction, cleared(transaction));
         }
         for (transaction, row) in rows.iter().enumerate() {
-            // The caller asks again.
+            // The caller retries its request and gets the recorded reply.
             if let Some(reply) = row.finished {
                 state.answer(transaction, reply);
                 self.forget(state, transaction);

@@ -1,101 +1,102 @@
-//! A model of how the coordinator keeps directories a tree. Tests search every state that the model can
+//! A model of how the coordinator keeps the directories a tree. Tests search every state that the model can
 //! reach.
 //!
-//! This is not the code that runs. It contains only the rules by which moves, exchanges, removals,
-//! undeletions and purges of directories run side by side, for a few directories and transactions, with every
-//! order of messages, log entries and losses of the driver. Tests show that the rules keep their promises,
-//! and that something goes wrong without any one of them ([`Weakness`]). To change the rules in
-//! `crossdir/core`, change them here first.
+//! This is not the production code. The model contains only the rules under which directory moves, exchanges,
+//! removals, undeletions and purges run concurrently. It covers a few directories and transactions, with
+//! every ordering of messages, log entries and driver losses. Tests show that the rules preserve the
+//! invariants, and that an invariant is violated when a required rule is disabled ([`Weakness`]). To change
+//! the rules in `crossdir/core`, change them here first.
 //!
 //! # The rules
 //!
-//! A move of `t` from `q` to `p`:
-//! 0. `Begin` is recorded. Ids follow the order in which transactions are recorded.
-//! 1. The move asks for all its base locks at once. Each queue is strictly first come, first served. Both
-//!    edges are locked exclusive; `p`, `q` and `t` shared. (An rmdir locks edge and directory exclusive, the
-//!    parent shared.) The move releases its locks when it is over.
-//! 2. It reads the ancestors of `p`, one owner after the other, up to the root. It stops earlier if it meets
-//!    `t`, which would be a loop, or a removed directory. If it meets `t` further up than in `p` itself, it
-//!    reads `p` once more: if `p` is removed by now, that is what it has found, and not a loop.
-//! 3. Then the driver decides.
-//!    - The move waits if one of these ancestors is the target of another move that is clear and unfinished.
-//!      It also waits if `t` is among the ancestors that an older waiting move has read, unless it is to be
-//!      refused. It keeps its place among the waiting moves until it is clear or refused, and reads again
-//!      when another clear or waiting move is over and nothing known blocks it any more.
-//!    - If nothing blocks it, but a clear move of one of these ancestors ended since it began to read, it
-//!      reads again at once.
-//!    - Otherwise what it read is true, and the move is refused (4) or clear (5).
-//! 4. A refused move blocks no other move from now on. Its refusal is proposed to the log. The caller is
-//!    answered, and the locks are released, only when the log has applied it.
-//! 5. A clear move counts as clear from now on, until it is over. Its clearance is proposed to the log, which
-//!    ignores it for a finished transaction.
-//! 6. When the clearance is applied, the steps follow: LockEdge, LinkEdge (this decides; if refused,
-//!    UnlockEdge), SetOwner, the answer to the caller, UnlinkEdge. Then the move is over: its locks are
-//!    released, its end is proposed, and the shards forget it when the end is applied. Until then a shard
-//!    remembers the outcome of each step (XD-1).
+//! A move of `t` from `q` to `p` proceeds as follows:
+//! 0. `Begin` is recorded. IDs follow the order in which transactions are recorded.
+//! 1. The move requests all its base locks together. Each queue is strictly first come, first served. Both
+//!    edges are locked exclusively, and `p`, `q` and `t` are locked shared. (An rmdir locks the edge and the
+//!    directory exclusively, and the parent shared.) The move releases its locks when it ends.
+//! 2. The move reads the ancestors of `p`, one owner at a time, up to the root. It stops early if it finds
+//!    `t`, which would be a loop, or a removed directory. If it finds `t` further up than as the owner of
+//!    `p`, it reads `p` again. If `p` has been removed by then, the result is a removed directory instead of
+//!    a loop.
+//! 3. The driver then decides.
+//!    - The move waits if one of these ancestors is the target of another cleared, unfinished move. Unless it
+//!      is about to be refused, it also waits if `t` is among the ancestors that an older waiting move has
+//!      read. The move keeps its place among the waiting moves until it is cleared or refused. It reads the
+//!      ancestors again when another cleared or waiting move ends and no known move blocks it any more.
+//!    - If the move is not blocked, but a cleared move of one of these ancestors has ended since the read
+//!      began, the move reads the ancestors again immediately.
+//!    - Otherwise the ancestors that it read are still valid, and the move is refused (4) or cleared (5).
+//! 4. A refused move no longer blocks other moves. The refusal is proposed to the log. The caller gets its
+//!    reply, and the locks are released, only after the log has applied the refusal.
+//! 5. A cleared move counts as cleared from this point until it ends. The clearance is proposed to the log,
+//!    which ignores it if the transaction has finished.
+//! 6. Once the clearance is applied, the steps run in order: LockEdge, LinkEdge (the deciding step, followed
+//!    by UnlockEdge if refused), SetOwner, the reply to the caller, and UnlinkEdge. The move then ends: its
+//!    locks are released and its end is proposed. Each shard remembers the outcome of every step until the
+//!    end is applied, and then forgets the move (XD-1).
 //!
-//! A move over an empty directory also locks that one exclusive. It sends LockDirectory for it before
-//! LinkEdge, and RemoveDirectory at the end, or UnlockDirectory if LinkEdge is refused. `p` may be `q`; then
-//! there is no SetOwner.
+//! A move that replaces an empty directory also locks that directory exclusively. The move sends
+//! LockDirectory for it before LinkEdge, and RemoveDirectory at the end, or UnlockDirectory if LinkEdge is
+//! refused. `p` may equal `q`, in which case SetOwner is skipped.
 //!
-//! An exchange of `t` in `q` and `u` in `p` follows these rules as two moves at once. It makes one claim with
-//! two targets, and reads the ancestors of `p` and then those of `q` that it has not read yet. Its LinkEdge
-//! makes `u`'s name lead to `t`. After two SetOwners, its UnlinkEdge makes the locked name of `t` lead to
-//! `u`.
+//! An exchange of `t` in `q` with `u` in `p` follows these rules as two simultaneous moves. The exchange
+//! makes one claim with two targets. It reads the ancestors of `p`, then any ancestors of `q` that it has not
+//! read yet. LinkEdge points `u`'s name at `t`. After two SetOwner steps, UnlinkEdge points the locked name
+//! of `t` at `u`.
 //!
-//! An undelete locks both edges and the directory exclusive, both parents shared. It locks the directory on
-//! its shard and gives it an owner, then gives it its name, and unlocks it. Where the directory died, the
-//! name takes one step; elsewhere the dead edge is locked before LinkEdge and freed after it. A purge locks
-//! edge and directory exclusive, the parent shared. It locks the directory on its shard, which needs it to
-//! have no entries, living or dead, then deletes the dead edge, and then the directory. Both read no
-//! ancestors and claim nothing.
+//! An undelete locks both edges and the directory exclusively, and both parents shared. It locks the
+//! directory on its shard, gives it an owner, gives it its name, and unlocks it. Restoring the name in the
+//! original parent takes one step. In any other parent, the dead edge is locked before LinkEdge and freed
+//! afterwards. A purge locks the edge and the directory exclusively, and the parent shared. It locks the
+//! directory on its shard, which requires the directory to have no living or dead entries, then deletes the
+//! dead edge, and then the directory. Neither operation reads ancestors or makes a claim.
 //!
-//! A shard may remove an empty directory by itself, at any moment, if the name and all in the directory is
-//! free of locks and the directory is owned by the one with the name. The coordinator does not know of it,
-//! and its locks do not stop it. But what was removed comes back only by an undelete, which needs the
-//! directory exclusively (XD-13). So if LinkEdge finds `p`, then `p` was there all the time since the move
-//! has its locks, and so was all above it.
+//! A shard may remove an empty directory on its own at any time, provided that neither the name nor anything
+//! in the directory is locked, and the directory is owned by the parent that contains the name. The
+//! coordinator is not notified, and its locks do not prevent the removal. However, a removed directory can be
+//! restored only by an undelete, which needs an exclusive lock on the directory (XD-13). Therefore, if
+//! LinkEdge finds `p`, then `p` and all its ancestors have existed continuously since the move acquired its
+//! locks.
 //!
-//! A host that becomes leader proposes TakeOver. When that is applied, it reads the rows and makes a driver
-//! from them. The log counts TakeOvers, and the driver's number is the count in the rows it read. Clearances
-//! and ends carry this number, and the log ignores them if there was another TakeOver since. A driver that
-//! learns of another TakeOver is dropped, and a new one is made. The new driver first continues the moves
-//! that are cleared and unfinished, from LockEdge on, then the other transactions from rule 1 on; both in the
-//! order of their ids. It ignores log entries that it did not propose itself.
+//! A host that becomes leader proposes TakeOver. Once that is applied, the host reads the rows and builds a
+//! driver from them. The log counts TakeOvers, and the driver's number is the count in the rows that it read.
+//! Clearances and ends carry this number, and the log ignores them if another TakeOver has happened since. A
+//! driver that learns of another TakeOver is dropped, and a new one is created. The new driver first resumes
+//! the cleared, unfinished moves from LockEdge, then restarts the other transactions from rule 1. Each group
+//! runs in ID order. The driver ignores log entries that it did not propose.
 //!
 //! # What is checked
 //!
 //! In every state:
 //! - No directory is its own ancestor.
-//! - A living directory has one visible name (XD-12), and a removed directory contains no name.
-//! - Of a directory's names and deaths, one owns it (SH-16). A death is undone at most once. A purged
-//!   directory never comes back, nor does anything in it.
-//! - No step is refused that cannot be refused.
-//! - A refusal is true when the newest driver decides it.
-//! - Each caller gets one answer. It is the answer that is recorded, and it is true.
+//! - A living directory has exactly one visible name (XD-12), and a removed directory contains no names.
+//! - Exactly one of a directory's living and dead edges owns it (SH-16). A deletion is undone at most once. A
+//!   purged directory and its contents are never restored.
+//! - Steps that must succeed are never refused.
+//! - A refusal is correct at the moment the newest driver decides it.
+//! - Each caller gets one reply, which matches both the recorded reply and what happened.
 //!
-//! At the end, everything is finished and answered, no lock is left, and owners and edges agree. No run
-//! returns to an earlier state, so every run ends: nothing waits for ever.
+//! In every end state, all transactions have finished and been replied to, no locks remain, and owners and
+//! edges agree. No run returns to an earlier state, so every run terminates and no transaction waits forever.
 //!
 //! # What is left out
 //!
-//! - Time, and so repetition. A message that is sent twice has the effect of one, as outcomes are remembered.
-//!   A lost message is the same as a late one.
-//! - Delayed answers. An answer arrives when its step runs, and the driver learns of a log entry when it is
-//!   applied. A driver that learns late behaves like one that acts late.
-//! - Most of what lost drivers do. Only the messages that a lost driver has sent still arrive. In scenarios
-//!   with [`Scenario::lingering`] it continues beside the next driver, and learns what is applied until the
-//!   next TakeOver. Messages and proposals that can have no effect any more are dropped at once, to save
-//!   states.
-//! - The delay before the shards forget. They forget at once, and late steps are refused because of the floor
-//!   (XD-10).
-//! - mkdir and files. mkdir changes no owner, and files have none. A file is undeleted like a directory,
-//!   without the first and the last step, and an exchange of a directory and a file is a move of the
-//!   directory.
+//! - Time, and therefore retries. Sending a message twice has the same effect as sending it once, because
+//!   outcomes are remembered. A lost message is equivalent to a late one.
+//! - Delayed replies. A reply arrives as soon as its step runs, and the driver learns of a log entry as soon
+//!   as it is applied. A driver that learns late behaves like one that acts late.
+//! - Most actions of lost drivers. Only the messages that a lost driver has already sent still arrive. In
+//!   scenarios with [`Scenario::lingering`], the lost driver keeps running alongside the next driver, and
+//!   sees applied entries until the next TakeOver. Messages and proposals that can no longer have an effect
+//!   are dropped immediately, to reduce the number of states.
+//! - The delay before the shards forget a transaction. They forget it immediately, and late steps are refused
+//!   because of the floor (XD-10).
+//! - mkdir and files. mkdir changes no owner, and files have no owner. A file is undeleted like a directory,
+//!   but without the first and last steps. An exchange of a directory with a file is a move of the directory.
 //! - The limit on the depth of the tree.
 //!
-//! The search is written out here ([`search()`]), as it takes one page. The library for it would bring a web
-//! server that cannot be left out.
+//! The search is implemented here ([`search()`]) because it takes only a page of code. The library that
+//! offers it would pull in a web server that cannot be disabled.
 
 mod check;
 mod dead;
@@ -117,12 +118,13 @@ pub use violation::{Check, Violation};
 
 use state::{Driver, Phase, STEPS, Set, Stage, bit, has};
 
-/// A rule that is switched off, to see whether it is needed and whether the checks notice.
+/// A rule to disable, to test whether the rule is needed and whether the checks detect its absence.
 ///
-/// The variants from [`OvertakeWaiting`](Weakness::OvertakeWaiting) on do no harm, for the reasons given.
+/// [`OvertakeWaiting`](Weakness::OvertakeWaiting) and the variants after it are harmless, for the reasons
+/// given on each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Weakness {
-    /// A move is cleared whatever other moves are clear.
+    /// A move is cleared regardless of which other moves are cleared.
     ClearUnchecked,
     /// A move blocks others only once its clearance is recorded.
     ClaimWhenRecorded,
@@ -130,67 +132,69 @@ pub enum Weakness {
     ClaimOneOfTwo,
     /// Moves that ended while the ancestors were read are ignored.
     ForgetWhatWasOver,
-    /// A refusal does not check whether what was read still holds.
+    /// A move is refused without checking that the ancestors it read are still valid.
     RefuseUnchecked,
-    /// A move sends its first step when its clearance is proposed, not recorded.
+    /// A move sends its first step as soon as its clearance is proposed, without waiting for it to be
+    /// recorded.
     StepBeforeRecorded,
-    /// A refusal for a loop is answered before it is recorded.
+    /// A refusal for a loop is sent to the caller before it is recorded.
     AnswerBeforeRecorded,
-    /// A new driver lets cleared moves read and be cleared again.
+    /// A new driver makes cleared moves read their ancestors and be cleared again.
     DropClaims,
     /// The log accepts clearances from any driver.
     AnyDriverClears,
-    /// The log accepts ends from any driver.
+    /// The log accepts transaction ends from any driver.
     AnyDriverFinishes,
-    /// A driver is made from the rows as they were when the last driver was lost, not as they are after its
-    /// own TakeOver.
+    /// A driver is built from the rows as they were when the previous driver was lost, instead of as they are
+    /// after its own TakeOver.
     ViewBeforeTakeOver,
-    /// A driver continues when another TakeOver is applied, which an earlier attempt proposed before it was
-    /// lost.
+    /// A driver keeps running after the log applies another TakeOver, which an earlier attempt proposed
+    /// before it was lost.
     IgnoreReplaced,
-    /// A host whose TakeOver is applied reads its rows only after another driver has been made, and so gets
-    /// that driver's number. (The number is the one in the rows, not that of its own TakeOver. So both
-    /// drivers could have their decisions recorded.)
+    /// A host whose TakeOver is applied reads its rows only after another driver has been created, and so
+    /// gets that driver's number. (The number comes from the rows, not from the host's own TakeOver, so both
+    /// drivers could get their decisions recorded.)
     LateView,
     /// An undelete leaves the dead edge as owner.
     DeathStaysOwned,
-    /// A directory is purged without having been locked while it had no entries.
+    /// A directory is purged without first being locked while empty.
     PurgeUnlocked,
-    /// An undelete locks its directory shared, so it can bring back what another transaction holds.
+    /// An undelete takes only a shared lock on its directory, so it can restore a directory that another
+    /// transaction has locked.
     UndeleteShares,
-    /// A move that meets its own directory does not read the new parent again.
+    /// A move that finds its own directory among the ancestors does not read the new parent again.
     OneLook,
     /// A shard removes a directory whose name is locked.
     RemoveLocked,
-    /// A shard removes a directory with entries, if they are locked.
+    /// A shard removes a non-empty directory if all its entries are locked.
     RemoveWithLocked,
-    /// A shard removes a directory that another one owns.
+    /// A shard removes a directory that is owned by a different parent.
     RemoveNotOwned,
     /// A move replaces a directory that it has not locked on its shard.
     ReplaceUnlocked,
     /// A move within one directory sets the owner, too.
     SetSameOwner,
-    /// Moves do not wait behind older waiting moves. This rule is for fairness among many moves, which a few
-    /// cannot show.
+    /// Moves do not wait behind older waiting moves. The rule exists for fairness among many moves, which a
+    /// model with only a few cannot show.
     OvertakeWaiting,
-    /// A new driver queues cleared moves by id, among the others. This does no harm: an older transaction
-    /// that conflicts with a cleared move was over before that move was cleared. So it is cleared itself, or
-    /// an rmdir, or finished, as a refused move keeps its locks until the refusal is recorded. None of these
-    /// waits to be cleared.
+    /// A new driver queues cleared moves in ID order among the other transactions, instead of first. This is
+    /// harmless, because an older transaction that conflicts with a cleared move ended before that move was
+    /// cleared. The older transaction is therefore cleared itself, an rmdir, or finished, since a refused
+    /// move keeps its locks until the refusal is recorded. None of these waits for clearance.
     ClearedKeepTheirPlace,
     /// A refused move releases its locks before the refusal is recorded. This is harmful with
     /// [`ClearedKeepTheirPlace`](Weakness::ClearedKeepTheirPlace), and later transactions could run first
     /// (XD-7).
     RefusedKeepNoLocks,
-    /// The log accepts ends from any driver if they follow from steps. The shards remember these steps, so
-    /// the new driver comes to the same end.
+    /// The log accepts transaction ends from any driver if they result from steps. The shards remember these
+    /// steps, so the new driver reaches the same result.
     AnyDriverFinishesSteps,
-    /// The log clears finished transactions. This does no harm: a driver that clears moves knows of every
-    /// finished one.
+    /// The log accepts clearances for finished transactions. This is harmless, because a driver that clears
+    /// moves knows about every finished move.
     ClearTheFinished,
 }
 
-/// The rules, and a scenario to try them on.
+/// The protocol rules together with a scenario to check them on.
 #[derive(Debug, Clone)]
 pub struct Protocol {
     pub scenario: Scenario,
@@ -207,21 +211,22 @@ pub enum Action {
     Decide(Transaction),
     /// A step reaches its shard.
     Deliver(Transaction, Step),
-    /// A shard removes a directory by itself: an index in [`Scenario::removals`].
+    /// A shard removes a directory on its own. The value is an index into [`Scenario::removals`].
     Remove(usize),
     /// The coordinator's log applies a proposal.
     Apply(Proposal),
-    /// The driver, or the attempt to make one, is lost, and another attempt begins.
+    /// The driver, or the attempt to create one, is lost, and a new attempt begins.
     Crash,
-    /// The driver is replaced without knowing it, and continues.
+    /// The driver is replaced but keeps running, unaware of the replacement.
     Depose,
-    /// The same actions of the driver that was replaced.
+    /// The replaced driver reads one more ancestor. The `Lost*` variants mirror `Read`, `Decide` and
+    /// `Deliver` for that driver.
     LostReads(Transaction),
     LostDecides(Transaction),
     LostDelivers(Transaction, Step),
-    /// The new driver reads its rows and is made.
+    /// The new driver reads its rows and starts running.
     View,
-    /// A lost attempt to make a driver continues after all, and takes the place of the current driver.
+    /// A lost attempt to create a driver resumes and replaces the current driver.
     Resume,
 }
 
@@ -246,14 +251,15 @@ impl Protocol {
         }
     }
 
-    /// The sent steps that a shard would run now. A step that meets another transaction's lock has to wait.
+    /// Returns the sent steps that a shard would run now. A step that is blocked by another transaction's
+    /// lock has to wait.
     fn arriving(&self, state: &State, transaction: Transaction, sent: Set) -> impl Iterator<Item = Step> {
         let runs = move |step: Step| shard::run(&mut state.clone(), self, transaction, step).is_some();
         STEPS.into_iter().filter(move |&step| has(sent, step as usize) && runs(step))
     }
 
-    /// Drops messages that can have no effect: their step is done, and the driver does not wait for the
-    /// answer.
+    /// Drops messages that can have no effect, because their step has already run and the driver is not
+    /// waiting for the reply.
     fn drop_idle_messages(state: &mut State) {
         for transaction in 0..state.begun {
             let at = state.driver.jobs[transaction].phase;
@@ -328,7 +334,7 @@ impl Model for Protocol {
                     self.join(state, transaction, false);
                     self.start_what_can(state);
                 };
-                // A driver that is not made yet will find the transaction in its rows.
+                // A driver that has not started yet will find the transaction in its rows.
                 if matches!(state.driver.stage, Stage::Made { .. }) {
                     begin(&mut state);
                 }

@@ -1,4 +1,4 @@
-//! What a shard does by itself beside the transactions: it removes empty directories.
+//! Removal of empty directories by a shard on its own, concurrently with the transactions.
 
 use crate::Protocol;
 use crate::Weakness::{RemoveLocked, RemoveNotOwned, RemoveWithLocked};
@@ -7,7 +7,8 @@ use crate::scenario::Removal;
 use crate::state::{Edge, Reply, State, bit, has};
 
 impl Protocol {
-    /// Whether the shard would remove the directory now. Otherwise it refuses, and nothing changes.
+    /// Returns whether the shard would remove the directory now. If not, the shard refuses and nothing
+    /// changes.
     pub(crate) fn may_remove(&self, state: &State, removal: usize) -> bool {
         let Removal { target, edge, .. } = self.scenario.removals[removal];
         let parent = self.scenario.parent(edge);
@@ -24,7 +25,7 @@ impl Protocol {
             && !inside.any(|(_, edge)| counts(edge))
     }
 
-    /// The name, the owner and the death change at one moment.
+    /// Removes the directory, updating its name, owner and dead entry atomically.
     pub(crate) fn remove(&self, state: &mut State, removal: usize) {
         let Removal { target, edge, death } = self.scenario.removals[removal];
         for transaction in 0..state.begun {

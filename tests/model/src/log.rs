@@ -1,4 +1,5 @@
-//! What the coordinator's replicated machine does with a proposal. The driver learns of it at once.
+//! Applies proposals to the coordinator's replicated state machine. The driver learns of each result
+//! immediately.
 
 use crate::Protocol;
 use crate::Weakness::{AnyDriverClears, AnyDriverFinishes, AnyDriverFinishesSteps, ClearTheFinished};
@@ -20,7 +21,7 @@ impl Protocol {
                     state.tell_lost(|state| self.on_cleared(state, usize::from(transaction)));
                 }
             }
-            // The first answer is kept.
+            // Keep the first recorded reply.
             Proposal::Finish { transaction, reply, .. } => {
                 let row = &mut state.rows[usize::from(transaction)];
                 let reply = *row.finished.get_or_insert(reply);
@@ -47,7 +48,7 @@ impl Protocol {
         }
     }
 
-    /// Whether the log accepts the proposal: it ignores those of a replaced driver (XD-8).
+    /// Returns whether the log accepts the proposal. The log ignores proposals from a replaced driver (XD-8).
     fn counts(&self, number: u8, proposal: Proposal) -> bool {
         match proposal {
             Proposal::TakeOver { .. } => true,

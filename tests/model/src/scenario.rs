@@ -1,4 +1,5 @@
-//! What is explored: a small tree, the transactions on it, and how often the driver is lost.
+//! Scenarios to explore: a small tree, the transactions on it, and the number of times the driver may be
+//! lost.
 
 use std::fmt;
 
@@ -30,13 +31,13 @@ pub enum Op {
         target: Directory,
         old: EdgeId,
         new: EdgeId,
-        /// The death of the empty directory that it replaces.
+        /// The dead entry for the empty directory that the move replaces, if any.
         over: Option<DeathId>,
     },
     Rmdir {
         target: Directory,
         edge: EdgeId,
-        /// The death that this removal causes.
+        /// The dead entry that this removal creates.
         death: DeathId,
     },
     /// Each directory takes the other's place. `edge` is the name that is locked.
@@ -46,7 +47,7 @@ pub enum Op {
         other: Directory,
         other_edge: EdgeId,
     },
-    /// Undeletes into the directory where it died, or into another.
+    /// Undeletes a directory into its original parent or into another directory.
     Undelete {
         target: Directory,
         death: DeathId,
@@ -58,12 +59,12 @@ pub enum Op {
     },
 }
 
-/// A directory that its shard may remove by itself.
+/// A directory that its shard may remove on its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Removal {
     pub target: Directory,
     pub edge: EdgeId,
-    /// The death that this removal causes.
+    /// The dead entry that this removal creates.
     pub death: DeathId,
 }
 
@@ -72,25 +73,26 @@ pub struct Scenario {
     /// The parent of each directory. The root is its own parent.
     pub parents: Vec<Directory>,
     pub edges: Vec<EdgeName>,
-    /// For each edge, the directory that it leads to at first.
+    /// The directory that each edge initially points to.
     pub living: Vec<Option<Directory>>,
-    /// The names that have died or may die, and the directories they led to: those dead at first, and one for
-    /// every rmdir and removal.
+    /// The existing and possible dead entries, each with the directory it pointed to. There is one for each
+    /// initially dead directory, and one for every rmdir and removal.
     pub deaths: Vec<(EdgeId, Directory)>,
-    /// The directories that are removed at first, and owned by their deaths.
+    /// The directories that start out removed. Each is owned by its dead entry.
     pub removed: Vec<Directory>,
     /// The transactions, in the order they are begun.
     pub ops: Vec<Op>,
-    /// What shards may do by themselves, each once, at any moment or never.
+    /// The removals that shards may perform on their own. Each happens at most once, at any time.
     pub removals: Vec<Removal>,
-    /// How often the driver may be lost.
+    /// The maximum number of times the driver may be lost.
     pub crashes: u8,
-    /// Whether a lost driver may continue beside the next one, without knowing of it.
+    /// Whether a lost driver may keep running alongside its successor, unaware that it was replaced.
     pub lingering: bool,
 }
 
 impl Scenario {
-    /// `parents[n]` is the parent of directory `n + 1`, whose name in it is `n + 1`.
+    /// Creates a scenario from a tree. `parents[n]` is the parent of directory `n + 1`, whose name in that
+    /// parent is `n + 1`.
     pub fn new(parents: &[Directory], crashes: u8) -> Scenario {
         assert!(parents.len() < DIRECTORIES_MAX);
         let mut scenario = Scenario { parents: vec![ROOT], crashes, ..Scenario::default() };
@@ -107,7 +109,7 @@ impl Scenario {
         Scenario { lingering: true, ..self }
     }
 
-    /// `old`/`old_name` → `new`/`new_name`.
+    /// Adds a move of `target` from `old`/`old_name` to `new`/`new_name`.
     #[must_use]
     pub fn rename(
         mut self,
@@ -121,7 +123,7 @@ impl Scenario {
         self.push(Op::Move { target, old, new, over: None })
     }
 
-    /// Moves `target` over `replaced`. Both are expected where they are at first.
+    /// Adds a move of `target` that replaces `replaced`. The move expects both at their initial locations.
     #[must_use]
     pub fn moved_over(mut self, target: Directory, replaced: Directory) -> Scenario {
         let [old, new] = [target, replaced].map(|one| self.edge(self.parents[usize::from(one)], one));
@@ -129,8 +131,9 @@ impl Scenario {
         self.push(Op::Move { target, old, new, over })
     }
 
-    /// All scenarios with a move over another directory, before and after every other transaction, on every
-    /// tree. Beside an undelete or purge of the replaced directory, shards may remove both.
+    /// Returns all scenarios in which a move replaces another directory, before and after every other
+    /// transaction, on every tree. In scenarios that undelete or purge the replaced directory, shards may
+    /// remove both directories.
     pub fn every_replacement(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -153,7 +156,7 @@ impl Scenario {
         possible.map(|(one, other)| self.clone().moved_over(one, other)).collect()
     }
 
-    /// A move under the same name.
+    /// Adds a move that keeps the directory's name.
     #[must_use]
     pub fn moved(self, target: Directory, old: Directory, new: Directory) -> Scenario {
         self.rename(target, (old, target), (new, target))
@@ -166,7 +169,7 @@ impl Scenario {
         self.push(Op::Rmdir { target, edge, death })
     }
 
-    /// Lets a shard remove `target` from `parent` by itself.
+    /// Allows a shard to remove `target` from `parent` on its own.
     #[must_use]
     pub fn may_go(mut self, target: Directory, parent: Directory) -> Scenario {
         let edge = self.edge(parent, target);
@@ -189,7 +192,7 @@ impl Scenario {
         self
     }
 
-    /// Undeletes the directory of `death` into `new`, with its number as name.
+    /// Adds an undelete of the directory of `death` into `new`, using the directory's number as its name.
     #[must_use]
     pub fn undelete(mut self, death: DeathId, new: Directory) -> Scenario {
         let (_, target) = self.deaths[usize::from(death)];
@@ -204,8 +207,8 @@ impl Scenario {
         self.push(Op::Purge { target, death })
     }
 
-    /// All scenarios with an undelete or purge of a directory that is dead at first or is removed: before and
-    /// after every other transaction and each other, on every tree.
+    /// Returns all scenarios that undelete or purge a directory that is initially dead or is removed by an
+    /// rmdir. On every tree, these run before and after every other transaction and each other.
     pub fn every_undelete_and_purge(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -226,9 +229,9 @@ impl Scenario {
         scenarios
     }
 
-    /// All scenarios with two transactions beside which the shards may remove every directory, on every tree:
-    /// from where it is at first, and from where the first transaction moves it. The second may undelete or
-    /// purge what was removed.
+    /// Returns all scenarios with two transactions and concurrent removals by shards, on every tree. The
+    /// shards may remove any directory from its initial location, or from where the first transaction moves
+    /// it. The second transaction may undelete or purge a removed directory.
     pub fn every_removal(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -249,14 +252,16 @@ impl Scenario {
         scenarios
     }
 
-    /// This scenario once for each place where the death can be undeleted, and once with a purge.
+    /// Returns one copy of this scenario for each directory that `death` can be undeleted into, and one with
+    /// a purge.
     fn each_end_of(self, death: DeathId) -> Vec<Scenario> {
         let (_, target) = self.deaths[usize::from(death)];
         let places = (0..self.parents.len() as Directory).filter(|&new| new != target);
         places.map(|new| self.clone().undelete(death, new)).chain([self.clone().purge(death)]).collect()
     }
 
-    /// Exchanges `one` in `parent` and `other` in `other_parent`, each with its number as name.
+    /// Adds an exchange of `one` in `parent` with `other` in `other_parent`. Each directory's number is its
+    /// name.
     #[must_use]
     pub fn exchange(
         mut self,
@@ -269,8 +274,8 @@ impl Scenario {
         self.push(Op::Exchange { one, edge, other, other_edge })
     }
 
-    /// All scenarios with an exchange of two directories that have not moved, before and after every other
-    /// transaction, on every tree.
+    /// Returns all scenarios that exchange two directories at their initial locations, before and after every
+    /// other transaction, on every tree.
     pub fn every_exchange(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -286,7 +291,7 @@ impl Scenario {
         scenarios
     }
 
-    /// This scenario once for each exchange that can be added.
+    /// Returns one copy of this scenario for each exchange that can be added.
     fn each_exchange(self) -> Vec<Scenario> {
         let directories = self.parents.len() as Directory;
         let all = (1..directories).flat_map(|one| (1..directories).map(move |other| (one, other)));
@@ -298,9 +303,9 @@ impl Scenario {
         all.filter(may_be).map(with).collect()
     }
 
-    /// All scenarios with two transactions on a tree of the root and `directories` more. Each transaction
-    /// moves or removes a directory from where it is at first. The second may also name a place where the
-    /// directory is not, or not yet.
+    /// Returns all scenarios with two transactions on a tree with `directories` directories besides the root.
+    /// Each transaction moves or removes a directory from its initial location. The second may also name a
+    /// location where the directory is not, or not yet.
     pub fn every_pair(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -312,7 +317,7 @@ impl Scenario {
         scenarios
     }
 
-    /// All scenarios with three moves, each from where the directory is at first.
+    /// Returns all scenarios with three moves, each from the directory's initial location.
     pub fn every_three_moves(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios: Vec<Scenario> =
             trees(directories).iter().map(|tree| Scenario::new(tree, crashes)).collect();
@@ -324,7 +329,7 @@ impl Scenario {
         scenarios
     }
 
-    /// This scenario once for each transaction that can be added.
+    /// Returns one copy of this scenario for each transaction that can be added.
     fn each_op(self, from_where_it_is: bool) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         let directories = self.parents.len() as Directory;
@@ -368,7 +373,8 @@ impl Scenario {
         self.edges[usize::from(edge)].parent
     }
 
-    /// The moved directories with their new names, in the order in which the ancestors of these are read.
+    /// Returns the moved directories with their new names, in the order in which the ancestors of those names
+    /// are read.
     fn new_places(&self, transaction: Transaction) -> Vec<(Directory, EdgeId)> {
         match self.ops[transaction] {
             Op::Move { target, new, .. } => vec![(target, new)],
@@ -377,12 +383,12 @@ impl Scenario {
         }
     }
 
-    /// The new parents of the moved directories, in the order in which their ancestors are read.
+    /// Returns the new parents of the moved directories, in the order in which their ancestors are read.
     pub fn new_parents(&self, transaction: Transaction) -> Vec<Directory> {
         self.new_places(transaction).into_iter().map(|(_, edge)| self.parent(edge)).collect()
     }
 
-    /// The directories that are moved, removed, undeleted or purged.
+    /// Returns the directories that the transaction moves, removes, undeletes or purges.
     pub fn targets(&self, transaction: Transaction) -> Vec<Directory> {
         match self.ops[transaction] {
             Op::Move { target, .. }
@@ -393,13 +399,13 @@ impl Scenario {
         }
     }
 
-    /// The directory that a move replaces.
+    /// Returns the directory that a move replaces, if any.
     pub fn replaced(&self, transaction: Transaction) -> Option<Directory> {
         let Op::Move { over: Some(death), .. } = self.ops[transaction] else { return None };
         Some(self.deaths[usize::from(death)].1)
     }
 
-    /// Whether the base locks of the two transactions exclude each other. `undelete_shares`:
+    /// Returns whether the base locks of the two transactions conflict. `undelete_shares` enables
     /// [`UndeleteShares`](crate::Weakness::UndeleteShares).
     pub fn conflict(&self, a: Transaction, b: Transaction, undelete_shares: bool) -> bool {
         let theirs = self.locks(b, undelete_shares);
@@ -407,7 +413,7 @@ impl Scenario {
         ours.any(|(resource, exclusive)| theirs.iter().any(|&(r, e)| r == resource && (e || exclusive)))
     }
 
-    /// The base locks. `true` means exclusive.
+    /// Returns the transaction's base locks. `true` means exclusive.
     fn locks(&self, transaction: Transaction, undelete_shares: bool) -> Vec<(Resource, bool)> {
         let died_at = |death: DeathId| self.deaths[usize::from(death)].0;
         let (edges, is_exclusive): (&[EdgeId], _) = match self.ops[transaction] {
@@ -429,7 +435,7 @@ impl Scenario {
     }
 }
 
-/// All trees, as a list of parents. A parent always has a lower number than its children.
+/// Returns all trees, each as a list of parents. A parent always has a lower number than its children.
 fn trees(directories: u8) -> Vec<Vec<Directory>> {
     let mut trees = vec![Vec::new()];
     for directory in 1..=directories {

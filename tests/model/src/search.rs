@@ -7,23 +7,23 @@ use std::hash::Hash;
 
 use crate::violation::{Check, Violation};
 
-/// What is searched.
+/// A state machine whose states can be searched.
 pub trait Model {
     type State: Clone + Eq + Hash + Debug;
     type Action: Copy + Debug;
 
     fn first(&self) -> Self::State;
-    /// All actions that may happen next.
+    /// Returns all actions that may happen next.
     fn actions(&self, state: &Self::State) -> Vec<Self::Action>;
     fn after(&self, state: &Self::State, action: Self::Action) -> Self::State;
     /// # Errors
-    /// What must never be.
+    /// Returns a violation if `state` breaks an invariant that must hold in every state.
     fn always(&self, state: &Self::State) -> Result<(), Violation>;
-    /// Whether nothing has to happen any more. Actions that may but need not happen, such as a crash, do not
-    /// count.
+    /// Returns whether a run may end in a state with these `actions`. Optional actions, such as a crash, do
+    /// not count as pending.
     fn is_end(&self, actions: &[Self::Action]) -> bool;
     /// # Errors
-    /// What must not be so in the end.
+    /// Returns a violation if `state` breaks an invariant that must hold at the end of a run.
     fn at_the_end(&self, state: &Self::State) -> Result<(), Violation>;
 }
 
@@ -34,18 +34,18 @@ pub struct SearchResult {
     /// The length of the longest of all shortest traces.
     pub depth: usize,
     pub ends: usize,
-    /// What is wrong, and the actions that led to it.
+    /// The violation that was found, if any, with the actions that led to it.
     pub counterexample: Option<Violation>,
 }
 
-/// Searches all states, or those up to the first bad one.
+/// Searches all states, stopping at the first violation.
 ///
 /// If `always` holds in every state, `at_the_end` holds in every end state, and no state leads back to
-/// itself, then every run ends well: there is no deadlock and no endless wait, and this needs no assumption
-/// of fairness.
+/// itself, then every run terminates correctly. This rules out deadlocks and endless waits without assuming
+/// fairness.
 ///
 /// # Panics
-/// If there are more than `states_max` states.
+/// Panics if there are more than `states_max` states.
 pub fn search<M: Model>(model: &M, states_max: usize) -> SearchResult {
     let first = model.first();
     let mut search = Search { parents: vec![None], edges: Vec::new(), ends: 0 };
@@ -98,8 +98,8 @@ impl<A> Search<A> {
         SearchResult { states: self.parents.len(), depth, ends: self.ends, counterexample }
     }
 
-    /// Finds a state on a circle, or behind one. It removes states to which no edge leads until none is left
-    /// to remove; what remains is on a circle or behind one.
+    /// Finds a state that is on a cycle or reachable from one, by repeatedly removing states without incoming
+    /// edges. Any state that remains qualifies.
     fn circle(&self) -> Option<usize> {
         let mut coming = vec![0u32; self.parents.len()];
         let mut starts = vec![0u32; self.parents.len() + 1];
@@ -150,7 +150,8 @@ fn trace<M: Model>(
 mod tests {
     use super::*;
 
-    /// From 0 up to 9 by ones or twos; `back`: and from 7 to 3.
+    /// A model that counts from 0 to 9 in steps of one or two. If `back` is set, it can also jump from 7 to
+    /// 3.
     struct Steps {
         bad: u8,
         back: bool,

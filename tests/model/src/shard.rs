@@ -1,4 +1,4 @@
-//! What the shards do with a step: they run it once, and remember the outcome.
+//! Step execution on the shards. A shard runs each step once and remembers the outcome.
 
 use crate::Protocol;
 use crate::dead::Death;
@@ -124,7 +124,7 @@ fn apply(state: &mut State, protocol: &Protocol, transaction: Transaction, step:
     Some(true)
 }
 
-/// Whether a directory is empty, not locked, and owned by the parent of `edge`.
+/// Returns whether a directory is empty, unlocked, and owned by the parent of `edge`.
 fn is_removable(state: &State, scenario: &Scenario, (edge, target): (EdgeId, Directory)) -> bool {
     let mut edges = scenario.edges.iter().zip(&state.edges);
     let empty = !edges.any(|(name, edge)| name.parent == target && edge.target.is_some());

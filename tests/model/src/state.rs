@@ -1,4 +1,4 @@
-//! The whole state at one moment: shards, messages, the coordinator's log, its driver.
+//! The complete model state: the shards, the messages, the coordinator's log and its driver.
 
 use crate::dead::Death;
 use crate::scenario::{
@@ -29,28 +29,29 @@ pub struct State {
     pub purged: Set,
     pub steps: [Steps; TRANSACTIONS_MAX],
     pub rows: [Row; TRANSACTIONS_MAX],
-    /// How many transactions are begun.
+    /// The number of transactions that have begun.
     pub begun: usize,
-    /// How many drivers have taken over. This is the number of the newest one.
+    /// The number of drivers that have taken over, which is also the number of the newest driver.
     pub number: u8,
-    /// Proposals on their way to the log, sorted and without repetitions.
+    /// Proposals that the log has not applied yet, sorted and deduplicated.
     pub proposals: Vec<Proposal>,
     pub driver: Driver,
     pub lost: Option<Box<Lost>>,
     /// Transactions that the shards have forgotten. None of their steps runs any more.
     pub forgotten: Set,
-    /// Whether a lost attempt to take over may still read its rows. Only with
+    /// Whether a lost takeover attempt may still read its rows. Used only with
     /// [`LateView`](crate::Weakness::LateView).
     pub dormant: bool,
     pub crashes: u8,
-    /// The directories that shards have removed by themselves, as indices in [`Scenario::removals`].
+    /// The directories that shards have removed on their own, as indices into [`Scenario::removals`].
     pub removals: Set,
-    /// For the checks only: moves that would have made a loop until a shard removed their new parent.
+    /// Moves that would have created a loop until a shard removed their new parent. Used only by the checks.
     pub was_loop: Set,
-    /// For the checks only: what callers were told, and faults that were seen.
+    /// The reply that each caller received. This field and the ones below, including the observed violation,
+    /// are used only by the checks.
     pub answered: [Option<Reply>; TRANSACTIONS_MAX],
     pub made: Set,
-    /// Deaths that were undone.
+    /// Dead entries that have been undeleted.
     pub undeleted: Set,
     pub wrong: Option<Check>,
 }
@@ -104,9 +105,9 @@ pub const STEPS: [Step; 16] = [
 /// The steps of one transaction, as sets of [`Step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Steps {
-    /// On their way to the shards.
+    /// Steps that are in flight to the shards.
     pub sent: Set,
-    /// Remembered by the shards.
+    /// Steps that the shards remember as done.
     pub done: Set,
     pub refused: Set,
 }
@@ -122,9 +123,10 @@ pub enum Reply {
     Done,
     /// A shard refused a step, and remembers it.
     Refused,
-    /// Found by reading, which no shard remembers: the target is among the new parent's ancestors.
+    /// The target is an ancestor of the new parent. The driver finds this by reading, so no shard remembers
+    /// it.
     Loop,
-    /// Found by reading: an ancestor is removed.
+    /// An ancestor has been removed. The driver finds this by reading.
     Missing,
 }
 
@@ -134,7 +136,7 @@ impl Reply {
     }
 }
 
-/// What the coordinator's log records of a transaction.
+/// The record of a transaction in the coordinator's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Row {
     pub cleared: bool,
@@ -148,18 +150,18 @@ pub enum Proposal {
     Finish { transaction: u8, reply: Reply, driver: u8 },
 }
 
-/// The coordinator's driver, or an attempt to make one.
+/// The coordinator's driver, or an attempt to create one.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Driver {
-    /// Which TakeOver this driver proposed.
+    /// The attempt number of the TakeOver that this driver proposed.
     pub attempt: u8,
     pub stage: Stage,
-    /// The transactions that have their base locks or wait for them, in the order they asked.
+    /// The transactions that hold or wait for their base locks, in request order.
     pub queue: Vec<u8>,
     pub jobs: [Job; TRANSACTIONS_MAX],
 }
 
-/// A replaced driver that continues beside the current one, with the steps that it sent.
+/// A replaced driver that keeps running alongside the current one, with the steps that it sent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lost {
     pub driver: Driver,
@@ -168,58 +170,60 @@ pub struct Lost {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// Waits for its TakeOver. `view` contains rows that were read too early, with
+    /// The driver is waiting for its TakeOver. `view` holds the rows that were read too early under
     /// [`ViewBeforeTakeOver`](crate::Weakness::ViewBeforeTakeOver).
     TakingOver { view: Option<[Row; TRANSACTIONS_MAX]> },
-    /// Its TakeOver is applied, and its rows are still to be read.
+    /// The driver's TakeOver is applied, but the driver has not read its rows yet.
     Viewing { view: Option<[Row; TRANSACTIONS_MAX]> },
-    /// Running, with the number that it read in its rows.
+    /// The driver is running, with the number that it read from its rows.
     Made { number: u8 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Job {
     pub phase: Phase,
-    /// For a move that had to wait: the ancestors of the new parent, as it last read them.
+    /// The ancestors of the new parent as last read, if the move had to wait.
     pub waits: Option<Set>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// Not begun, or finished and recorded.
+    /// The transaction has not begun, or has finished and been recorded.
     None,
-    /// Waits for its base locks.
+    /// The transaction is waiting for its base locks.
     Queued {
         cleared: bool,
     },
-    /// The owner of `at` is read next. `changed` contains the targets of clear moves that ended meanwhile.
+    /// The owner of `at` is read next. `changed` contains the targets of cleared moves that ended during the
+    /// read.
     Reading {
         at: Directory,
         read: Set,
         changed: Set,
-        /// For an exchange: the other new parent, if it is still to be read.
+        /// The other new parent of an exchange, if it has not been read yet.
         then: Option<Directory>,
     },
-    /// A loop was found. The new parent from which the reading began is read again.
+    /// A loop was found, so the new parent where the read began is read again.
     Looking {
         from: Directory,
         read: Set,
         changed: Set,
     },
-    /// `refusal` is the reason for a refusal, if the reading did not reach the root.
+    /// The ancestors have been read. `refusal` is the reason to refuse the move if the read did not reach the
+    /// root.
     Read {
         read: Set,
         changed: Set,
         refusal: Option<Reply>,
     },
-    /// Waits for other moves.
+    /// The move is waiting for other moves.
     Waiting,
-    /// Its clearance is proposed.
+    /// The move's clearance has been proposed.
     Clearing,
-    /// Its refusal, for what it has read, is proposed.
+    /// The move's refusal, based on the ancestors it read, has been proposed.
     Refusing,
     Stepping(Step),
-    /// Its end is proposed.
+    /// The transaction's end has been proposed.
     Over,
 }
 
@@ -259,7 +263,7 @@ impl State {
             begun: 0,
             number: 1,
             proposals: Vec::new(),
-            // The first driver is made before anything is begun.
+            // The first driver is running before any transaction begins.
             driver: Driver::new(1, Stage::Made { number: 1 }),
             lost: None,
             forgotten: 0,
@@ -296,8 +300,8 @@ impl State {
         }
     }
 
-    /// Runs `act` for the replaced driver too, as long as it learns what the log applies: until the log
-    /// records another driver.
+    /// Runs `act` for the replaced driver too, if it still sees applied log entries. It sees them until the
+    /// log records another driver.
     pub fn tell_lost(&mut self, act: impl FnOnce(&mut State)) {
         let number = self.number;
         if self.lost.as_ref().is_some_and(|lost| lost.driver.stage == Stage::Made { number }) {
@@ -317,12 +321,12 @@ impl State {
         self.steps[transaction].sent |= bit(step as usize);
     }
 
-    /// Notes that the deciding step is done.
+    /// Records that the transaction's deciding step is done.
     pub fn make(&mut self, transaction: Transaction) {
         self.made |= bit(transaction);
     }
 
-    /// Whether the directory exists and is not locked.
+    /// Returns whether the directory exists and is not locked.
     pub fn can_change(&self, directory: Directory) -> bool {
         self.owner[usize::from(directory)].is_some() && self.locked[usize::from(directory)].is_none()
     }
@@ -331,7 +335,7 @@ impl State {
         self.wrong.get_or_insert(check);
     }
 
-    /// Answers a caller. Repeated answers must be the same (XD-9).
+    /// Replies to a caller. Repeated replies must be identical (XD-9).
     pub fn answer(&mut self, transaction: Transaction, reply: Reply) {
         match self.answered[transaction] {
             None => self.answered[transaction] = Some(reply),
@@ -340,8 +344,8 @@ impl State {
         }
     }
 
-    /// The directory that a reader sees at an edge (XD-12). While a move has made two names for its target,
-    /// only the new one is visible. A name that is being exchanged already shows what it will lead to.
+    /// Returns the directory that a reader sees at an edge (XD-12). While a move's target has two names, only
+    /// the new one is visible. A name that is being exchanged already shows its future target.
     pub fn seen(&self, scenario: &Scenario, edge: usize) -> Option<Directory> {
         let Edge { target, locked_by } = self.edges[edge];
         let made = |by: &usize| has(self.steps[*by].done, Step::LinkEdge as usize);

@@ -1,6 +1,6 @@
 //! The names of the checks, so that a test can say which one must catch a weakness.
 
-/// A rule that the protocol must keep.
+/// An invariant that the protocol must maintain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Check {
     /// No directory is its own ancestor.
@@ -9,25 +9,25 @@ pub enum Check {
     RemovedIsEmpty,
     /// Readers see exactly one name of a living directory (XD-12).
     OneVisibleName,
-    /// In the end, the one name of a directory is in its owner.
+    /// A directory's only name is in its owner at the end of a run.
     OwnerHasName,
-    /// One edge owns a directory, living or dead (SH-16).
+    /// Exactly one edge, living or dead, owns a directory (SH-16).
     OwnedOnce,
-    /// Nothing is left of a purged directory.
+    /// A purged directory leaves nothing behind.
     PurgedIsGone,
-    /// A death is undeleted at most once.
+    /// A dead entry is undeleted at most once.
     UndeletedOnce,
-    /// The recorded result is what has happened, and what the caller was told.
+    /// The recorded result matches both what happened and the reply that the caller received.
     TrueRecord,
     /// A move is refused only for a reason that was true.
     TrueRefusal,
-    /// A caller never gets two different answers.
+    /// A caller never gets two different replies.
     OneAnswer,
-    /// A step that cannot be refused is not refused.
+    /// A step that must succeed is never refused.
     StepSucceeds,
     /// Every transaction finishes.
     Finishes,
-    /// In the end nothing is locked.
+    /// No locks remain at the end of a run.
     NoLockLeft,
     /// No state leads back to itself.
     Terminates,
@@ -39,7 +39,7 @@ impl Check {
     }
 }
 
-/// What a check has found.
+/// A violation found by a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub check: Check,

@@ -1,10 +1,10 @@
-//! The two promises: what a released version stored opens whole, and what was written against it keeps
-//! working.
+//! Tests the two compatibility guarantees: data stored by a released version opens intact, and software
+//! written against that version keeps working.
 //!
-//! `tests/compat/RELEASE/` has what a release stored (`stored.tar.zst`) and what was in it (`*.json`). A fact
-//! of such a file that does not hold any more is a broken promise, not a file to be updated. [`record`]
-//! writes the files of the next release. The system tests check what needs other programs: options, buckets
-//! and S3 objects.
+//! `tests/compat/RELEASE/` holds the clusters that a release stored (`stored.tar.zst`) and a description of
+//! their contents (`*.json`). If a description no longer matches, compatibility is broken: do not update the
+//! file. [`record`] writes the files for the next release. The system tests cover everything that needs other
+//! programs: options, buckets and S3 objects.
 
 mod since_0_4_0;
 mod since_0_5_0;
@@ -35,7 +35,7 @@ fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
     }
 }
 
-/// Opens a copy of a stored cluster and compares.
+/// Opens a copy of a stored cluster and compares it with its recorded description.
 fn opens_whole(release: &str, name: &str) {
     let scratch = scratch();
     let data = scratch.path().join(name);
@@ -59,7 +59,7 @@ fn opens_whole(release: &str, name: &str) {
     });
     stored::change(&up.ctl());
     up.stop();
-    // And once more, by the version that has written into it.
+    // Open the cluster again, now that the current version has written to it.
     let up = Up::start(&data);
     stored::assert_changed(&up.ctl());
     up.stop();
@@ -88,7 +88,7 @@ fn a_killed_cluster_of_0_5_0_opens_whole() {
     opens_whole("0.5.0", "one-killed");
 }
 
-/// The cluster of 0.5.0 was upgraded from this one, so the quick tests still read what 0.4.0 wrote.
+/// The 0.5.0 cluster was upgraded from this one, so the quick tests still read data written by 0.4.0.
 #[test]
 #[ignore = "in the full suite"]
 fn a_killed_cluster_of_0_4_0_opens_whole() {
@@ -152,7 +152,8 @@ fn restore_from_disks(release: &str) {
     }
     Ctl::new(reserve_port()).restore(&default_disks(&data), &data, "--yes").ok();
     let up = Up::start(&data);
-    // With the secret, fsck checks the loans of a restored cluster without waiting for the janitor.
+    // Given the secret, fsck checks the shared references of a restored cluster without waiting for the
+    // janitor.
     assert_as_stored(release, "one-killed", &up, &up.ctl().with_secret(data.join("secret")));
     stored::change(&up.ctl());
     up.stop();
@@ -169,19 +170,19 @@ fn exit_codes_mean_what_they_did() {
         (0, "ls /; ls -a; mkdir /d; mkdir -p /d; rm -f /nothing; status; fsck; verify -r /; df"),
         (1, "ls /nothing; mkdir /d; rm /d; rm /nothing; rmdir /nothing; cat /d; purge /d; undelete /d"),
         (2, "ls relative; ls --nonsense; nonsense; mkdir; up --replicas 2; policy set /d span=1"),
-        // These came with 0.2.0.
+        // Added in 0.2.0.
         (0, "du /; find /; tree /; log /d; snapshot create s /d; snapshot ls; gc status; user ls; mounts"),
         (1, "du /nothing; log /nothing; snapshot create s /d; snapshot rm t; user rm u; publish /nothing /d"),
         (2, "sync; ls --at nonsense /; user add u --role nonsense; snapshot; publish /d"),
-        // These came with 0.3.0.
+        // Added in 0.3.0.
         (0, "whoami; events; grants; quota get /d; key ls /d; export ls; s3 key list"),
         (1, "quota get /nothing; key get /d/nothing; chown 1 /nothing; ln /nothing /d/link"),
         (2, "quota; key; lock /d; grant u /d none; s3 key"),
-        // These came with 0.4.0.
+        // Added in 0.4.0.
         (0, "group ls; share ls"),
         (1, "group rm nothing; share /nothing; object-lock /nothing"),
         (2, "group; share; object-lock /d --hold nonsense; backup; restore"),
-        // These came with 0.5.0.
+        // Added in 0.5.0.
         (0, "disk set-losses auto; verify -r --history /"),
         (1, "verify --history /nothing"),
         (2, "disk set-losses; disk set-losses nonsense"),
@@ -191,11 +192,12 @@ fn exit_codes_mean_what_they_did() {
         }
     }
     up.stop();
-    // Nobody listens there now.
+    // The cluster has stopped, so its address is unreachable.
     assert_eq!(code("ls / --timeout 300ms"), Some(3));
 }
 
-/// Writes what the `eggsctl` in `EGGS_BIN_DIR` finds in the stored clusters, for a new release.
+/// Records the descriptions of a new release's stored clusters, as reported by the `eggsctl` in
+/// `EGGS_BIN_DIR`.
 fn record(release: &str) {
     let into = folder(release);
     for name in ["one-killed", "three-stopped"] {

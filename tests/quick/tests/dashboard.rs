@@ -1,4 +1,4 @@
-//! The pages on shuckle's port.
+//! Tests the HTTP pages served on shuckle's port.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ fn the_page_needs_nothing_from_elsewhere() {
         ["/", "/assets/app.css", "/assets/app.js", "/assets/egg.svg"]
     );
     for (name, text) in &files {
-        // The name of a language is no address.
+        // XML namespace URIs are identifiers and are never fetched.
         let text = text.replace("http://www.w3.org/", "");
         for elsewhere in ["http://", "https://", "@import", "ws://"] {
             assert!(!text.contains(elsewhere), "{name}: {elsewhere}");
@@ -85,7 +85,7 @@ fn the_json_behind_it_counts_right() {
         assert_eq!(disk["blocks"], 0, "{disk}");
     }
 
-    // One shard has these directories, and its leader says so with its heartbeats.
+    // These directories are all on one shard, whose leader reports the count in its heartbeats.
     up.ctl().ok("mkdir -p /a/b/c");
     let weights = until("the directories are counted", TOO_LONG, || {
         let shards = json(address, "/api/v1/shards")["shards"].clone();
@@ -95,7 +95,7 @@ fn the_json_behind_it_counts_right() {
     });
     assert_eq!(weights, [3]);
 
-    // Three files of one span each: six blocks of 4 + 2 each.
+    // Write three files of one span each. Every span has six blocks (4 + 2).
     for n in 0..3 {
         up.ctl().run_with(["put", "-", &format!("/{n}")], &bytes(1_000_000, n)).ok();
     }
@@ -131,7 +131,7 @@ fn metrics_and_health() {
     up.stop();
 }
 
-/// Reads the Prometheus text format; the families that have values.
+/// Parses and validates the Prometheus text format. Returns the metric families that have values.
 fn metrics(text: &str) -> BTreeSet<String> {
     let mut described = BTreeSet::new();
     let mut declared = BTreeSet::new();
@@ -168,7 +168,8 @@ fn metrics(text: &str) -> BTreeSet<String> {
     families
 }
 
-/// The numbers of JavaScript end at 2^53: of nanoseconds there are milliseconds too.
+/// Asserts that every number above 2^53, JavaScript's limit for exact integers, is an `_ns` field with a
+/// matching `_ms` field.
 fn assert_readable(page: &str, value: &serde_json::Value) {
     const LONGEST: u64 = 1 << 53;
     match value {

@@ -1,11 +1,12 @@
-//! Acknowledged files survive `kill -9` and lost disks. `lifecycle` has a host that loses its replica.
+//! Checks that acknowledged files survive `kill -9` and lost disks. `three_hosts` covers a host that loses
+//! its replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use eggs_tests::{TOO_LONG, Up, bytes, remove_folder, runtime, scratch, until};
 
-/// Stored in the metadata, mirrored, and erasure-coded.
+/// File sizes that give an inline, a mirrored and an erasure-coded file.
 const SIZES: [usize; 3] = [100, 20_000, 300_000];
 
 fn contents(number: u64) -> Vec<u8> {

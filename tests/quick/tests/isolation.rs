@@ -1,4 +1,5 @@
-//! Tests do not touch the files of the user who runs them, and the hooks that they set are never silent.
+//! Checks that tests do not touch the files of the user who runs them, and that every active test hook logs a
+//! warning.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! The same thing has the same name and form in the JSON of every command (docs/reference/json-and-http.md).
+//! Checks that a value has the same field name and format in the JSON output of every command
+//! (`docs/reference/json-and-http.md`).
 
 use eggs_tests::{Up, bytes, scratch};
 use serde_json::Value;
@@ -30,7 +31,7 @@ fn checksums_ids_times_and_sizes_look_the_same_everywhere() {
     }
     assert_eq!(ask("du --json /d")[0]["size"], 100_000);
 
-    // A disk beside a block is one of the list.
+    // The disk ID shown for a block matches exactly one entry in the disk list.
     let disks = ask("disk ls --json");
     let block = &stat["spans"][0]["blocks"][0];
     let listed = |disk: &&Value| disk["block_service"] == block["block_service"];
@@ -41,7 +42,7 @@ fn checksums_ids_times_and_sizes_look_the_same_everywhere() {
         host[0]["stores"].as_array().unwrap().iter().map(|store| &store["store"]).collect();
     assert!(stores.contains(&&ask("shard replicas 0 --json")[0]["voters"][0]["store"]), "{host}");
 
-    // Arrays that are printed row by row, without any row too.
+    // Output that is streamed row by row is a valid JSON array even when there are no rows.
     for words in ["ls --json /d/none", "find --json / --name nothing", "du --json /none"] {
         assert_eq!(ctl.run(words.split_whitespace()).json(), Value::Array(Vec::new()), "{words}");
     }

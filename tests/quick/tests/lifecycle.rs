@@ -1,4 +1,4 @@
-//! Starting, refusing to start, stopping, starting again.
+//! Tests starting, refusing to start, stopping and restarting a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,10 +11,10 @@ use eggs_tests::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Everything in a folder.
+/// A listing of everything in a folder, keyed by path.
 type Files = BTreeMap<Vec<u8>, String>;
 
-/// `up` that is expected to refuse.
+/// Runs `eggsctl up` until it exits, typically to check that it refuses to start.
 fn up(data: &Path, options: &[&str]) -> Outcome {
     let mut command = program("eggsctl");
     command.arg("up").arg("--data").arg(data).args(options);
@@ -24,7 +24,7 @@ fn up(data: &Path, options: &[&str]) -> Outcome {
     run(&mut command, b"", TOO_LONG)
 }
 
-/// Refused with one line, and not a byte of the folder is another one.
+/// Asserts that `up` fails with a one-line error and leaves the folder byte-for-byte unchanged.
 fn refused_untouched(data: &Path, options: &[&str], words: &[&str]) {
     let before = existing(data);
     let outcome = up(data, options).refused(words);
@@ -32,7 +32,7 @@ fn refused_untouched(data: &Path, options: &[&str], words: &[&str]) {
     assert_same(before.as_ref(), existing(data).as_ref(), &outcome.stderr);
 }
 
-/// As `assert_eq`, but says only what differs.
+/// Works like `assert_eq`, but prints only the entries that differ.
 fn assert_same(left: Option<&Files>, right: Option<&Files>, what: &str) {
     let entries = |files: Option<&Files>| -> BTreeSet<(String, String)> {
         let shown =
@@ -49,7 +49,7 @@ fn existing(folder: &Path) -> Option<Files> {
     folder.exists().then(|| listing(folder))
 }
 
-/// A cluster with something in it, at rest.
+/// Creates a cluster that contains one file, stops it, and returns its ID.
 fn stopped_cluster(data: &Path) -> String {
     let up = Up::start(data);
     up.ctl().ok("create-test-file /hello");
@@ -63,7 +63,7 @@ fn a_directory_in_use() {
     let folder = scratch();
     let data = folder.path().join("data");
     let mut first = Up::start(&data);
-    // Held still, so that what changes is the second one's doing.
+    // Pause the first process, so that any change must come from the second.
     first.process().hold();
     let id = first.process().id().to_string();
     refused_untouched(&data, &[], &["in use", &id, &data.display().to_string()]);
@@ -89,7 +89,8 @@ fn a_port_in_use() {
     Up::start(&data).stop();
 }
 
-/// The process id in a LOCK file is that of who last had it open, refused or not.
+/// Lists `data` without its `LOCK` files. A `LOCK` file holds the ID of the last process that opened it, even
+/// if that process refused to start.
 fn without_locks(data: &Path) -> Files {
     let mut found = listing(data);
     found.retain(|path, _| !path.ends_with(b"LOCK"));
@@ -110,7 +111,7 @@ fn a_foreign_directory() {
     let outcome = up(&file, &[]).refused(&["not a directory"]);
     assert!(outcome.stderr.contains("file"));
     assert_eq!(fs::read(&file).unwrap(), b"");
-    // An empty one that exists is fine.
+    // An existing empty directory is accepted.
     fs::create_dir(folder.path().join("empty")).unwrap();
     Up::start(&folder.path().join("empty")).stop();
 }
@@ -122,24 +123,24 @@ fn a_newer_format() {
     stopped_cluster(&data);
     let format = fs::read_to_string(data.join("FORMAT")).unwrap();
     assert!(format.starts_with("eggsfs 2\n"), "{format}");
-    // A later version may have more to say after its first line.
+    // A later version may add more lines after the first.
     for newer in [format.replacen("eggsfs 2", "eggsfs 8", 1), "eggsfs 999\nand more\n".to_owned()] {
         fs::write(data.join("FORMAT"), newer).unwrap();
         refused_untouched(&data, &[], &["format", "newer"]);
     }
-    // From before replication.
+    // Format 1 predates replication.
     fs::write(data.join("FORMAT"), format.replacen("eggsfs 2", "eggsfs 1", 1)).unwrap();
     refused_untouched(&data, &[], &["format 1", "before replication"]);
     let damaged = format.replacen("kind", "kinb", 1);
     fs::write(data.join("FORMAT"), damaged).unwrap();
     refused_untouched(&data, &[], &["FORMAT", "damaged"]);
     fs::write(data.join("FORMAT"), format).unwrap();
-    // One part of it is newer.
+    // Only one of the stores has a newer format.
     for part in ["shuckle", "shard", "crossdir"] {
         let file = data.join(part).join("FORMAT");
         let format = fs::read_to_string(&file).unwrap();
-        // Earlier versions refuse it as this one refuses the next: they would ignore a part of what is in the
-        // rows.
+        // Earlier versions refuse this format, just as this version refuses the next one, because they would
+        // ignore some of the data in the rows.
         assert!(format.starts_with("eggsfs 7\n"), "{part}: {format}");
         fs::write(&file, format.replacen("eggsfs 7", "eggsfs 8", 1)).unwrap();
         let before = without_locks(&data);
@@ -173,9 +174,9 @@ fn a_directory_of_another_cluster() {
         fs::rename(&own, theirs.join(part)).unwrap();
         fs::rename(&aside, &own).unwrap();
     }
-    // Another kind of directory.
+    // A directory of a different kind is refused too.
     refused_untouched(&ours.join("shuckle"), &[], &["shuckle", "embedded"]);
-    // Both are as good as before.
+    // Both clusters still work.
     for data in [&ours, &theirs] {
         let up = Up::start(data);
         assert_eq!(up.ctl().ok("cat /hello").stdout.len(), 22);
@@ -194,7 +195,7 @@ fn a_disk_of_another_cluster_is_not_touched() {
     remove_folder(ours.join("disks/03"));
     fs::rename(theirs.join("disks/03"), ours.join("disks/03")).unwrap();
     let before = listing(&ours.join("disks/03"));
-    // Whether it starts without the disk or not at all, the disk stays as it is.
+    // The foreign disk must stay unchanged, whether the cluster starts without it or refuses to start.
     let process = Up::spawn(&ours, &[]);
     if process.try_wait_for(TOO_LONG, |line| line.starts_with("ready in ").then_some(())).is_some() {
         let up = Up::ready(process, &ours);
@@ -219,7 +220,7 @@ fn signals_drain() {
         let mut up = Up::start(&data);
         let ctl = up.ctl().in_folder(folder.path());
         let putting = std::thread::spawn(move || ctl.run(["put", "--timeout", "3s", "local", name]));
-        // In the middle of it, when the machine is not too quick for that.
+        // Send the signal during the upload, unless the upload finishes first.
         until("blocks arrive", TOO_LONG, || {
             let blocks = eggs_tests::json(up.address(), "/api/v1/status")["total"]["blocks"].as_u64()?;
             (blocks > 0 || putting.is_finished()).then_some(())
@@ -233,7 +234,7 @@ fn signals_drain() {
         let again = Up::start(&data);
         match put.code {
             Some(0) => assert_eq!(again.ctl().ok(&format!("cat {name}")).stdout, contents),
-            // Not acknowledged: all of it or none of it.
+            // An unacknowledged file must be either complete or absent.
             Some(_) => {
                 let cat = again.ctl().run(["cat", name]);
                 assert!(cat.code == Some(1) || cat.stdout == contents, "{}", cat.stderr);
@@ -245,7 +246,7 @@ fn signals_drain() {
     }
 }
 
-/// Ends what `--detach` left when a test fails.
+/// Guard that kills the process left behind by `--detach` when a test fails.
 struct Detached<'a>(&'a Path);
 
 impl Detached<'_> {
@@ -272,7 +273,7 @@ fn the_log_is_rotated_while_the_cluster_runs() {
     let ctl = Ctl::new(ready.split("http://").nth(1).unwrap().split('/').next().unwrap());
     let log = data.join("log/eggsctl.log").canonicalize().unwrap();
     fs::File::options().write(true).open(&log).unwrap().set_len(17 << 20).unwrap();
-    // The audit log has a line for a new user.
+    // Adding a user writes a line to the audit log.
     ctl.add_user("ann", "reader");
     let stderr = format!("/proc/{}/fd/2", detached.pid().unwrap().as_raw_nonzero());
     until("the log and standard error are in a new file", TOO_LONG, || {
@@ -309,11 +310,11 @@ fn in_the_background() {
         ctl.run(["ls", "--timeout", "300ms", "/"]).code(3).says(&[address]);
         down(&data).refused(&["no cluster is running here"]);
     }
-    // One that was killed leaves its file: nobody is fooled.
+    // A killed cluster leaves its pid file behind. The stale file must not be mistaken for a running cluster.
     let ready = up(&data, &["--detach"]).ok().text();
     let pid = detached.pid().unwrap();
     kill_process(pid, Signal::KILL).unwrap();
-    // Its locks go a moment after it, when it is busy.
+    // The killed process may take a moment to release its locks under load.
     until("its end", TOO_LONG, || {
         let outcome = down(&data);
         (outcome.code == Some(1)).then(|| outcome.says(&["no cluster is running here"]))
@@ -456,7 +457,7 @@ fn stays_healthy_while_leaders_move(groups: &str) {
 fn killed_while_it_starts() {
     let folder = scratch();
     let data = folder.path().join("data");
-    // At other moments of its first start each time, and of its starts after it.
+    // Kill the process at a different point each time, during both its first start and later starts.
     for (replicas, disks) in [("1", 8), ("3", 9)] {
         let data = data.join(replicas);
         fs::create_dir_all(&data).unwrap();
@@ -481,7 +482,7 @@ fn a_new_cluster_has_its_level_when_it_is_ready() {
     let up = Up::start(&folder.path().join("data"));
     eggs_tests::runtime().block_on(async {
         let client = up.client().await;
-        // A shard of level 0 refuses holds, even of a file that does not exist.
+        // A shard at level 0 refuses `hold_files` requests, even for a file that does not exist.
         let files =
             ShardId::all().map(|shard| InodeId::new(InodeType::File, shard, 1 << 39)).collect::<Vec<_>>();
         client.hold_files(&files).await.unwrap();

@@ -1,7 +1,8 @@
-//! The tests of real clusters that `cargo test` runs.
+//! Tests against real clusters, run by `cargo test`.
 //!
-//! They need only `eggsctl` and bash with the basic commands, and pass as any user. They are threads of one
-//! process, so none may change the environment, the working directory or the umask. Each takes seconds.
+//! These tests need only `eggsctl` and bash with the basic commands, and pass as any user. They run as
+//! threads of one process, so no test may change the environment, the working directory or the umask. Each
+//! test takes seconds.
 
 mod compat;
 mod dashboard;

@@ -1,4 +1,4 @@
-//! The examples of the manual that need only `eggsctl`, and the rules for its pages.
+//! Runs the manual's examples that need only `eggsctl`, and checks the rules for its pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -117,7 +117,7 @@ fn every_page_with_examples_has_a_test() {
     }
 }
 
-/// The lines of a page that are outside its fenced blocks.
+/// Returns the lines of a page that are outside fenced code blocks.
 fn prose(page: &Path) -> Vec<String> {
     let mut is_code = false;
     let mut lines = Vec::new();
@@ -131,7 +131,7 @@ fn prose(page: &Path) -> Vec<String> {
     lines
 }
 
-/// The anchor that GitHub gives a line, if that is a heading.
+/// Returns the anchor that GitHub generates for `line`, if the line is a heading.
 fn anchor_of(line: &str) -> Option<String> {
     let title = line.strip_prefix('#')?.trim_start_matches('#').trim();
     let mut anchor = title.to_lowercase().replace(' ', "-");

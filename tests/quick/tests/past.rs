@@ -1,4 +1,4 @@
-//! People read the past with the commands they know, see what versions a name has had, and have them back.
+//! Tests for history: reading earlier states with `--at`, listing the versions of a name, and restoring them.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ fn commands_that_read_take_a_time() {
     put(&ctl, "/d/below/g", "gone");
     ctl.ok("chmod 600 /d/f");
     let then = now(&up);
-    // Nothing stays as it was, not even the name of the directory.
+    // Change everything, including the name of the directory.
     put(&ctl, "/d/f", "newer");
     ctl.ok("rm -r /d/below");
     ctl.ok("mv /d /e");
@@ -33,7 +33,7 @@ fn commands_that_read_take_a_time() {
     assert_eq!(at("cat /d/b*/g").stdout, b"gone");
     let stat = at("stat --json /d/f").json();
     assert_eq!((&stat["size"], &stat["mode"]), (&3.into(), &"0600".into()));
-    // The directory has changed since.
+    // The directory has changed since `then`, so its earlier mtime is unknown.
     let directory = at("stat /d").text();
     assert!(directory.contains("\nmtime=unknown\n"), "{directory}");
     let mut found: Vec<String> = at("find /d --type file").text().lines().map(str::to_owned).collect();
@@ -47,7 +47,7 @@ fn commands_that_read_take_a_time() {
     at("sync eggs:/d synced");
     assert_eq!(fs::read(folder.path().join("synced/f")).unwrap(), b"old");
 
-    // Reads then, and writes now.
+    // `cp --at` reads from history and writes to the current tree.
     at("cp /d/f /e/old");
     at("cp -r /d /copy");
     assert_eq!(
@@ -66,7 +66,7 @@ fn commands_that_read_take_a_time() {
         ("newer".into(), vec!["f".into(), "old".into()])
     );
 
-    // Before there was anything.
+    // Use times from before any file or directory was created.
     assert_eq!(ctl.run(["ls", "--at", "yesterday 18:00", "/"]).ok().text(), "");
     for words in ["ls /e", "cat /e/f", "du /e/f", "get -r /e early", "cp /e/f /early"] {
         ctl.refused(&format!("{words} --at 1h"), &["/e did not exist then; it was moved here at "]);
@@ -78,7 +78,8 @@ fn commands_that_read_take_a_time() {
     up.stop();
 }
 
-/// A file that was purged was there at the time all the same, so what has its name now stays.
+/// A purged file still existed at the requested time, so `sync --delete` must keep the file that now has its
+/// name.
 #[test]
 fn a_former_tree_that_is_not_whole_removes_nothing() {
     let folder = scratch();
@@ -95,7 +96,7 @@ fn a_former_tree_that_is_not_whole_removes_nothing() {
     ctl.ok("rm /e/f");
     ctl.ok("purge /e/f --yes");
     put(&ctl, "/d/f", "new");
-    // A dry run does not say that anything would be.
+    // A dry run must not report any planned removals.
     let words = format!("sync --at {then} --delete --dry-run eggs:/d eggs:/d");
     let plan = ctl.run(words.split_whitespace()).code(1);
     assert!(plan.stderr.contains("nothing would be removed"), "{}", plan.stderr);
@@ -127,7 +128,8 @@ fn times_that_make_no_sense_are_refused_with_examples() {
             assert!(outcome.stderr.contains(word), "{time}: no {word} in: {}", outcome.stderr);
         }
     }
-    // In 0.4.0, a time of the day alone could only be the name of a snapshot.
+    // In 0.4.0, a bare time of day could only be a snapshot name, so a snapshot with that name takes
+    // precedence.
     ctl.ok("mkdir /d");
     assert_eq!(ctl.ok("ls --at 0:00 /").text(), "");
     let _ = ctl.run(["snapshot", "create", "0:00", "/"]).code(0);
@@ -154,11 +156,11 @@ fn what_was_purged_is_not_kept_and_the_oldest_time_is_said() {
     assert_eq!(ctl.ok("snapshot ls --json").json(), Value::Array(Vec::new()));
     assert_eq!(ctl.ok("ls --at now /d").text(), "");
     ctl.refused("undelete /d/f", &["/d/f", "nothing of that name", "not kept", "Z"]);
-    // The root has lost nothing.
+    // No history was purged from the root directory.
     let never = ctl.refused("undelete /never", &["/never", "nothing of that name"]);
     assert!(!never.stderr.contains("not kept"), "{}", never.stderr);
     ctl.refused("log /d/f", &["/d/f: history before 2", "Z is not kept any more"]);
-    // What came since is known.
+    // History after the purge is still available.
     put(&ctl, "/d/f", "public");
     assert_eq!(ctl.ok("log --json /d/f").json()[0]["came"], "created");
     up.stop();
@@ -186,7 +188,7 @@ fn an_undelete_names_the_directory_that_lacks_names_of_then() {
     assert_eq!((&report["files"], &report["refused"]), (&3.into(), &1.into()), "{report}");
     assert_eq!(ctl.names("/d"), ["below", "f", "whole"]);
     assert_eq!((ctl.names("/d/below"), ctl.names("/d/whole")), (vec!["g".into()], vec!["h".into()]));
-    // It also fails if the reader of its output has left, as `head` does.
+    // The command also fails if the reader closes the output pipe, as `head` does.
     let (_, closed) = std::io::pipe().unwrap();
     assert_eq!(ctl.command(words.split(' ')).stdout(closed).status().unwrap().code(), Some(1));
     up.stop();
@@ -205,13 +207,13 @@ fn a_closed_pipe_is_no_failure_and_hides_none() {
     put(&ctl, "/d/f", "old");
     let then = now(&up);
     put(&ctl, "/d/f", "new");
-    // The name is taken.
+    // The undelete fails because the name is in use.
     assert_eq!(code(&format!("undelete -n -r --at {then} /d")), Some(1));
     for command in ["ls", "du", "find", "cat", "stat", "checksum", "verify"] {
         assert_eq!(code(&format!("{command} /d/f")), Some(0), "{command}");
         assert_eq!(code(&format!("{command} /missing /d/f")), Some(1), "{command}");
     }
-    // Nor does a refusal hide that the output is lost.
+    // A failure to write the output is reported even if the command also fails for another reason.
     for words in ["ls /d", "ls /missing /d", "purge --json /d/f"] {
         let full = std::fs::File::create("/dev/full").unwrap();
         let said = ctl.command(words.split(' ')).stdout(full).output().unwrap().stderr;
@@ -220,7 +222,8 @@ fn a_closed_pipe_is_no_failure_and_hides_none() {
     up.stop();
 }
 
-/// Purges what died under a name. The directory may be deleted itself, and then it has no path.
+/// Purges all dead entries called `name`. Takes the directory's inode, because a deleted directory has no
+/// path.
 fn purge_in(up: &Up, directory: InodeId, name: &str) {
     runtime().block_on(async {
         let client = up.client().await;
@@ -245,7 +248,7 @@ fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_remova
     for name in ["f", "below/purged", "below/g", "whole/early", "whole/h"] {
         put(&ctl, &format!("/d/{name}"), name);
     }
-    // This one was not there any more when the removal began.
+    // This file is deleted before the recursive removal begins.
     ctl.ok("rm /d/whole/early");
     ctl.ok("purge /d/whole/early --yes");
     let below = inode(&up, "/d/below");
@@ -264,8 +267,8 @@ fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_remova
     up.stop();
 }
 
-/// Programs that delete a tree name by name do not record when they began. What they deleted first may be
-/// purged.
+/// Programs that delete a tree entry by entry do not record when the removal began. The entries they deleted
+/// first may have been purged.
 #[test]
 fn an_undelete_misses_the_first_name_of_a_removal_that_was_not_recorded() {
     let folder = scratch();
@@ -285,7 +288,7 @@ fn an_undelete_misses_the_first_name_of_a_removal_that_was_not_recorded() {
     up.stop();
 }
 
-/// A snapshot needs the inode of a file that was moved since.
+/// A snapshot still needs the inode of a file that was moved after the snapshot was taken.
 #[test]
 fn a_purge_leaves_what_a_snapshot_has_under_an_older_name() {
     let folder = scratch();
@@ -306,7 +309,7 @@ fn a_purge_leaves_what_a_snapshot_has_under_an_older_name() {
     up.stop();
 }
 
-/// Size, how it came and from where, how it went and where to.
+/// Returns a version's size, origin, source path, fate and destination path.
 fn told(version: &Value) -> (u64, &str, &str, &str, &str) {
     (
         version["size"].as_u64().unwrap(),
@@ -354,7 +357,7 @@ fn versions_are_listed_with_the_command_that_reads_them() {
     assert!(newest.lines().count() == 1 && newest.contains("created"), "{newest}");
     assert!(ctl.ok("log /d/f").text().contains("moved to /e/g"));
 
-    // Of what is deleted the newest comes back.
+    // The suggested command restores the newest deleted version.
     ctl.ok("rm /d/f");
     run(&ctl.ok("log --json -n 1 /d/f").json()[0]);
     assert_eq!(ctl.ok("cat /d/f").text(), "333");
@@ -381,7 +384,7 @@ fn a_dry_run_says_what_would_come_back() {
     assert!(plan.contains("would restore 2 directories, 3 files, deleted at "), "{plan}");
     assert_eq!(ctl.names("/"), ["e"]);
 
-    // What would not, and why.
+    // A dry run also reports which entries would not be restored, and why.
     ctl.ok("undelete /d");
     put(&ctl, "/d/taken", "by another");
     let words = format!("undelete -r --at {then} /d");
@@ -390,14 +393,14 @@ fn a_dry_run_says_what_would_come_back() {
         assert!(dry.stderr.lines().any(|line| line.contains(path) && line.contains(why)), "{}", dry.stderr);
     }
     assert_eq!(ctl.names("/d"), ["taken"]);
-    // As it is done.
+    // The real run reports the same errors as the dry run.
     let done = ctl.run(words.split_whitespace()).code(1);
     assert_eq!(done.complaints(), dry.complaints());
     assert_eq!(ctl.names("/d"), ["below", "f", "taken"]);
     up.stop();
 }
 
-/// `EGGS_TEST_FILES=20000` has the size for which `undelete -r` should take less than two seconds
+/// Set `EGGS_TEST_FILES=20000` for the size at which `undelete -r` should take less than two seconds
 /// (`--release`, two idle cores).
 #[test]
 fn a_tree_that_was_removed_comes_back_as_it_was() {
@@ -427,7 +430,7 @@ fn a_tree_that_was_removed_comes_back_as_it_was() {
     up.stop();
 }
 
-/// `rm -r` deletes what is in a directory before the directory itself.
+/// `rm -r` deletes a directory's contents before the directory itself.
 #[test]
 fn the_log_of_a_directory_leads_to_what_was_in_it() {
     let folder = scratch();
@@ -443,7 +446,7 @@ fn the_log_of_a_directory_leads_to_what_was_in_it() {
     up.stop();
 }
 
-/// A directory that is gone has its versions all the same.
+/// The versions of a name can be listed even after its directory was deleted.
 #[test]
 fn versions_of_a_name_in_a_deleted_directory_are_listed() {
     let folder = scratch();
@@ -462,7 +465,7 @@ fn versions_of_a_name_in_a_deleted_directory_are_listed() {
         ctl.ok(command.strip_prefix("eggsctl ").unwrap()).text()
     });
     assert_eq!(contents.collect::<Vec<_>>(), ["22", "1"], "{log}");
-    // Patterns are of what was there then.
+    // Glob patterns match the names that existed at the given time.
     let log = ctl.ok(&format!("log --at {then} /d/*")).text();
     assert!(log.starts_with("/d/f:\n") && log.contains("\n\n/d/g:\n"), "{log}");
     up.stop();
@@ -491,7 +494,7 @@ fn patterns_stand_for_names_in_commands_that_read() {
     assert_eq!(paths("policy get --json /g[2]"), ["/g2"]);
     let text = ctl.ok("policy get /g?").text();
     assert!(text.starts_with("/g1:\nsnapshot=") && text.contains("\n\n/g2:\nsnapshot="), "{text}");
-    // One directory has no heading, so that its lines can be passed to `policy set`.
+    // The output for a single directory has no heading, so that its lines can be passed to `policy set`.
     assert!(ctl.ok("policy get /g[2]").text().starts_with("snapshot="));
     ctl.refused("policy get /h*", &["/h*", "no such file or directory"]);
     up.stop();

@@ -1,4 +1,4 @@
-//! A cluster that has lost all its metadata, and two disks, comes back from the backups on the other disks.
+//! Restores a cluster that has lost all its metadata and two disks, using the backups on the remaining disks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use eggs_tests::{
 };
 use serde_json::{Value, json};
 
-/// Two files each are inline, mirrored and coded.
+/// File sizes that give two inline, two mirrored and two erasure-coded files.
 const SIZES: [usize; 6] = [0, 100, 4097, 65_536, 65_537, 3_333_333];
 
 #[test]
@@ -32,8 +32,8 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     ctl.restore(&disks, &data, "--yes").refused(&["looks complete"]);
     a_damaged_log_and_another_secret_are_noticed(&ctl, &disks, &data, &at("other.secret"));
 
-    // One of the lost disks had a backup, and the other leaves an empty mount point. The coordinator's store
-    // is left over.
+    // Lose two disks: one holds a backup, and the other leaves an empty mount point behind. The coordinator's
+    // store remains in place.
     let (places, others): (Vec<&PathBuf>, Vec<&PathBuf>) = disks.iter().partition(|disk| has_backup(disk));
     fs::create_dir(at("old")).unwrap();
     for store in ["shuckle", "shard"] {
@@ -54,7 +54,8 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
         (2, &json!(0)),
         "{told}"
     );
-    // One disk has no coded file whole, nor the copy of one. It may have the mirrored ones.
+    // A single disk is not enough to read any erasure-coded file or a copy of one. The mirrored files may be
+    // readable.
     let alone = ctl.restore(&[places[1].clone()], &data, "--json").ok().json();
     assert!((3..=5).contains(&alone["unreadable_files"].as_u64().unwrap()), "{alone}");
     assert_eq!(listing(&data), untouched);
@@ -82,7 +83,7 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     old_cluster_is_refused(&data, &at("old"));
 }
 
-/// Makes one of everything below `/d`, and the login of `ann`.
+/// Creates one of every kind of object under `/d`, and a login for `ann`.
 fn fill(ctl: &Ctl, folder: &Path) {
     ctl.ok("mkdir -p /d/sub");
     for size in SIZES {
@@ -105,7 +106,8 @@ fn fill(ctl: &Ctl, folder: &Path) {
     assert!(ctl.ok("stat --json /d/sub/copy").json()["pieces"].is_array(), "the copy shares its contents");
 }
 
-/// What a copy of the files does not show.
+/// Returns the state that a copy of the files does not capture: snapshot contents, history, link count,
+/// policy, quota and grant.
 fn what_is_no_file(ctl: &Ctl) -> Value {
     let ask = |words: &str| ctl.ok(words).json();
     let grant = &ask("grants --json")[0];
@@ -129,7 +131,7 @@ fn drill(ctl: &Ctl, folder: &Path) {
     assert!(status.contains(": passed"), "{status}");
 }
 
-/// It leaves the data directory as it was.
+/// Checks that `restore` notices a damaged log and a mismatched secret. Leaves the data directory unchanged.
 fn a_damaged_log_and_another_secret_are_noticed(ctl: &Ctl, disks: &[PathBuf], data: &Path, secret: &Path) {
     let is_log = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "raftlog");
     let newest = files_below(&data.join("shard/log")).into_iter().filter(is_log).max().unwrap();
@@ -141,7 +143,8 @@ fn a_damaged_log_and_another_secret_are_noticed(ctl: &Ctl, disks: &[PathBuf], da
     fs::write(&newest, whole).unwrap();
 }
 
-/// Completes the old data directory with what the restore has moved aside, and gives it the disks.
+/// Rebuilds the old data directory from the files that the restore moved away, gives it the disks, and checks
+/// that the old cluster refuses to start.
 fn old_cluster_is_refused(data: &Path, old: &Path) {
     let mut entries = data.read_dir().unwrap().map(|entry| entry.unwrap());
     let aside = entries.find(|entry| entry.file_name().as_encoded_bytes().starts_with(b"before-restore-"));

@@ -1,4 +1,4 @@
-//! The S3 gateway of `up`, with `eggsctl sync` as its client.
+//! Tests the S3 gateway of `up`, with `eggsctl sync` as the client.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! `eggsctl up --replicas 3`: restarts, kills, and a host that has lost its metadata.
+//! Tests `eggsctl up --replicas 3` with restarts, kills, and a host that has lost its metadata.
 
 use eggs_tests::{TOO_LONG, Up, bytes, get, remove_folder, run, scratch, until};
 
@@ -15,7 +15,7 @@ fn three_hosts_in_one_process() {
     up.ctl().ok("mkdir -p /a/b/c");
     one_of_three_registries_leads(&up);
     up.stop();
-    // What it has, without being told.
+    // `up` keeps the cluster's existing replica count when `--replicas` is omitted.
     let again = Up::start(&data);
     assert_eq!(again.ctl().ok("cat /f").stdout, contents);
     again.ctl().ok("mkdir /d");
@@ -28,7 +28,7 @@ fn three_hosts_in_one_process() {
     assert_eq!(again.ctl().ok("cat /f").stdout, contents);
     assert_eq!(again.ctl().names("/"), ["a", "d", "f"]);
     again.kill();
-    // A host that has lost everything is given it again.
+    // A host that has lost all its metadata recovers it from the other replicas.
     for part in ["shuckle", "shard", "crossdir"] {
         remove_folder(data.join("host-3").join(part));
     }
@@ -38,7 +38,8 @@ fn three_hosts_in_one_process() {
     again.stop();
 }
 
-/// Each registry of the process has a metric of its own.
+/// Checks that exactly one registry is the leader. Each registry in the process exports its own leader
+/// metric.
 fn one_of_three_registries_leads(up: &Up) {
     until("the metrics name one leader", TOO_LONG, || {
         let page = get(up.address(), "/metrics").body;

@@ -23,11 +23,11 @@ fn a_real_tree_goes_in_and_comes_back() {
     assert_eq!(report["directories_reached"], tree.directories + 2, "with / and /data");
     assert_eq!(report["entries"], tree.files + tree.symlinks + tree.directories + 1, "with data and src");
 
-    // Again, over what is there: everything is replaced, nothing is doubled.
+    // Upload again over the existing tree. Every entry is replaced and none is duplicated.
     ctl.ok("put -r source /data/src");
     ctl.ok("get -r /data back-2");
     assert_same_tree(&tree.root, &folder.path().join("back-2/src"));
-    // A copy, a move of a whole directory, and all of it gone.
+    // Copy the tree, move the whole copy, then delete everything.
     ctl.ok("cp -r /data/src /data/copy");
     ctl.ok("mv /data/copy /moved");
     ctl.ok("get -r /moved back-3");
@@ -48,14 +48,14 @@ fn every_odd_name_one_by_one() {
     let names = odd_names();
     let path =
         |parent: &str, name: &OsStr| OsString::from_vec([parent.as_bytes(), b"/", name.as_bytes()].concat());
-    // One command for all names of one kind.
+    // Create a directory for each name with a single command.
     let directories: Vec<OsString> = names.iter().map(|name| path("", name)).collect();
     let operands: Vec<&OsStr> = directories.iter().map(OsString::as_os_str).collect();
     ctl.with("mkdir", &operands).ok();
     let printed = ctl.run(["ls", "/"]).ok().stdout;
     let mut expected: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
     expected.sort_unstable();
-    // One name has a line feed in it: it is printed raw into a pipe.
+    // One name contains a line feed, which is printed unescaped when the output is a pipe.
     assert_eq!(printed, [expected.join(&b"\n"[..]), b"\n".to_vec()].concat());
     let listed = ctl.ok("ls --json /").json();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -106,7 +106,7 @@ fn the_tour() {
     stat_tells_all(&ctl);
     moves_and_copies(&ctl);
 
-    // Streams.
+    // Read from standard input and write to standard output.
     ctl.run_with(["put", "-", "/data/stream"], &bytes(200_000, 2)).ok();
     assert_eq!(ctl.ok("cat /data/stream").stdout, bytes(200_000, 2));
     assert_eq!(ctl.run_with(["cat", "-", "/data/g"], b"in ").ok().stdout, b"in the first file\n");
@@ -244,7 +244,7 @@ fn refusals_in_posix_words() {
     ] {
         ctl.refused(words, reasons);
     }
-    // Operands after a refusal are still done.
+    // The remaining operands are still processed after one fails.
     let half = ctl.run(["cat", "/no", "/d/f"]).refused(&["/no"]);
     assert_eq!(half.stdout, b"f");
     for words in [
@@ -306,11 +306,11 @@ fn the_dead_map_between_two_times() {
     assert_eq!(count(&format!("--until {}", died[1])), 1, "until is exclusive");
     assert_eq!(count(&format!("--since {} --until {}", died[0] + 1, died[2])), 1);
     assert_eq!(count("--since now"), 0);
-    // One name, and names that match.
+    // List dead entries by exact name and by glob pattern.
     for path in ["/d/hello", "/d/h*", "/*/hello"] {
         assert_eq!(ctl.ok(&format!("ls --dead {path}")).text(), "/d/hello\n".repeat(3), "{path}");
     }
-    // Scripts get no heading, and exact times.
+    // Output for scripts has exact times and no heading.
     let long = ctl.ok("ls --dead -l /d/hello").text();
     let columns: Vec<Vec<&str>> = long.lines().map(|line| line.split_whitespace().collect()).collect();
     assert!(
@@ -322,7 +322,7 @@ fn the_dead_map_between_two_times() {
     ctl.refused("ls --dead /d/hell", &["/d/hell:", "no such file or directory"]);
     let stamp = rows[0]["died_at"].as_str().unwrap();
     assert!(count(&format!("--since {stamp}")) >= 1);
-    // What was there then.
+    // List the directory as it was just before the first deletion.
     let at = died[0] - 1;
     assert_eq!(ctl.ok(&format!("ls --at {at} /d")).text(), "hello\n");
     up.stop();
@@ -331,9 +331,9 @@ fn the_dead_map_between_two_times() {
 #[test]
 fn a_cluster_that_is_not_there() {
     eggs_tests::binary("eggsctl");
-    // A port that is ours and silent, and one where nobody listens.
+    // Try two ports: one that the test listens on but never replies from, and one with no listener.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    // A command that ignored its timeout would wait for this one.
+    // A command that ignored `--timeout` would wait for the default timeout.
     let usual = eggs_client::DEFAULT_TIMEOUT;
     for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for command in ["ls /", "mkdir /d", "status", "df --json", "fsck"] {
@@ -345,7 +345,7 @@ fn a_cluster_that_is_not_there() {
             assert!(started.elapsed() < usual, "{command}: {:?}", started.elapsed());
         }
     }
-    // A cluster that goes away in the middle of a life.
+    // Kill a cluster that has already served requests.
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -1,53 +1,53 @@
-//! The names of the checks, and what one of them has found.
+//! The names of the checks, and the violations that they report.
 //!
-//! Each planted bug names the [`Check`] that must catch it, so a check that has stopped working cannot hide
-//! behind another one.
+//! Each planted bug names the [`Check`] that must catch it, so that a broken check cannot be masked by
+//! another one.
 
 use std::fmt;
 
-/// A rule that every run must keep. Most have a file of their name in `check/`.
+/// An invariant that every run must satisfy. Most are implemented in a file of the same name in `check/`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// No core panics.
+    /// No core crate panics.
     Panic,
-    /// A daemon starts, and stops only for a fault that was injected. A store also stops if its state differs
-    /// from its leader's after a rebuild.
+    /// Every daemon starts, and stops only because of an injected fault. This also catches a store that stops
+    /// because its state differs from its leader's after a rebuild.
     Daemons,
     /// Clients finish, and the cluster settles once the faults have ended.
     Progress,
-    /// A term has one leader, and an index has one committed entry (`oracle`).
+    /// Each term has at most one leader, and each index at most one committed entry (`oracle`).
     Consensus,
     /// One turn of a store restores a bounded number of rows (CO-14).
     TurnSize,
-    /// Only the clocks of servers move the cluster's time.
+    /// Only server clocks advance the cluster's time.
     Clock,
-    /// An answer is one that its request can have, and fits what its client has written.
+    /// Every reply is valid for its request, and consistent with what the client has written.
     Answers,
     /// A repeated request gets its first answer again.
     Retries,
     /// A request goes to the leader that a replica has named.
     Routing,
-    /// A full disk refuses only what needs space.
+    /// A full disk refuses only requests that need space.
     FullDisk,
     /// Every file reads back as it was written.
     Contents,
     /// Roles, removals of users and invitations take effect.
     Access,
-    /// A holder and other clients see the same directory (`client/holding`).
+    /// The holder of a write delegation and other clients see the same directory contents (`client/holding`).
     Holds,
-    /// An answer from a shared hold is what the shard has at that instant.
+    /// A read served under a read delegation matches the shard's state at that instant.
     Readers,
-    /// Readers hold a write back no longer than their leases last (`nodes/shards/readers`).
+    /// Readers delay a write for no longer than their leases last (`nodes/shards/readers`).
     Writers,
-    /// Leases, locks and keys keep LE-1 to LE-3.
+    /// Leases, locks and keys satisfy LE-1 to LE-3.
     Leases,
-    /// The holder of a mount's lock is alone, and reads what earlier holders have published.
+    /// A mount's lock is exclusive, and its holder reads what earlier holders have published.
     MountLocks,
     /// All hard links of a file lead to its last version, and are counted.
     Links,
-    /// The janitor finishes, and a disk that it calls empty is empty.
+    /// The janitor finishes, and any disk that it reports as empty really is empty.
     Repair,
-    /// All rows can be decoded, and none is left of purged names and replaced placeholders (`check/facts`).
+    /// All rows can be decoded, and no rows remain for purged names or replaced placeholders (`check/facts`).
     Rows,
     /// The rows form a tree, no transaction is left, and fsck finds nothing.
     Tree,
@@ -59,15 +59,15 @@ pub enum Check {
     Blocks,
     /// The bucket has every object that a span names, and no other.
     Tiers,
-    /// Pieces and loans keep LN-1 to LN-3.
+    /// Pieces and loans (shared references) satisfy LN-1 to LN-3.
     Loans,
     /// A directory records since when its history is complete.
     Past,
-    /// Garbage collection takes nothing that a policy, a snapshot or a reader keeps.
+    /// Garbage collection removes nothing that a policy, a snapshot or a reader retains.
     Kept,
-    /// A version that has a need can be read as that need reads it.
+    /// A version that is still needed stays readable in the way that its need requires.
     Needs,
-    /// No login removes what a locked snapshot has (BK-7, `check/needs`).
+    /// No user can remove data that is in a locked snapshot (BK-7, `check/needs`).
     LockedSnapshots,
     /// A version of a key stays until it is dropped or a rule ends it (S3-10).
     Versions,
@@ -75,7 +75,7 @@ pub enum Check {
     Newest,
     /// Expiry removes only the version that was due (S3-12, `client/versioning`).
     Due,
-    /// No login ends a locked version before its date (S3-13, `check/versions`).
+    /// No user can remove a locked version before its lock expires (S3-13, `check/versions`).
     ObjectLocks,
     /// Garbage collection visits a directory when something in it is due.
     Looks,
@@ -83,9 +83,9 @@ pub enum Check {
     Totals,
     /// All replicas of a group have the same rows.
     Replicas,
-    /// Snapshot and log give the state that is served.
+    /// The snapshot and log reproduce the state that is being served.
     Rebuild,
-    /// The cluster can lose as much as the registry says.
+    /// The cluster tolerates as many losses as the registry claims.
     Safety,
     /// A writer that is alive keeps its file for hours.
     Silence,
@@ -95,23 +95,25 @@ pub enum Check {
     LateBlocks,
     /// An idle cluster sleeps, and wakes in time.
     Rest,
-    /// The cluster works during partial network failures.
+    /// The cluster keeps working during partial network failures.
     Cuts,
-    /// A backup has all that was acknowledged before its round, and nothing later or uncommitted (BK-1).
+    /// A backup contains everything acknowledged before its round, and nothing later or uncommitted (BK-1).
     Backups,
-    /// A backup is a whole filesystem once its transactions are over (BK-1, `check/backups/causes`).
+    /// A backup is a consistent filesystem once its transactions have finished (BK-1,
+    /// `check/backups/causes`).
     Causes,
-    /// No block of a promised cut is listed to be erased (BK-2, `check/backups`).
+    /// No block of a cut that is guaranteed to be restorable is listed for erasure (BK-2, `check/backups`).
     Horizon,
     /// The newest manifest of a place has all its files, and can be replayed (BK-3, `check/backups`).
     Places,
-    /// No two clusters of a run give the same id (BK-4).
+    /// No two clusters in a run allocate the same id (BK-4).
     Ids,
     /// The old cluster changes no disk after a restore (BK-5, `faults/disaster`).
     Fence,
     /// A bucket has the contents of the files that its manifests promise (BK-6, `check/backups/offsite`).
     Offsite,
-    /// Spans without a policy survive what the cluster should (SH-32, JA-17, `check/fitted`).
+    /// Spans without a policy survive as many losses as the cluster is meant to tolerate (SH-32, JA-17,
+    /// `check/fitted`).
     Fitted,
 }
 
@@ -129,7 +131,7 @@ impl Check {
     }
 }
 
-/// One thing that a check has found.
+/// A problem found by a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub check: Check,

@@ -1,4 +1,5 @@
-//! The world: nodes, faults, and the loop that turns it until the clients are done and all is quiet.
+//! The simulated world: its nodes, its faults, and the event loop that runs until the clients finish and the
+//! cluster settles.
 
 mod build;
 
@@ -26,9 +27,9 @@ use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, NodeContext, Process};
 use crate::violation::{Check, Violation};
 
-/// The network when nothing in particular is wrong with it.
+/// Baseline network conditions when no network fault is active.
 pub(crate) const FAIR: NetworkConditions = NetworkConditions { lost: 5, duplicated: 10, slow: 10, broken: 1 };
-/// A run that is not over by then hangs.
+/// A run that has not finished by this time is considered hung.
 const CHAOS_MAX: u64 = 3600 * SECOND;
 const EVENTS_MAX: u64 = 8_000_000;
 
@@ -51,7 +52,7 @@ impl Node {
         }
     }
 
-    /// What kind of store it is.
+    /// Returns the kind of the node's store, if it has one.
     pub fn kind(&self) -> Option<pb::StoreKind> {
         match self {
             Node::Registry(_) => Some(pb::StoreKind::StoreShuckle),
@@ -94,7 +95,7 @@ macro_rules! with_store {
 }
 pub(crate) use with_store;
 
-/// How far the clock of one of the clients is ahead: nobody may notice.
+/// How far one client's clock runs ahead. This must have no effect on the rest of the cluster.
 pub(crate) const CLIENT_AHEAD: i64 = 50 * SECOND as i64;
 
 pub(crate) struct World {
@@ -102,34 +103,34 @@ pub(crate) struct World {
     pub nodes: Vec<Node>,
     pub(crate) up: Vec<bool>,
     pub common: Rc<Common>,
-    /// Faults and checks enter their figures here as they go.
+    /// Statistics that faults and checks update during the run.
     pub report: Report,
-    /// Where the janitors run.
+    /// The nodes that run janitors.
     pub(crate) janitors: Vec<NodeId>,
-    /// Nodes that crash right after their next so many events: in the middle of what they do.
+    /// Nodes that will crash in the middle of their work, with the number of events left until the crash.
     pub(crate) armed: BTreeMap<NodeId, u32>,
-    /// Nodes that do nothing until then, and then go on as if nothing had been.
+    /// Stalled nodes, and the time at which each resumes unaware of the stall.
     pub(crate) paused: BTreeMap<NodeId, u64>,
-    /// Requests that stores pass on, by store and tag.
+    /// Requests that stores are forwarding, by store and tag.
     pub(crate) passing: BTreeMap<(NodeId, u64), ForwardedRequest>,
-    /// The nodes whose requests were passed on.
+    /// The nodes whose requests were forwarded.
     pub(crate) passed_for: BTreeSet<NodeId>,
-    /// The next leader that is elected is cut off, and those that voted crash.
+    /// Whether the next elected leader will be isolated, and its voters crashed.
     pub(crate) ambush: bool,
-    /// Machines that come up only later.
+    /// Nodes that start later in the run.
     pub(crate) late: Vec<NodeId>,
-    /// When it is looked again whether all shards have the new level.
+    /// Time of the next check of whether all shards have the new level.
     levels_at: u64,
-    /// When somebody last asked for fewer voters than the cluster is to have.
+    /// Time of the last request that forced a group below the cluster's target number of voters.
     pub(crate) forced_at: u64,
-    /// Machines whose stores are to be empty.
+    /// Machines whose stores are being drained.
     pub(crate) drained: BTreeSet<usize>,
-    /// How far each machine's clock is off when nothing has happened to it.
+    /// Each machine's baseline clock skew, without any clock jumps.
     pub(crate) skews: Vec<i64>,
-    /// Clocks of the machines: skew and drift.
+    /// The skew and drift of each machine's clock.
     pub(crate) clocks: Vec<(i64, i64)>,
     pub(crate) cluster: Cluster,
-    /// How far wall clocks of clients and disks are off.
+    /// Maximum skew of the wall clocks of clients and block hosts.
     skew_max: i64,
     pub(crate) disasters: Disasters,
     pub(crate) chaos: bool,
@@ -138,7 +139,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    // ---- lives ----
+    // ---- starts and crashes ----
 
     pub(crate) fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         if std::mem::replace(&mut self.up[id.0], true) {
@@ -161,12 +162,12 @@ impl World {
         self.kernel.note(format_args!("crash {id}"));
         self.kernel.break_links(id);
         self.paused.remove(&id);
-        // Timers of this life mean nothing from here on.
+        // Invalidate the node's pending timers.
         self.nodes[id.0].me().life += 1;
         self.nodes[id.0].process().crash(&mut self.kernel);
     }
 
-    /// Now, or a few of its events from now.
+    /// Crashes a node now, or after it has handled a few more events.
     pub(crate) fn crash_soon(&mut self, id: NodeId) {
         if self.kernel.chance(300) {
             return self.crash_for(id);
@@ -222,7 +223,7 @@ impl World {
         Ok(true)
     }
 
-    /// Notes when all shards have level 2: from then on all of them remember what was.
+    /// Records the time at which all shards have reached level 2, after which they all keep history.
     fn look_at_levels(&mut self) {
         if self.common.raised_at.get().is_some() || self.kernel.now < self.levels_at {
             return;
@@ -235,7 +236,7 @@ impl World {
     }
 
     fn dispatch_to_spoiled(&mut self, node: NodeId, event: Event) -> Result<(), Violation> {
-        // What raft cannot read it panics of: the process ends then.
+        // Raft panics on data that it cannot read. Treat that as a crash of the process.
         let attempt = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.dispatch(event)));
         attempt.unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
@@ -304,7 +305,8 @@ impl World {
         Ok(())
     }
 
-    /// A daemon whose storage failed ends, and is started again; so does one whose hour has come.
+    /// Handles the result of an event. Crashes and restarts the daemon if its storage failed, or if its
+    /// scheduled crash is due.
     fn stopped(&mut self, id: NodeId, result: Result<(), String>) -> Result<(), Violation> {
         let Err(why) = result else {
             let Some(left) = self.armed.get_mut(&id) else { return Ok(()) };
@@ -326,7 +328,7 @@ impl World {
 
     // ---- the run ----
 
-    /// Until every client has done its part.
+    /// Runs until every client has finished.
     pub fn run_clients(&mut self) -> Result<(), Violation> {
         let mut watch_at = 0;
         loop {
@@ -345,7 +347,8 @@ impl World {
             if !self.turn()? || self.kernel.now > CHAOS_MAX || self.kernel.trace.events() > EVENTS_MAX {
                 return Err(Check::Progress.violated("the clients do not come to an end"));
             }
-            // A run with a planted bug goes on after other findings, so that the bug's own check is reached.
+            // A run with a planted bug continues past other violations, so that it reaches the bug's own
+            // check.
             let expected = self.cluster.bug.map(crate::Bug::check);
             let ends_run = |failure: &&Violation| expected.is_none_or(|check| check == failure.check);
             if let Some(failure) = self.common.history.borrow().failures.iter().find(ends_run) {
@@ -354,9 +357,9 @@ impl World {
         }
     }
 
-    // ---- looking from outside ----
+    // ---- inspection ----
 
-    /// The nodes of which `is` holds.
+    /// Returns the nodes that match the predicate `is`.
     pub fn select(&self, is: impl Fn(&Node) -> bool) -> Vec<NodeId> {
         (0..self.nodes.len()).filter(|&at| is(&self.nodes[at])).map(NodeId).collect()
     }
@@ -369,30 +372,30 @@ impl World {
         (0..self.nodes.len()).map(NodeId).find(|&id| self.store_of(id) == Some(store))
     }
 
-    /// Stores that came back as others.
+    /// Returns the number of stores that were discarded and came back with a new id.
     pub fn put_aside(&self) -> usize {
         self.nodes.iter().filter_map(|node| with_store!(node, |host| host.store.put_aside)).sum()
     }
 
-    /// How a group is on a node.
+    /// Returns the status of a group on a node.
     pub fn status(&self, id: NodeId, group: GroupId) -> Option<GroupStatus> {
         with_store!(&self.nodes[id.0], |host| host.store.replicas()?.status(group))?
     }
 
-    /// The nodes with the voters of a group.
+    /// Returns the nodes that host the voters of a group.
     pub fn voters(&self, status: &GroupStatus) -> Vec<NodeId> {
         let voters = &status.membership.voters;
         self.select(|node| with_store!(node, |host| voters.contains(&host.store.id)) == Some(true))
     }
 
-    /// Who leads a group: the one of the highest term who thinks so.
+    /// Returns a group's leader: the replica with the highest term among those that believe they lead.
     pub fn leading(&self, group: GroupId) -> Option<(NodeId, GroupStatus)> {
         let all = (0..self.nodes.len()).map(NodeId);
         let leading = all.filter_map(|id| Some((id, self.status(id, group).filter(|status| status.leader)?)));
         leading.max_by_key(|(_, status)| status.term)
     }
 
-    /// The cluster map, as the registry that leads has it.
+    /// Returns the cluster map of the registry's leader.
     pub fn map(&self) -> Option<pb::ClusterMapReply> {
         let (id, _) = self.leading(GroupId::SHUCKLE)?;
         match &self.nodes[id.0] {
@@ -401,7 +404,7 @@ impl World {
         }
     }
 
-    /// The host that leads a shard.
+    /// Returns the host that leads a shard.
     pub fn shard_host(&self, shard: ShardId) -> Option<&ShardStore> {
         let (id, _) = self.leading(shard.into())?;
         match &self.nodes[id.0] {
@@ -418,7 +421,7 @@ impl World {
         }
     }
 
-    /// All disks that ever were.
+    /// Returns all disks, including lost ones.
     pub fn disks(&self) -> impl Iterator<Item = &Disk> {
         self.nodes.iter().flat_map(|node| match node {
             Node::Blocks(host) => &host.disks[..],
@@ -426,7 +429,7 @@ impl World {
         })
     }
 
-    /// Lets the world go on for a while.
+    /// Runs the simulation for `duration` nanoseconds.
     pub fn run_for(&mut self, duration: u64) -> Result<(), Violation> {
         let until = self.kernel.now + duration;
         while self.kernel.next_at().is_some_and(|at| at <= until) {
@@ -436,7 +439,7 @@ impl World {
         Ok(())
     }
 
-    /// Groups that do not sleep, and where.
+    /// Returns the node and status of every replica that is awake.
     pub fn awake(&self) -> Vec<(NodeId, GroupStatus)> {
         let nodes = (0..self.nodes.len()).map(NodeId);
         let groups = |id| {
@@ -447,7 +450,7 @@ impl World {
         nodes.flat_map(groups).filter(|(_, status)| !status.asleep).collect()
     }
 
-    /// Begins one more task in the place of a client. [`World::end_task`] waits for its result.
+    /// Starts an extra task on a client node. [`World::end_task`] waits for its result.
     pub fn begin_task<T: 'static>(
         &mut self,
         task: impl AsyncFnOnce(Port) -> T + 'static,
@@ -462,7 +465,7 @@ impl World {
         Ok(result)
     }
 
-    /// Runs the task that was begun to its end.
+    /// Runs the simulation until the started task completes.
     pub fn end_task<T>(&mut self, result: &Receiver<T>) -> Result<T, Violation> {
         loop {
             if let Ok(result) = result.try_recv() {
@@ -474,7 +477,7 @@ impl World {
         }
     }
 
-    /// Runs one more task in the place of a client, to its end.
+    /// Runs an extra task to completion on a client node.
     pub fn run_task<T: 'static>(
         &mut self,
         task: impl AsyncFnOnce(Port) -> T + 'static,

@@ -1,4 +1,5 @@
-//! A few seeds of each workload, one seed twice, and planted bugs, each caught by its check.
+//! Runs a few seeds of each workload, checks that a seed is deterministic, and verifies that each planted bug
+//! is caught by its check.
 //!
 //! `cargo xtask soak` runs many more seeds. A failure prints the command that replays it.
 
@@ -17,15 +18,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Seeds of each workload. The check `Looks` runs only for multiples of 3, and `Cuts` for even seeds.
 const SEEDS: [u64; 2] = [3, 4];
-/// The seeds that are tried for a bug whose recorded seed misses it.
+/// Number of seeds to try when a bug's recorded seed no longer catches it.
 const BUG_SEEDS_MAX: u64 = 50;
 /// The search for a bug ends after this many runs in which only other checks have fired.
 const MISMATCHES_MAX: usize = 4;
-/// The full suite plants every twelfth bug, since all of them take ten minutes. `cargo xtask soak` plants
-/// all.
+/// The full suite plants only every twelfth bug, because planting all of them takes ten minutes. `cargo xtask
+/// soak` plants all.
 const BUG_STRIDE: usize = 12;
 
-/// Calls `each` for all items, on every core.
+/// Calls `each` for all items, in parallel on all cores.
 fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Sync) {
     let items = Mutex::new(items);
     let next = || items.lock().unwrap().next();
@@ -62,17 +63,18 @@ fn shared_holds_answer_what_the_shards_have() {
     }
 }
 
-/// Old hosts that run on, one backup restored twice, and two losses in a row. Seeds 3 and 6 have a bucket.
+/// Covers old hosts that keep running, one backup restored twice, and two disasters in a row. Seeds 3 and 6
+/// have a bucket.
 #[test]
 fn backups_are_restored_and_nothing_is_wrong() {
     let reports = run_seeds(&Options { workload: WorkloadKind::Backups, ..Options::default() }, &[3, 4, 6]);
     let restores = reports.iter().map(|report| report.faults.get("restore").copied().unwrap_or(0));
-    // Five are planned, but faults may leave no backup for one.
+    // Five restores are planned, but faults may leave no usable backup for some of them.
     assert!(restores.sum::<u64>() >= 3);
     assert!(reports.iter().all(|report| report.backups["cuts within transactions"] > 0));
 }
 
-/// Each run ends with restripes of files that are older than the margin of the listing.
+/// Each run ends by restriping files that are older than the listing's margin.
 #[test]
 fn a_bucket_has_the_contents_of_its_backups() {
     let options =
@@ -146,7 +148,7 @@ fn one_seed_makes_one_run() {
     };
     let hashes = [3, 4].map(|seed| {
         let here = hash(seed);
-        // Nor does it matter on which thread.
+        // The result must not depend on the thread either.
         let there = thread::spawn(move || hash(seed)).join().unwrap();
         assert_eq!(here, there, "seed {seed}");
         here.0
@@ -167,7 +169,7 @@ fn without_faults_every_client_is_answered() {
         let options = Options { faults: false, replicas: Some(replicas), ..Options::default() };
         for seed in 1..=seeds {
             let report = run(seed, &options).unwrap_or_else(|failure| panic!("{failure}"));
-            // In the end one sleeping leader is killed, to see its group wake.
+            // The final check kills one sleeping leader to verify that its group wakes up.
             assert_eq!(report.crashes, u64::from(replicas > 1));
             assert_eq!(report.put_aside, 0);
             assert!(report.acknowledged > 200 && report.refused > 10, "{report}");
@@ -180,10 +182,11 @@ fn without_faults_every_client_is_answered() {
 fn planted_bugs_are_caught() {
     let missed = Mutex::new(BTreeSet::new());
     let stride = std::env::var("EGGS_TEST_STRIDE").map_or(BUG_STRIDE, |text| text.parse().unwrap());
-    // The bugs against needs and versions are caught early in their runs, so all of them are planted.
+    // Bugs in the `needs` and `versions` workloads are caught early in their runs, so all of them are
+    // planted.
     let early =
         Bug::ALL.iter().filter(|bug| matches!(bug.workload(), WorkloadKind::Needs | WorkloadKind::Versions));
-    // So are these.
+    // The following bugs are also caught early.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
     let of_janitor = &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage];
@@ -203,9 +206,9 @@ fn planted_bugs_are_caught() {
     );
 }
 
-/// Returns a seed with which the bug's own check fires, or a report of what has fired instead.
+/// Returns a seed for which the bug's own check fires, or a report of the checks that fired instead.
 ///
-/// Most changes of a core change what a seed does, so other seeds are tried after the recorded one.
+/// Most changes to a core crate change what a seed does, so other seeds are tried after the recorded one.
 fn catch(bug: Bug) -> Result<u64, String> {
     let options = Options { bug: Some(bug), ..Options::default() };
     let others = (1..=BUG_SEEDS_MAX).filter(|&seed| seed != bug.seed());

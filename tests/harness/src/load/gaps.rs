@@ -1,8 +1,8 @@
-//! How long a client had to wait: the time between two answers in a row.
+//! Measures how long a client had to wait, as the time between two consecutive replies.
 
 use std::time::{Duration, Instant};
 
-/// When one client's operations were answered or given up.
+/// The times at which one client's operations succeeded or failed.
 #[derive(Debug)]
 pub(super) struct Timeline {
     client: usize,
@@ -11,13 +11,13 @@ pub(super) struct Timeline {
     failures: Vec<(Instant, String)>,
 }
 
-/// What the clients saw while something went on.
+/// The clients' observations during one phase of a test.
 #[derive(Debug, Clone)]
 pub struct Phase {
     pub name: String,
-    /// The longest time any client was without an answer.
+    /// The longest time any client waited for a reply.
     pub longest: Duration,
-    /// Who it was, and what it waited for.
+    /// The client that waited longest, and the operation it waited for.
     pub what: String,
     /// Calls that failed.
     pub failures: usize,
@@ -51,14 +51,14 @@ impl Timeline {
         self.failures.iter().map(|(_, what)| what.as_str())
     }
 
-    /// From, to, and what was answered at last.
+    /// Yields the start and end of each gap, and the operation whose reply ended it.
     fn gaps(&self) -> impl Iterator<Item = (Instant, Instant, &'static str)> {
         let mut last = self.began;
         self.answers.iter().map(move |&(at, what)| (std::mem::replace(&mut last, at), at, what))
     }
 }
 
-/// The longest gap of each phase. A gap is of the phase that most of it lies in.
+/// Returns the longest gap of each phase. A gap belongs to the phase that it overlaps most.
 pub(super) fn phases(begun: &[(Instant, String)], timelines: &[&Timeline]) -> Vec<Phase> {
     let empty = |(_, name): &(Instant, String)| Phase {
         name: name.clone(),

@@ -1,14 +1,13 @@
-//! A mixed load that knows what must come back: clients that change names of their own and check every
-//! answer.
+//! A self-checking mixed workload, in which each client modifies its own names and verifies every reply.
 //!
-//! Each client is the only one that changes its names, one operation at a time, so its history is a sequence
-//! and what it reads can be checked at once against a register per name ([`model`]). A call that failed may
-//! or may not have happened, or happen later: its names are left alone from then on, looked at, and in the
-//! end must be as before or as after it, never anything else. Reads go through the client's own connections
-//! or through its neighbour's, which may still believe in another leader.
+//! Only one client modifies each name, one operation at a time. Its history is therefore sequential, and its
+//! reads can be checked immediately against one register per name ([`model`]). A failed call may have taken
+//! effect, may take effect later, or may never do so. Its names are only read from then on, and must end up
+//! in the state either before or after the call. Reads use the client's own connections or its neighbour's,
+//! which may still believe in a different leader.
 //!
-//! Every second client is impatient: its calls fail while a fault lasts, which makes unknown outcomes. The
-//! patient ones must never see a failure as long as a majority lives.
+//! Every second client has a short timeout, so its calls fail during a fault and produce unknown outcomes.
+//! The clients with a long timeout must never see a failure while a majority is alive.
 //!
 //! Reading order: this file, `model`, `worker` (what a client does), `gaps` (how long it had to wait).
 
@@ -33,35 +32,35 @@ use worker::Worker;
 
 use crate::until_upgraded;
 
-/// Waits for an election, a restart, and a machine that is busy with other things.
+/// A timeout long enough for an election, a restart and a busy machine.
 const PATIENT: Duration = Duration::from_secs(60);
-/// Shorter than a fault lasts.
+/// A timeout shorter than a fault lasts.
 const IMPATIENT: Duration = Duration::from_millis(1500);
 
-/// What to load, and how.
+/// Configuration of the workload.
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
-    /// HOST:PORT, all of them.
+    /// The `HOST:PORT` of every shuckle.
     pub shuckle: Vec<String>,
     pub clients: usize,
-    /// A directory of the root for this load alone.
+    /// A top-level directory reserved for this workload.
     pub root: String,
-    /// What all clients log in with. `None`: they have no login.
+    /// The login that all clients use, if any.
     pub login: Option<Login>,
 }
 
-/// A load that is going on.
+/// A running workload.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Done>>,
     acknowledged: Arc<AtomicU64>,
-    /// Clients read it while they do something.
+    /// Clients hold a read lock during each operation, so the write lock pauses them.
     gate: Arc<RwLock<()>>,
     phases: Mutex<Vec<(Instant, String)>>,
 }
 
-/// What one client had to say in the end.
+/// The final result of one client.
 #[derive(Debug)]
 struct Done {
     timeline: Timeline,
@@ -69,36 +68,37 @@ struct Done {
     patient: bool,
 }
 
-/// What all clients saw.
+/// The combined results of all clients.
 #[derive(Debug)]
 pub struct LoadReport {
-    /// Operations answered.
+    /// Number of acknowledged operations.
     pub acknowledged: usize,
-    /// Calls whose outcome is unknown, of clients that give up soon.
+    /// Number of calls with an unknown outcome, from clients with the short timeout.
     pub unknown: usize,
-    /// Failed calls of clients that wait for long: there should be none while a majority lives.
+    /// Failed calls of clients with the long timeout. There should be none while a majority is alive.
     pub failures: Vec<String>,
-    /// What must never be: a lost write, a wrong read.
+    /// Consistency violations, such as lost writes and wrong reads.
     pub violations: Vec<String>,
-    /// In the order they began.
+    /// The phases, in the order in which they began.
     pub phases: Vec<Phase>,
 }
 
 impl Load {
-    /// Makes the clients' directories and lets them loose. The sockets are of `runtime`'s threads.
+    /// Creates the clients' directories and starts the clients. Their sockets are opened on `runtime`'s
+    /// threads.
     ///
     /// # Panics
-    /// When the cluster does not serve yet.
+    /// If the cluster is not serving yet.
     pub fn start(runtime: &Runtime, options: &LoadOptions) -> Load {
         let wanted = options.clone();
         on(runtime, async move { until_upgraded(&connect(&wanted, PATIENT).await).await });
         Load::start_while_upgraded(runtime, options)
     }
 
-    /// As [`Load::start`], also while hosts are of an earlier version.
+    /// Like [`Load::start`], but also works while hosts run an earlier version.
     ///
     /// # Panics
-    /// When the cluster does not serve yet.
+    /// If the cluster is not serving yet.
     pub fn start_while_upgraded(runtime: &Runtime, options: &LoadOptions) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
@@ -114,7 +114,7 @@ impl Load {
             spread(&setup, &wanted.root).await;
             let mut workers = Vec::new();
             for number in 0..wanted.clients {
-                // As patient as this one.
+                // Pick a neighbour that has the same timeout.
                 let other = clients[(number + 2) % wanted.clients].clone();
                 let home = format!("{}/c{number}", wanted.root);
                 workers.push(Worker::new(number, clients[number].clone(), other, setup.clone(), home).await);
@@ -131,27 +131,28 @@ impl Load {
         Load { stop, workers, acknowledged, gate, phases: begun }
     }
 
-    /// Waits until all clients are idle. They go on when the guard is dropped.
+    /// Waits until all clients are idle. They resume when the guard is dropped.
     pub fn pause(&self, runtime: &Runtime) -> OwnedRwLockWriteGuard<()> {
         self.phase("pause");
         on(runtime, Arc::clone(&self.gate).write_owned())
     }
 
-    /// What happens from now on has this name in the report.
+    /// Starts a new phase with this name in the report.
     pub fn phase(&self, name: impl Into<String>) {
         let mut phases = self.phases.lock().unwrap_or_else(PoisonError::into_inner);
         phases.push((Instant::now(), name.into()));
     }
 
-    /// Operations answered so far, of all clients.
+    /// Returns the number of operations acknowledged so far, over all clients.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Ends it, compares everything with what the clients know, and reports. The cluster must be whole.
+    /// Stops the workload, compares the cluster's contents with the clients' models, and returns the report.
+    /// The cluster must be fully healthy.
     ///
     /// # Panics
-    /// When a client's task does.
+    /// If a client's task panics.
     pub fn finish(self, runtime: &Runtime) -> LoadReport {
         self.stop.store(true, Ordering::Relaxed);
         let workers = self.workers;
@@ -180,12 +181,13 @@ impl Load {
 }
 
 impl LoadReport {
-    /// The longest gap of the phases whose name begins so.
+    /// Returns the longest gap among the phases whose names start with `name`.
     pub fn longest(&self, name: &str) -> Option<Duration> {
         self.phases.iter().filter(|phase| phase.name.starts_with(name)).map(|phase| phase.longest).max()
     }
 
-    /// A table for people: kinds of phases (the words before a colon), how often, and the longest gap.
+    /// Returns a human-readable table of the kinds of phases (the text before the colon), their counts and
+    /// their longest gaps.
     pub fn table(&self) -> String {
         let mut text = format!(
             "{:<28} {:>5} {:>12} {:>12} {:>8}  {}\n",
@@ -214,8 +216,10 @@ impl LoadReport {
         text
     }
 
+    /// Asserts that the workload saw no errors.
+    ///
     /// # Panics
-    /// When something was lost, wrong, or failed for those who wait.
+    /// If data was lost or wrong, or a call failed for a client with the long timeout.
     pub fn assert_right(&self) {
         assert!(self.violations.is_empty(), "{}", self.violations.join("\n"));
         assert!(self.failures.is_empty(), "{}", self.failures.join("\n"));
@@ -240,19 +244,21 @@ async fn connect(options: &LoadOptions, timeout: Duration) -> Client {
         };
         client.expect("connect")
     };
-    // Who cannot even begin would be no client.
+    // Wait for the cluster with the long timeout first, so that connecting with a short timeout does not
+    // fail.
     drop(connect(PATIENT.max(timeout)).await);
     connect(timeout).await
 }
 
-/// From now on directories made in this one go to shard after shard.
+/// Marks a directory so that its new subdirectories are placed on all shards in turn.
 async fn spread(client: &Client, directory: &str) {
     let set_xattrs = vec![(SPREAD.into(), "1".into())];
     let changes = AttributeChanges { set_xattrs, ..AttributeChanges::default() };
     client.set_attributes(directory, changes).await.expect("a mark");
 }
 
-/// Runs it on the runtime's own threads, which may live in another network than this one.
+/// Runs a future on the runtime's own threads, which may be in a different network namespace from this
+/// thread.
 fn on<T: Send + 'static>(runtime: &Runtime, future: impl Future<Output = T> + Send + 'static) -> T {
     runtime.block_on(runtime.spawn(future)).expect("a task")
 }

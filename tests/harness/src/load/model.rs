@@ -1,22 +1,22 @@
-//! What a client knows: a register per name, and calls whose outcome it does not know.
+//! A client's model of its names: one register per name, plus the calls whose outcome is unknown.
 //!
-//! One client changes these names, one call at a time, so every answered read has one right answer, except
-//! for names of calls that failed. Such a call may happen at any time after it was made, or never, but once
-//! at most and as a whole: each of its names is as before or as after it; once seen as after, it stays so; in
-//! the end all of its names tell the same story.
+//! A single client modifies these names, one call at a time, so every read has exactly one correct result,
+//! except for names touched by a failed call. Such a call may take effect at any later time or never, but at
+//! most once and atomically. Each of its names is in the state before or after the call. Once seen in the
+//! later state, a name stays there. In the end, all names of the call must agree.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-/// Directory and name in it.
+/// A directory index and a name in that directory.
 pub(super) type Key = (usize, String);
 
-/// What is at a name.
+/// The expected entry at a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Node {
-    /// `inode`: where the cluster told.
+    /// A file. `inode` is set if the cluster has reported it.
     File {
         number: u64,
         inode: Option<InodeId>,
@@ -26,21 +26,21 @@ pub(super) enum Node {
     },
 }
 
-/// What one call does to names: before and after it.
+/// The effect of one call: the state of each affected name before and after it.
 #[derive(Debug, Clone)]
 pub(super) struct Change {
     pub what: String,
     pub keys: Vec<(Key, Option<Node>, Option<Node>)>,
 }
 
-/// What was found at a name.
+/// The entry that was found at a name.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
     pub inode: InodeId,
     pub directory: bool,
-    /// Not told by a listing.
+    /// The size, which listings do not report.
     pub size: Option<u64>,
-    /// When they were read.
+    /// The contents, if they were read.
     pub contents: Option<Bytes>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Seen {
 #[derive(Debug)]
 struct Doubt {
     change: Change,
-    /// By name: it was seen as after the call.
+    /// For each name, whether it has been seen in its state after the call.
     seen_after: Vec<bool>,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Model {
     doubts: Vec<Doubt>,
 }
 
-/// Contents that say which they are; no two numbers have the same.
+/// Returns file contents that encode `number`, and so are unique to it.
 pub(super) fn contents(number: u64) -> Bytes {
     let size = usize::try_from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 53).unwrap_or(0);
     let mut bytes = number.to_be_bytes().to_vec();
@@ -82,7 +82,7 @@ impl Node {
     }
 }
 
-/// Whether what is there is what should be.
+/// Returns whether the observed entry matches the expected one.
 fn fits(expected: Option<&Node>, seen: Option<&Seen>) -> bool {
     match (expected, seen) {
         (None, None) => true,
@@ -101,12 +101,12 @@ fn shown(seen: Option<&Seen>) -> String {
 }
 
 impl Model {
-    /// What is known to be at a name.
+    /// Returns the entry that is known to be at a name.
     pub fn at(&self, key: &Key) -> Option<&Node> {
         self.known.get(key)
     }
 
-    /// The call was answered: it has happened.
+    /// Records a call that was acknowledged, and so has taken effect.
     pub fn acknowledge(&mut self, change: Change) {
         for (key, _, after) in change.keys {
             match after {
@@ -116,7 +116,7 @@ impl Model {
         }
     }
 
-    /// The call failed: its names are nobody's from now on.
+    /// Records a failed call. The state of its names is uncertain from now on.
     pub fn doubt(&mut self, change: Change) {
         for (key, ..) in &change.keys {
             self.known.remove(key);
@@ -132,7 +132,7 @@ impl Model {
         (!names.is_empty()).then(|| names[random % names.len()].clone())
     }
 
-    /// Whether what was found at a name may be there.
+    /// Checks that the entry found at a name is allowed by the model.
     pub fn check(&mut self, key: &Key, seen: Option<&Seen>) -> Result<(), String> {
         for doubt in &mut self.doubts {
             let place = doubt.change.keys.iter().position(|(name, ..)| name == key);
@@ -147,7 +147,7 @@ impl Model {
         Err(format!("{key:?}: {expected:?} should be there, found {}", shown(seen)))
     }
 
-    /// Whether a whole listing of a directory may be so.
+    /// Checks that a complete listing of a directory is allowed by the model.
     pub fn check_listing(&mut self, directory: usize, found: &BTreeMap<String, Seen>) -> Result<(), String> {
         let known = self.known.keys().filter(|(at, _)| *at == directory).map(|(_, name)| name);
         let doubtful = self.doubts.iter().flat_map(|doubt| &doubt.change.keys).map(|(key, ..)| key);
@@ -161,8 +161,8 @@ impl Model {
         })
     }
 
-    /// What is in a directory right now, for looking at this instant later; none while anything in it is in
-    /// doubt.
+    /// Returns a directory's current entries, to check a historical read later. Returns `None` while any of
+    /// its names is in doubt.
     pub fn certain(&self, directory: usize) -> Option<BTreeMap<String, Node>> {
         let doubtful = self.doubts.iter().flat_map(|doubt| &doubt.change.keys);
         if doubtful.map(|(key, ..)| key).any(|(at, _)| *at == directory) {
@@ -172,7 +172,8 @@ impl Model {
         Some(known.map(|((_, name), node)| (name.clone(), node.clone())).collect())
     }
 
-    /// All at rest: everything known is there, each call in doubt has happened as a whole or not at all.
+    /// Runs the final check once the workload has stopped: every known entry exists, and each call in doubt
+    /// took effect completely or not at all.
     pub fn settle(&mut self, found: &BTreeMap<Key, Seen>) -> Vec<String> {
         let mut names: Vec<Key> = self.known.keys().chain(found.keys()).cloned().collect();
         names.sort_unstable();
@@ -195,7 +196,7 @@ impl Model {
     }
 }
 
-/// A listing as of an instant of the past.
+/// Checks a listing as of a past instant.
 pub(super) fn check_past(
     expected: &BTreeMap<String, Node>,
     found: &BTreeMap<String, Seen>,

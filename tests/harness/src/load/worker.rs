@@ -1,4 +1,4 @@
-//! One client: what it does next, and whether what it read is right.
+//! One client of the workload, which chooses operations and verifies what it reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,27 +15,28 @@ use super::model::{Change, Key, Model, Node, Seen, check_past, contents};
 use super::{Done, patient, spread};
 use crate::rng;
 
-/// Directories of a client: the first two are on one shard, the last one most likely on another.
+/// Number of directories per client. The first two are on one shard, and the last is most likely on another.
 const DIRECTORIES: usize = 3;
-/// Names it uses in each of them: few, so that most are written again and again.
+/// Number of file and folder names in each directory. They are few, so that most are overwritten repeatedly.
 const FILES: usize = 6;
 const FOLDERS: usize = 3;
-/// Instants of the past that it remembers.
+/// Number of past instants that a client remembers.
 const PAST: usize = 6;
-/// A client that was so wrong has said enough.
+/// A client stops after this many violations.
 const VIOLATIONS_MAX: usize = 5;
 
 pub(super) struct Worker {
     number: usize,
     own: Client,
-    /// Its neighbour's: another view of who leads.
+    /// The neighbour's client, which may have a different view of the leaders.
     other: Client,
-    /// Waits for long.
+    /// A client with the long timeout.
     patient: Client,
     home: String,
     rng: ChaCha8Rng,
     model: Model,
-    /// Names not used any more get another number: those of calls in doubt.
+    /// Generation number of each name. It is incremented to retire a name after a call on it is left in
+    /// doubt.
     generations: BTreeMap<(usize, char, usize), u64>,
     next: u64,
     past: VecDeque<(usize, Time, BTreeMap<String, Node>)>,
@@ -43,7 +44,7 @@ pub(super) struct Worker {
     violations: Vec<String>,
 }
 
-/// What can be done next.
+/// An operation that a client can perform next.
 enum Step {
     Put(Key),
     Mkdir(Key),
@@ -57,11 +58,11 @@ enum Step {
     Past,
 }
 
-/// Why a step came to nothing.
+/// The reason why a step failed.
 enum Failure {
-    /// It may have happened, or happen yet.
+    /// The step may have taken effect, or may still do so.
     Unknown(String),
-    /// It must not be.
+    /// The result violates the model.
     Wrong(String),
 }
 
@@ -89,7 +90,7 @@ impl Worker {
         }
     }
 
-    /// Works until told to stop; then compares everything.
+    /// Runs until it is asked to stop, then verifies all its names.
     pub async fn run(
         mut self,
         stop: Arc<AtomicBool>,
@@ -130,7 +131,7 @@ impl Worker {
         (directory, format!("{kind}{number}.{generation}"))
     }
 
-    /// The name is not used again.
+    /// Retires a name, so that it is not used again.
     fn retire(&mut self, (directory, name): &Key) {
         let (kind, rest) = name.split_at(1);
         let (number, generation) = rest.split_once('.').unwrap_or_default();
@@ -188,7 +189,7 @@ impl Worker {
         }
     }
 
-    /// Mostly its own connections; sometimes its neighbour's.
+    /// Picks the client for a read: usually the worker's own, sometimes its neighbour's.
     fn eyes(&mut self) -> Client {
         if self.rng.random_bool(0.3) { self.other.clone() } else { self.own.clone() }
     }
@@ -258,7 +259,7 @@ impl Worker {
         }
     }
 
-    /// An instant of the past, as any replica may tell it.
+    /// Checks a listing at a past instant, which any replica may serve.
     async fn look_back(&mut self) -> Result<(), Failure> {
         if self.past.is_empty() {
             return Ok(());
@@ -281,7 +282,7 @@ impl Worker {
         })
     }
 
-    /// Notes what a call did, or that nobody knows.
+    /// Records a call's effect in the model, or that its outcome is unknown.
     fn changed<T: Default>(
         &mut self,
         what: String,
@@ -309,7 +310,7 @@ impl Worker {
         self.model.check(key, seen).map_err(Failure::Wrong)
     }
 
-    /// With everything at rest: every name and every byte.
+    /// Verifies every name and every byte after the workload has stopped.
     async fn settle(&mut self) {
         let mut found = BTreeMap::new();
         for directory in 0..DIRECTORIES {
@@ -365,7 +366,7 @@ impl Seen {
     }
 }
 
-/// A call that failed: nobody knows, or a refusal that nothing explains.
+/// Classifies an error as either an unknown outcome or an unexpected refusal.
 fn failure(error: &ClientError) -> Failure {
     let words = error.to_string();
     match error {
@@ -375,7 +376,7 @@ fn failure(error: &ClientError) -> Failure {
     }
 }
 
-/// `None` where there is nothing.
+/// Maps a "not found" error to `None`.
 fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, Failure> {
     match result {
         Ok(found) => Ok(Some(found)),
@@ -384,12 +385,12 @@ fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, Failure> {
     }
 }
 
-/// Attributes and contents.
+/// Reads an entry's attributes and contents.
 async fn read(client: &Client, path: &str) -> Result<Option<Seen>, Failure> {
     let Some(metadata) = found(client.stat(path).await)? else { return Ok(None) };
     let mut seen = Seen::of(&metadata);
     if !seen.directory {
-        // By inode: the name may be another file's a moment later, when a call is in doubt.
+        // Open by inode, because a call in doubt may give the name to another file at any moment.
         let reader = client.open_inode(metadata.inode).await.map_err(|error| failure(&error))?;
         let contents = reader.read_all(1 << 20).await.map_err(|error| failure(&error))?;
         seen.contents = Some(contents);

@@ -20,7 +20,7 @@ pub struct Example {
     pub hosts: Vec<String>,
     /// `PAGE:LINE`
     place: String,
-    /// What the page shows of its output.
+    /// The lines of output that the page shows.
     shown: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Searches of all states of the model: with all rules, and with one switched off.
+//! Exhaustive searches of the model's states, both with all rules enabled and with individual rules disabled.
 
 mod protocol;
 mod teeth;

@@ -1,12 +1,12 @@
-//! The protocol keeps its promises in every state of every scenario here.
+//! Checks that the protocol's invariants hold in every state of every scenario in this file.
 
 use std::time::Instant;
 
 use eggs_crossdir_model::{Protocol, Scenario, Weakness, search};
 
-/// The most states of one scenario. They take a few gigabytes.
+/// Maximum number of states explored for one scenario. That many states take a few gigabytes.
 const STATES_MAX: usize = 20_000_000;
-/// A prime, so that a sample does not follow the pattern in which scenarios are generated.
+/// Sampling interval. A prime keeps the sample from following the pattern in which scenarios are generated.
 const STRIDE: usize = 7;
 
 fn all_is_well(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
@@ -40,11 +40,12 @@ fn at_full_size(search: fn()) {
     }
 }
 
-/// Scenarios with three transactions, also with removals. They show what two transactions cannot.
+/// Returns hand-picked scenarios with three transactions, some with removals. These cover cases that two
+/// transactions cannot produce.
 fn chosen(crashes: u8) -> Vec<Scenario> {
     let tree = |parents: &[u8]| Scenario::new(parents, crashes);
     vec![
-        // Each directory goes below the next. Any two of the moves are possible, but not all three.
+        // Each directory is moved under the next. Any two of the moves are possible, but not all three.
         tree(&[0, 0, 0]).moved(1, 0, 2).moved(2, 0, 3).moved(3, 0, 1),
         // The two moves share no lock, but they share ancestors.
         tree(&[0, 0, 1, 2]).moved(1, 0, 4).moved(2, 0, 3),
@@ -53,10 +54,10 @@ fn chosen(crashes: u8) -> Vec<Scenario> {
         tree(&[0, 1, 0]).moved(3, 0, 2).moved(2, 1, 0).rmdir(1, 0),
         // Two moves want the same name.
         tree(&[0, 0, 0]).rename(1, (0, 1), (3, 9)).rename(2, (0, 2), (3, 9)),
-        // After the exchange, the move would make a loop; and the other way round.
+        // The move would create a loop after the exchange, and vice versa.
         tree(&[0, 0, 1]).exchange((3, 1), (2, 0)).moved(1, 0, 2).rmdir(3, 0),
-        // The move is refused for a loop, or not, if the second one takes the new parent away in time. Then
-        // the first is asked for again.
+        // The first move is refused as a loop, unless the second moves the new parent away in time. The first
+        // move is then requested again.
         tree(&[0, 1]).moved(1, 0, 2).moved(2, 1, 0).moved(1, 0, 2),
     ]
 }
@@ -89,7 +90,7 @@ fn every_replacement_beside_another_transaction() {
     );
 }
 
-/// The shards remove directories by themselves meanwhile.
+/// The shards remove directories on their own while the transactions run.
 #[test]
 fn every_two_transactions_beside_removals_by_shards() {
     all_is_well("removals by shards", sample(Scenario::every_removal(3, 0)), &[]);
@@ -97,35 +98,37 @@ fn every_two_transactions_beside_removals_by_shards() {
     at_full_size(removals_by_shards_with_more_crashes_and_directories_and_two_drivers);
 }
 
-/// Scenarios in which directories that transactions hold are removed by shards, and would come back
-/// elsewhere.
+/// Returns scenarios in which shards remove directories that transactions are using, and undeletes try to
+/// restore those directories elsewhere.
 fn chosen_removals(crashes: u8) -> Vec<Scenario> {
     let tree = |parents: &[u8]| Scenario::new(parents, crashes);
     vec![
-        // The new parent and its parent are removed. The latter comes back below the moved directory, and the
-        // new parent in it.
+        // The new parent and its parent are removed. The latter is undeleted under the moved directory, and
+        // the new parent is undeleted inside it.
         tree(&[0, 0, 2]).may_go(3, 2).may_go(2, 0).moved(1, 0, 3).undelete(1, 1).undelete(0, 2),
-        // The same for one of two new parents, once the directory to be exchanged is removed from it.
+        // Like the previous scenario, but for one of the two new parents of an exchange, after the directory
+        // to be exchanged is removed from it.
         tree(&[0, 0, 2, 3]).may_go(4, 3).may_go(3, 2).may_go(2, 0).exchange((1, 0), (4, 3)).undelete(2, 1),
-        // The moved directory is removed from its new place, and comes back.
+        // The moved directory is removed from its new parent and then undeleted.
         tree(&[0, 0]).may_go(1, 2).may_go(2, 0).moved(1, 0, 2).undelete(0, 0).rmdir(1, 0),
     ]
 }
 
-/// Scenarios with three transactions, with dead directories among them.
+/// Returns scenarios with three transactions that involve dead directories.
 fn chosen_dead(crashes: u8) -> Vec<Scenario> {
     let tree = |parents: &[u8]| Scenario::new(parents, crashes);
     vec![
-        // Three transactions want the same death.
+        // Three transactions compete for the same dead entry.
         tree(&[0, 0]).dead(2).undelete(0, 0).undelete(0, 1).purge(0),
         tree(&[0, 0]).dead(2).purge(0).undelete(0, 1).rmdir(1, 0),
-        // The directory dies, comes back, and dies again; or it is purged first.
+        // The directory is removed, undeleted and removed again, or is purged before the undelete.
         tree(&[0, 0]).rmdir(2, 0).undelete(0, 1).rmdir(2, 1),
         tree(&[0, 0]).rmdir(2, 0).purge(0).undelete(0, 1),
-        // A directory that died in a dead one is purged first, or is undeleted into the one that comes back.
+        // A deleted directory inside a deleted parent is either purged first or undeleted into the restored
+        // parent.
         tree(&[0, 1]).dead(1).dead(2).purge(1).purge(0).undelete(1, 0),
         tree(&[0, 1]).dead(1).dead(2).undelete(0, 0).undelete(1, 1).purge(0),
-        // The new parent moves, and is moved below the directory that comes back.
+        // The new parent is itself moved, or is moved under the undeleted directory.
         tree(&[0, 0, 0]).dead(3).undelete(0, 1).moved(1, 0, 2).moved(2, 0, 3),
         tree(&[0, 0, 0]).dead(3).undelete(0, 1).moved(1, 0, 3).purge(0),
     ]
@@ -139,7 +142,7 @@ fn three_transactions() {
     at_full_size(what_is_not_needed_is_not_needed_in_larger_scopes_either);
 }
 
-/// A replaced driver that does not know it continues beside the new one.
+/// A driver that does not know it was replaced keeps running alongside the new driver.
 #[test]
 fn two_drivers() {
     all_is_well("pairs on 3 directories, two drivers", two_at_once(Scenario::every_pair(2, 1)), &[]);
@@ -181,7 +184,7 @@ fn removals_by_shards_with_more_crashes_and_directories_and_two_drivers() {
     all_is_well("removals by shards, two drivers", two_at_once(Scenario::every_removal(2, 1)), &[]);
 }
 
-/// Larger scopes, without the rules that [`Weakness`] calls unneeded.
+/// Searches larger scopes without the rules that [`Weakness`] documents as unneeded.
 fn what_is_not_needed_is_not_needed_in_larger_scopes_either() {
     for weakness in [Weakness::ClearedKeepTheirPlace, Weakness::AnyDriverFinishesSteps] {
         all_is_well("chosen, 2 crashes", chosen(2), &[weakness]);

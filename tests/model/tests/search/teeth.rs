@@ -1,5 +1,5 @@
-//! With a rule switched off, the search finds what goes wrong. If it finds nothing, the rule is not what
-//! keeps directories a tree, and its [`Weakness`] says why.
+//! Disables protocol rules and checks that the search finds the resulting violation. If the search finds
+//! none, the rule is not needed to keep the directories a tree, and its [`Weakness`] explains why.
 
 use Weakness::{
     AnswerBeforeRecorded, AnyDriverClears, AnyDriverFinishes, AnyDriverFinishesSteps, ClaimOneOfTwo,
@@ -10,16 +10,16 @@ use Weakness::{
 };
 use eggs_crossdir_model::{Check, Protocol, Scenario, Violation, Weakness, search};
 
-/// The most states of one scenario.
+/// Maximum number of states explored for one scenario.
 const STATES_MAX: usize = 1_000_000;
 
-/// Two moves, each into the other's directory.
+/// Returns a scenario in which two directories are each moved into the other.
 fn swap(crashes: u8) -> Scenario {
     Scenario::new(&[0, 0], crashes).moved(1, 0, 2).moved(2, 0, 1)
 }
 
-/// A move into a directory below it, while a second move takes that directory away. It is a loop before the
-/// second move, and none after.
+/// Returns a scenario that moves a directory into its own child while a second move takes that child away.
+/// The first move would create a loop before the second move, but not after it.
 fn into_what_leaves(crashes: u8) -> Scenario {
     Scenario::new(&[0, 1], crashes).moved(1, 0, 2).moved(2, 1, 0)
 }
@@ -42,7 +42,8 @@ fn without_claims_there_are_loops() {
 
 #[test]
 fn an_exchange_is_two_moves() {
-    // The directory that goes below the first one is meanwhile moved below the second.
+    // The exchange puts a directory under directory 1, while directory 1 is concurrently moved under that
+    // directory.
     let exchange = |crashes| Scenario::new(&[0, 0, 1], crashes).exchange((3, 1), (2, 0)).moved(1, 0, 2);
     goes_wrong(exchange(0), &[ClaimOneOfTwo], Check::NoLoop);
     goes_wrong(exchange(0), &[ClearUnchecked], Check::NoLoop);
@@ -78,15 +79,15 @@ fn the_dead_are_owned_once() {
             goes_wrong(scenario, &[DeathStaysOwned], Check::OwnedOnce);
         }
     }
-    // The directory has a dead entry.
+    // The purged directory still contains a dead entry.
     let inside = Scenario::new(&[0, 1], 0).dead(1).dead(2).purge(0);
     goes_wrong(inside, &[PurgeUnlocked], Check::PurgedIsGone);
 }
 
 #[test]
 fn what_a_shard_removes_by_itself_does_not_disturb_a_move() {
-    // The new parent (3) and its parent (2) are removed, and come back below the directory that moves into
-    // them.
+    // The new parent (3) and its parent (2) are removed, then undeleted under the directory that is being
+    // moved into them.
     let below_itself =
         Scenario::new(&[0, 0, 2], 0).may_go(3, 2).may_go(2, 0).moved(1, 0, 3).undelete(1, 1).undelete(0, 2);
     for weakness in [UndeleteShares, OneLook] {
@@ -102,7 +103,7 @@ fn what_a_shard_removes_by_itself_does_not_disturb_a_move() {
 #[test]
 fn a_replaced_directory_is_locked_and_an_owner_that_stays_is_not_set() {
     goes_wrong(Scenario::new(&[0, 0, 2], 0).moved_over(1, 2), &[ReplaceUnlocked], Check::OneVisibleName);
-    // In this one, a shard may remove the moved directory from its new name.
+    // Pick a scenario in which a shard may remove the moved directory from its new name.
     let mut all = Scenario::every_replacement(2, 0).into_iter();
     let removed = all.find(|scenario| !scenario.removals.is_empty()).unwrap();
     goes_wrong(removed, &[SetSameOwner], Check::StepSucceeds);

@@ -1,18 +1,21 @@
-//! What 0.4.0 was the first to store still has its effect: versions, locks, a group, a share link and a large
-//! directory.
+//! Checks that the features first stored by 0.4.0 still work: versions, locks, a group, a share link and a
+//! large directory.
 //!
-//! The link and the locks end, so their checks go by the date. The system tests read lifecycle and CORS rules
-//! through S3.
+//! The link and the locks expire, so their checks depend on the current date. The system tests read lifecycle
+//! and CORS rules through S3.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use eggs_tests::{Ctl, Up, get, scratch, write_private};
 
-/// 2028-01-02 15:54:30 UTC, and a little later in the cluster with three replicas.
+/// Expiry of the share link: 2028-01-02 15:54:30 UTC. The link in the cluster with three replicas expires a
+/// little later.
 const LINK_ENDS: Duration = Duration::from_secs(1_830_441_270);
-/// 2077-01-01 03:54:30 UTC, likewise. The locked snapshot ends then, too.
+/// Expiry of the locks and the locked snapshot: 2077-01-01 03:54:30 UTC. They expire a little later in the
+/// cluster with three replicas.
 const LOCKS_END: Duration = Duration::from_secs(3_376_698_870);
-/// The files of `/lab/many`, which was removed after the locked snapshot. They were enough for an index.
+/// Number of files in `/lab/many`, enough for the directory to get an index. The directory was removed after
+/// the locked snapshot was taken.
 const MANY: usize = 3000;
 
 pub fn assert_in_effect(up: &Up) {
@@ -23,12 +26,13 @@ pub fn assert_in_effect(up: &Up) {
     assert_large_directory(&ctl);
 }
 
-/// Ask this after the cluster has answered: what has not ended now had not ended then.
+/// Returns whether `end` has passed. Call this after the cluster has replied: anything that has not expired
+/// by now had not expired when the request was handled.
 pub fn has_passed(end: Duration) -> bool {
     SystemTime::now() >= UNIX_EPOCH + end
 }
 
-/// The contents of `/lab/result`.
+/// Returns the expected contents of `/lab/result`.
 pub fn result() -> String {
     (1..=100).map(|n| format!("{n}\n")).collect()
 }

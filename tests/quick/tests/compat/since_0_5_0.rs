@@ -1,7 +1,7 @@
-//! Checks what 0.5.0 was the first to store: fitted spans, the chosen number of losses, and a share link with
-//! a password.
+//! Checks the features first stored by 0.5.0: fitted spans, the configured number of tolerated losses, and a
+//! share link with a password.
 //!
-//! The system tests check that the fitted spans still follow the drives, and read the versions of a moved
+//! The system tests check that the fitted spans still adapt to the drives, and read the versions of a moved
 //! file through S3.
 
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,8 @@ use eggs_tests::{Ctl, TOO_LONG, Up, get};
 
 use super::since_0_4_0::{has_passed, result};
 
-/// 2028-01-05 10:31:18 UTC. The link in the cluster with three replicas ends a little later.
+/// Expiry of the share link: 2028-01-05 10:31:18 UTC. The link in the cluster with three replicas expires a
+/// little later.
 const LINK_ENDS: Duration = Duration::from_secs(1_830_681_078);
 
 pub fn assert_in_effect(up: &Up) {

@@ -1,4 +1,4 @@
-//! What a cluster holds, as its commands tell it.
+//! Describes a cluster's contents using the output of `eggsctl` commands.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -6,9 +6,12 @@ use std::os::unix::ffi::OsStringExt as _;
 use eggs_tests::Ctl;
 use serde_json::{Value, json};
 
-/// Everything that does not depend on when and where it is asked: names, attributes, checksums of contents,
-/// dead entries. After 0.1.0 also special files, versions, snapshots and users; after 0.2.0 also quotas, a
-/// key and grants; after 0.3.0 also groups. Locks and snapshots that end are left to [`super::since_0_4_0`].
+/// Returns all cluster state that does not depend on when or where it is queried: names, attributes, content
+/// checksums and dead entries.
+///
+/// Releases after 0.1.0 add special files, versions, snapshots and users. Releases after 0.2.0 add quotas, a
+/// key and grants, and releases after 0.3.0 add groups. Locks and snapshots that expire are checked by
+/// [`super::since_0_4_0`].
 pub fn describe(release: &str, ctl: &Ctl) -> Value {
     let entries = ctl.ok("ls -R --json /").json();
     let of_type = |kind: &str| -> Vec<OsString> {
@@ -56,13 +59,13 @@ pub fn describe(release: &str, ctl: &Ctl) -> Value {
     held
 }
 
-/// Whether `release` is `first` or a later one.
+/// Returns whether `release` is `first` or later.
 pub fn is_since(release: &str, first: &str) -> bool {
     let number = |part: &str| part.parse::<u32>().expect("a version");
     release.split('.').map(number).ge(first.split('.').map(number))
 }
 
-/// The names and contents that a snapshot keeps.
+/// Returns the names and file contents in a snapshot.
 fn kept(ctl: &Ctl, snapshot: &Value) -> Value {
     let ask =
         |words: &str, path: OsString| ctl.with(&format!("{words} --at {}", snapshot["at_ns"]), &[&path]).ok();
@@ -89,17 +92,18 @@ fn path_of(row: &Value) -> OsString {
     }
 }
 
-/// Files that were removed, with their contents: one by itself, one with its directory.
+/// Returns the paths and contents of two removed files. One was removed on its own, the other with its
+/// directory.
 fn removed() -> [(&'static str, Vec<u8>); 2] {
     [("/tree/gone", lines("gone", 90_000)), ("/tree/old-dir/file", lines("in", 35))]
 }
 
-/// As the stored files were filled: numbered lines, cut off.
+/// Generates contents the same way as for the stored files: numbered lines, truncated to `bytes`.
 fn lines(word: &str, bytes: usize) -> Vec<u8> {
     (0..).flat_map(|n| format!("{word} {n}\n").into_bytes()).take(bytes).collect()
 }
 
-/// Brings back what was removed, and writes something new.
+/// Undeletes the removed files and writes new ones.
 pub fn change(ctl: &Ctl) {
     ctl.ok("undelete /tree/gone");
     ctl.ok("undelete -r /tree/old-dir");
@@ -108,7 +112,7 @@ pub fn change(ctl: &Ctl) {
 }
 
 /// # Panics
-/// When what [`change`] did is not there.
+/// Panics if the changes made by [`change`] are missing.
 pub fn assert_changed(ctl: &Ctl) {
     for (path, contents) in removed() {
         assert!(ctl.run(["cat", path]).ok().stdout == contents, "{path} has other contents");
@@ -120,7 +124,7 @@ pub fn assert_changed(ctl: &Ctl) {
     }
 }
 
-/// What differs from what is expected. An object may say more than it did.
+/// Returns the differences between `expected` and `found`. Extra fields in a found object are allowed.
 pub fn differences(expected: &Value, found: &Value) -> Vec<String> {
     let mut differences = Vec::new();
     compare(expected, found, "", &mut differences);

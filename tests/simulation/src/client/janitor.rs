@@ -1,12 +1,15 @@
-//! The janitor: what is to be done `janitor/core` decides, here it is done, over the simulated network.
+//! The simulated janitor. `janitor/core` decides what to do, and this module does it over the simulated
+//! network.
 //!
-//! A round: disks that are away for long are given up; what is due of the past is collected
-//! ([`super::collecting`]); every span of every file is looked at, now and then all its blocks too; what
-//! needs repair is repaired, the most urgent first; what nobody needs is erased. Each janitor looks at the
-//! files of its share ([`super::sharing`]). Janitor 0 does the rest, whichever one the registry has chosen.
+//! Each round writes off disks that have been offline for long, collects the history that is due
+//! ([`super::collecting`]), inspects every span of every file (and occasionally all its blocks), repairs
+//! spans in order of urgency, and erases garbage. Each janitor inspects the files of its share
+//! ([`super::sharing`]). Janitor 0 does the remaining work, regardless of which janitor the registry has
+//! chosen.
 //!
-//! It notes when a block that is the span's is not there although its disk is: nobody may erase what lives,
-//! or take for written what is not, so faults must have damaged it.
+//! The janitor records every block that a span lists but that is missing from an online disk. No component
+//! may erase a live block or treat an unwritten block as written, so an injected fault must have damaged such
+//! a block.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,16 +43,16 @@ use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
 use crate::violation::Check;
 
-/// A disk is given up when it was away for so long: longer than a host is down by itself.
+/// How long a disk must be offline before it is written off. This is longer than an ordinary host outage.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(12);
-/// Spans one round repairs: so that the next look at the disks is not far.
+/// The maximum number of spans that one round repairs, so that the disks are checked again soon.
 const REPAIRS_MAX: usize = 12;
-/// A call of a block service that is not answered by then is not waited for.
+/// The timeout for calls to a block service.
 const BLOCKS_TIMEOUT: u64 = 2 * SECOND;
-/// A shard that does not answer by then is left for the next round.
+/// The time after which an unresponsive shard is left for the next round.
 const PATIENCE: u64 = 10 * SECOND;
 
-/// Every so many rounds look at all blocks.
+/// All blocks are checked once in every `SCRUB_EVERY` rounds.
 const SCRUB_EVERY: u64 = 5;
 
 type BlockOnDisk = (BlockServiceId, BlockId);
@@ -60,25 +63,26 @@ pub(crate) struct Janitor {
     collector: Collector,
     propagator: Propagator,
     share: Rc<Cell<Share>>,
-    /// It also gives up disks, collects and erases.
+    /// Whether this janitor also writes off disks, collects history and erases garbage.
     does_the_rest: bool,
-    /// In the workloads with backups. A janitor that has one also erases.
+    /// The backup runner, in workloads with backups. A janitor that has one also erases garbage.
     backer: Option<Rc<BackupRunner>>,
     restripes: Rc<Gate>,
     watch: Watch,
-    /// Blocks that were found not to be right; true: not to be there.
+    /// The blocks that were found to be bad. The value is true if the block is missing, and false if it is
+    /// corrupt.
     bad: BTreeMap<BlockOnDisk, bool>,
     rounds: u64,
-    /// Every round looks at all blocks, …
+    /// Whether every round checks all blocks.
     thorough: bool,
-    /// … and disks that are away are gone.
+    /// How long a disk must be offline before this janitor writes it off.
     give_up_after: Duration,
 }
 
-/// What a round has found.
+/// Results of one janitor round.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// Spans that needed something, and how many of those were beyond help.
+    /// The number of spans that needed work. `lost` counts how many of them were unrecoverable.
     pub needy: usize,
     pub lost: usize,
     /// Dead entries that were collected.
@@ -87,11 +91,11 @@ pub(crate) struct Findings {
     pub unpropagated: usize,
     /// Blocks to erase, loans to return and files to restripe.
     pub garbage: usize,
-    /// Shards that did not answer, and blocks that were to be looked at and nobody looked at.
+    /// The number of shards that did not reply, plus the blocks that should have been checked but were not.
     pub silent: usize,
 }
 
-/// The task of one life of janitor `number`.
+/// Runs janitor `number` for one process lifetime.
 pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     let mut janitor = Janitor::new(port, Rc::clone(&common)).await;
     janitor.does_the_rest = number == 0;
@@ -119,7 +123,8 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     .await;
 }
 
-/// Works until nothing is left to do; `Err`: what is left after so many rounds.
+/// Runs rounds until no work is left. If work remains after `rounds` rounds, returns the last findings as the
+/// error.
 pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Result<(), Findings> {
     let mut janitor = Janitor::new(port, common).await;
     janitor.thorough = true;
@@ -128,7 +133,8 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Res
     let mut last = Findings::default();
     for _ in 0..rounds {
         last = janitor.round().await;
-        // Of a disk that is away nothing was looked at; it is given up soon.
+        // The blocks on an offline disk were not checked, so continue until the disk is written off, which
+        // happens soon.
         let away = {
             let places = janitor.calls.map.borrow();
             places.disks.iter().any(|(_, disk)| disk.presence() == Presence::Away)
@@ -141,7 +147,7 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Res
     Err(last)
 }
 
-/// Only makes backups.
+/// Runs only backup rounds.
 pub(crate) async fn back_up(port: Port, common: Rc<Common>, rounds: usize) {
     let mut janitor = Janitor::new(port, common).await;
     janitor.back_up_as(Some(Role::Finishing));
@@ -175,7 +181,8 @@ impl Janitor {
     fn back_up_as(&mut self, role: Option<Role>) {
         let role = match self.calls.port.cluster.workload {
             WorkloadKind::Backups => role,
-            // The gate of one janitor does not hold the restripes of another.
+            // Run no relieved janitor here, because one janitor's gate does not block the restripes of
+            // another.
             WorkloadKind::Offsite => role.filter(|&role| role != Role::Relieved),
             _ => None,
         };
@@ -242,7 +249,7 @@ impl Janitor {
     }
 
     async fn give_up(&mut self) {
-        // Its rounds take long: the places it looks at are fresh each time.
+        // Allow any gap between observations. Rounds take a long time, and each one starts with a fresh map.
         let apart = Duration::MAX;
         let limits = Limits { after: Some(self.give_up_after), disks: u32::MAX, share_percent: 100, apart };
         let now = self.calls.port.time();
@@ -256,7 +263,7 @@ impl Janitor {
             self.calls.decommission(&verdict.give_up, true).await;
             self.calls.refresh().await;
         }
-        // At the end of a run, an admin removes the dead disks that the gate waits for.
+        // Simulate an admin who, at the end of a run, removes the dead disks that the gate is waiting for.
         let waits =
             verdict.outlooks.iter().filter(|outlook| outlook.hold() == pb::RepairHold::NothingToRebuild);
         let dead = waits.map(|outlook| BlockServiceId(outlook.block_service)).collect::<Vec<_>>();
@@ -266,9 +273,10 @@ impl Janitor {
         }
     }
 
-    /// Every span of a shard: what needs repair goes to the queue. How many blocks were to be looked at and
-    /// were not: a registry whose leader is new believes that a disk is there which it has not heard of yet,
-    /// and the disk knows better.
+    /// Inspects every span of a shard and queues the spans that need repair.
+    ///
+    /// Returns the number of blocks that should have been checked but were not. This can happen because a new
+    /// registry leader assumes that a disk is online before it has heard from that disk.
     async fn look_at(
         &mut self,
         shard: ShardId,
@@ -313,7 +321,7 @@ impl Janitor {
         }
     }
 
-    /// All spans of files; those that were purged meanwhile are left out.
+    /// Returns all spans of the given files, omitting files that have since been purged.
     async fn open_all(
         &self,
         shard: ShardId,
@@ -341,8 +349,8 @@ impl Janitor {
         Ok(all)
     }
 
-    /// Has every block looked at where it is; the files all of whose blocks are right, and how many blocks
-    /// nobody can say anything of.
+    /// Asks the block services to check every block. Returns the files whose blocks are all intact, and the
+    /// number of blocks whose state is unknown.
     async fn check(&mut self, opened: &[(u64, Vec<pb::Span>)]) -> (Vec<u64>, usize) {
         let mut by_host: BTreeMap<NodeId, Vec<pb::ExpectedBlock>> = BTreeMap::new();
         let mut unseen: BTreeSet<BlockOnDisk> = BTreeSet::new();
@@ -377,7 +385,7 @@ impl Janitor {
         (right, unseen.iter().filter(|place| !self.bad.contains_key(place)).count())
     }
 
-    /// Looks at the span again, and replaces what it must not keep.
+    /// Reads the span again and replaces the blocks that it must not keep.
     async fn repair(&mut self, key: SpanKey) -> Result<(), FileError> {
         let SpanKey { file, offset } = key;
         let op = Read::GetSpans(pb::GetSpans {
@@ -410,7 +418,8 @@ impl Janitor {
             .collect();
         let common = Rc::clone(&self.common);
         let placed = move || {
-            // They were looked for after the shard had named them, and the shard names them still.
+            // These blocks were found missing after the shard had listed them, and the shard still lists
+            // them.
             let missing = missing.into_iter().map(|(service, block)| (file, service, block));
             common.missing.borrow_mut().extend(missing);
         };
@@ -447,7 +456,7 @@ impl Janitor {
         self.calls.replace_blocks(file, span, &step.need.copy, self.until(), || {}, None).await
     }
 
-    /// Erases what nobody needs; how much there was.
+    /// Erases a shard's garbage and returns how much there was.
     async fn sweep(&self, shard: ShardId) -> Result<usize, GaveUp> {
         let mut after_file = 0;
         let mut count = 0;
@@ -497,7 +506,8 @@ impl Janitor {
         Ok(())
     }
 
-    /// Gives plain spans to some of the files that their writers have marked; how many it has tried.
+    /// Restripes some of the files that their writers have marked, so that they get plain spans. Returns the
+    /// number of files attempted.
     async fn restripe_marked(&self, shard: ShardId) -> Result<usize, GaveUp> {
         let op = Read::ListMarked(pb::ListMarked { after_file: 0, limit: 4 });
         let Ok(ShardAnswer::ListMarked(page)) = self.calls.read(shard, op, self.until()).await? else {
@@ -521,7 +531,7 @@ impl Janitor {
         let is_known = |block: &pb::GarbageBlock| {
             self.calls.map.borrow().disks.knows(BlockServiceId(block.block_service))
         };
-        // A disk that is not known may be gone, or new.
+        // Refresh the map first, because an unknown disk may be either removed or new.
         if !garbage.iter().all(is_known) && !self.calls.refresh().await {
             return erased;
         }
@@ -566,7 +576,7 @@ impl Calls {
         self.map.borrow().services.get(&BlockServiceId(service)).map(|(host, _)| *host)
     }
 
-    /// What is wrong with each block. Empty if the host does not answer.
+    /// Returns the error, if any, for each block. The result is empty if the host does not reply.
     pub(super) async fn check_blocks(
         &self,
         host: NodeId,
@@ -580,7 +590,7 @@ impl Calls {
     }
 }
 
-/// The blocks of a span, and last its copy.
+/// Returns the blocks of a span, followed by its bucket copy.
 pub(super) fn expected(span: &pb::Span) -> impl Iterator<Item = pb::ExpectedBlock> {
     span.sized_blocks().map(|(&pb::Block { block_service, block, crc, .. }, size)| pb::ExpectedBlock {
         block_service,

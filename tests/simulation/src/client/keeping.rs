@@ -1,4 +1,5 @@
-//! How long the past is kept: clients set policies, make snapshots, and hold files that they read.
+//! History retention: clients set policies, take snapshots, and send keep-alives for the files that they
+//! read.
 
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::registry_request::Op as RegistryOp;
@@ -13,19 +14,20 @@ use crate::bug::Bug;
 use crate::history::{Claim, Outcome};
 use crate::kernel::{MILLISECOND, SECOND};
 
-/// What policies keep.
+/// The retention periods from which policies choose.
 const KEEP: [u64; 4] = [0, 2 * SECOND, 6 * SECOND, 30 * SECOND];
-/// [`Bug::ThinnedIsAbsent`]: how often a file is saved. Policies keep one old version then.
+/// How many times a file is saved under [`Bug::ThinnedIsAbsent`]. Policies then keep one old version.
 const SAVED: usize = 4;
 
 impl Workload {
     pub(super) async fn keep(&self) {
-        // Snapshots are of instants at which all shards remembered what was, whatever the clocks say.
+        // Wait long enough after the upgrade that, despite clock skew, every shard already kept history at a
+        // snapshot's instant.
         let apart = if self.port().cluster.has_near_clocks() { 2 * SECOND } else { 15 * SECOND };
         if self.common.raised_at.get().is_none_or(|raised_at| self.port().now() < raised_at + apart) {
             return;
         }
-        // What it has heard may be old.
+        // Refresh first, because the last cluster time that this client has seen may be old.
         self.calls.refresh().await;
         match self.port().below(10) {
             0..3 => {
@@ -47,16 +49,16 @@ impl Workload {
         }
     }
 
-    /// Whether this run makes names lose old versions while their directories stay whole. Without help that
-    /// is rare: a collected entry without a newer version ends the past of its whole directory, and hides
-    /// what the names say.
+    /// Returns whether this run deliberately makes names lose old versions while their directories stay
+    /// readable. That rarely happens by chance: collecting an entry without a newer version cuts off the
+    /// history of its whole directory, which hides the state of the individual names.
     fn thins(&self) -> bool {
         self.port().cluster.bug == Some(Bug::ThinnedIsAbsent)
     }
 
     async fn set_policy(&self) {
         let directory = if self.port().chance(40) { InodeId::ROOT } else { self.directory() };
-        // In half of the runs no policy counts versions, so entries go by their age alone.
+        // In half of the runs no policy limits the number of versions, so entries expire by age alone.
         let counts = self.common.seed.is_multiple_of(2) && self.port().chance(50);
         let mut set = pb::Kept {
             keep_ns: Some(KEEP[self.port().below(KEEP.len())]),
@@ -80,15 +82,15 @@ impl Workload {
                 let claims = vec![Claim::Gone(directory), Claim::PurgedInode(directory)];
                 self.refused(id, Claim::AnyOf(claims));
             }
-            // It was changed too often; or it was answered "later" until the patience was over.
+            // The policy was changed too often, or the shard returned transient errors until the deadline.
             Some(ShardError::Malformed) if !now => self.end(id, Outcome::Refused, Vec::new()),
             Some(error) if error.retry() != Retry::Never => self.end(id, Outcome::Refused, Vec::new()),
             Some(error) => self.fail(id, &format!("refused with {error:?}")),
         }
     }
 
-    /// The directory of a snapshot moves away, and its parent is removed (GC-9). That is rare by chance
-    /// alone.
+    /// Takes a snapshot of a directory, moves the directory away, and removes its former parent (GC-9). This
+    /// sequence rarely happens by chance.
     async fn snapshot_and_move(&self) {
         let Some(above) = self.make_for_trap(self.directory()).await else { return };
         let Some(top) = self.make_for_trap(above.1).await else { return };
@@ -99,7 +101,7 @@ impl Workload {
         }
     }
 
-    /// Its instant is `back` nanoseconds ago.
+    /// Takes a snapshot of the instant `back` nanoseconds ago.
     async fn make_snapshot(&self, directory: InodeId, back: u64) {
         let at = Time(self.port().heard().0.saturating_sub(back));
         let name = format!("{}{:x}", self.prefix, self.port().below(1 << 30));
@@ -112,7 +114,7 @@ impl Workload {
                 self.common.snapshots.borrow_mut().push((directory, name));
                 self.end(id, Outcome::Acknowledged, made);
             }
-            // It took too long, and the instant is too old by now.
+            // The request took so long that the instant is now too old.
             Ok(RegistryAnswer::Error(_)) => self.end(id, Outcome::Refused, Vec::new()),
             Err(GaveUp) => self.gave_up(id),
             Ok(other) => self.fail(id, &format!("answered {other:?}")),
@@ -135,11 +137,12 @@ impl Workload {
         let answer = self.calls.registry(op, self.calls.patience()).await;
         self.common.look_at_all.set(true);
         match answer {
-            // RG-31. No other client removes it.
+            // No other client removes this snapshot, so the removal must succeed even if it was retried
+            // (RG-31).
             Ok(RegistryAnswer::Error(error)) if is_remembered => {
                 self.fail(id, &format!("refused: {error:?}"));
             }
-            // Below level 3, an answer that was lost is followed by one that says that it is not there.
+            // Below level 3, the retry after a lost reply reports that the snapshot does not exist.
             Ok(RegistryAnswer::Pin(_) | RegistryAnswer::Error(_)) => {
                 self.end(id, Outcome::Acknowledged, removed);
             }

@@ -1,5 +1,5 @@
-//! Reads the versions of a key with the machines of `client/core/src/versions`, as the client library does.
-//! Each call returns `None` if a request has failed.
+//! Reads the versions of a key with the state machines of `client/core/src/versions`, as the client library
+//! does. Each call returns `None` if a request has failed.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +14,7 @@ use crate::kernel::SECOND;
 
 const PATIENCE: u64 = 30 * SECOND;
 
-/// What a reader of a key gets who asks for no version.
+/// The result of reading a key without specifying a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shown {
     Nothing,
@@ -22,7 +22,7 @@ pub(crate) enum Shown {
 }
 
 impl Calls {
-    /// All versions, newest first.
+    /// Returns all versions, newest first.
     pub async fn versions(&self, key: &Key) -> Option<Vec<KeyVersion>> {
         let mut versions = Vec::new();
         let take = |step: Step| {
@@ -41,7 +41,8 @@ impl Calls {
         Some(planner.finish(&reader))
     }
 
-    /// Reads an instant (0: now). Its history may be gone, which counts as a failure.
+    /// Reads the key at an instant (0 means now). If the history for that instant is gone, the read counts as
+    /// failed.
     pub async fn shown(&self, key: &Key, at: Time) -> Option<Shown> {
         let components = vec![key.edge.name.clone()];
         let walk = pb::Walk { start: key.edge.directory.0, components, at: at.0, ..Default::default() };
@@ -54,7 +55,7 @@ impl Calls {
         }
     }
 
-    /// The dead entries of the bucket that own a directory.
+    /// Returns the bucket's dead entries that own a directory.
     pub(super) async fn removed_directories(&self, key: &Key) -> Option<Vec<pb::Entry>> {
         let op = pb::List { directory: key.prefix.directory.0, dead: true, ..Default::default() };
         let mut entries = self.page_or_empty(op).await?.entries;
@@ -62,7 +63,7 @@ impl Calls {
         Some(entries)
     }
 
-    /// A directory that is gone has an empty page.
+    /// Returns one page of a listing, or an empty page if the directory is gone.
     pub(super) async fn page_or_empty(&self, op: pb::List) -> Option<pb::ListReply> {
         let shard = InodeId(op.directory).shard();
         match self.read(shard, Read::List(op), self.port.now() + PATIENCE).await.ok()? {
@@ -72,7 +73,7 @@ impl Calls {
         }
     }
 
-    /// Finds the directory through its bucket, so versions that no path leads to count as lost.
+    /// Finds the key's directory through its bucket, so that versions that no path leads to count as lost.
     async fn place_of(&self, key: &Key) -> Option<Place> {
         let op = pb::List { directory: key.prefix.directory.0, ..Default::default() };
         let living = self.page_or_empty(op).await?.entries.first().map(|entry| InodeId(entry.target));
@@ -81,7 +82,7 @@ impl Calls {
         Some(Place { versioned: Some(key.versioned.clone()), living, removed })
     }
 
-    /// Passes the steps of a reader to `take`, until that breaks or the versions end.
+    /// Passes the steps of a reader to `take`, until `take` breaks or there are no more versions.
     async fn read_key(&self, key: &Key, mut take: impl FnMut(Step) -> ControlFlow<()>) -> Option<Reader> {
         let place = self.place_of(key).await?;
         let mut reader = Reader::new(place, key.edge.name.clone(), self.port.time());

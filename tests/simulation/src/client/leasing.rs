@@ -1,7 +1,7 @@
-//! The workload `leases`: clients take locks and publish under them, and change and watch keys.
+//! The `leases` workload: clients take locks and publish under them, and change and watch keys.
 //!
-//! They are bad holders. They stand still, renew at the last moment, publish without looking at the clock,
-//! and go away without a word. [`crate::check::leases`] compares what they note.
+//! The clients misbehave as lease holders. They stall, renew at the last moment, publish without checking the
+//! clock, and disappear without notice. [`crate::check::leases`] compares their records.
 
 use std::time::Duration;
 
@@ -22,11 +22,12 @@ use crate::history::{Edge, Outcome};
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::Check;
 
-/// Few, so that clients meet. One has its locks on the shard that it is published on.
+/// The number of files, kept small so that clients contend. One file has its locks on the shard on which it
+/// is published.
 const FILES: usize = 2;
 const LIFETIME_MS: u32 = 1000;
 const LIFETIME: Duration = Duration::from_millis(LIFETIME_MS as u64);
-/// How often a queued request is sent before its client gives up.
+/// How many times a queued request is sent before its client gives up.
 const ASKS_MAX: usize = 8;
 
 /// A lease, and the grant under it.
@@ -41,7 +42,7 @@ struct Holding {
 }
 
 impl Workload {
-    /// Does something with leases now and then. Returns whether it has.
+    /// Occasionally performs a lease operation. Returns whether it did.
     pub(super) async fn lease(&self) -> bool {
         let kind = self.port().below(10);
         let Some(what) = ["lock", "lock", "lock", "key", "key", "expiry"].get(kind) else { return false };
@@ -59,7 +60,7 @@ impl Workload {
         Link::now(self.port())
     }
 
-    /// `None`: there was no answer.
+    /// Sends one write. Returns `None` if there was no reply.
     async fn write_to(&self, shard: ShardId, op: Op) -> Option<pb::WriteResult> {
         self.calls.write(shard, vec![op], self.calls.patience()).await.ok()?.pop()
     }
@@ -68,7 +69,7 @@ impl Workload {
         self.calls.read(shard, read, self.calls.patience()).await.ok()?.ok()
     }
 
-    /// Returns the version that the subject has then.
+    /// Waits for a change and returns the resulting version of the watched lease or key.
     async fn await_change(&self, shard: ShardId, op: pb::AwaitChange) -> Option<u64> {
         let Reply::AwaitChange(reply) = self.read_from(shard, Read::AwaitChange(op)).await? else {
             return None;
@@ -99,7 +100,7 @@ impl Workload {
                 1 | 2 => self.renew_late(holding).await?,
                 _ => self.renew_if_due(holding).await?,
             }
-            // Without an answer the lock must not be given back (LE-5).
+            // If the publication gets no reply, the lock must not be released (LE-5).
             self.publish_fenced(holding, &edge).await?;
         }
         if self.port().chance(90) {
@@ -214,7 +215,7 @@ impl Workload {
         Some(())
     }
 
-    /// Renews about when the leader's timer runs out.
+    /// Renews the lease at about the time when the leader's timer expires.
     async fn renew_late(&self, holding: &mut Holding) -> Option<()> {
         let left = (holding.tenure.trusted_until() + LIFETIME / 5).saturating_sub(self.steady());
         self.port().sleep(left.as_nanos() as u64 + self.port().below(4 * MILLISECOND as usize) as u64).await;
@@ -247,7 +248,7 @@ impl Workload {
 
     // ---- keys ----
 
-    /// Reads a key, and changes it if it is still the same.
+    /// Reads a key, then changes it on the condition that it has not changed since.
     async fn change_key(&self, id: u32) -> Option<()> {
         let directory = if self.port().chance(70) { InodeId::ROOT } else { self.directory() };
         let key = Edge { directory, name: "key".into() };
@@ -286,7 +287,7 @@ impl Workload {
         Some(())
     }
 
-    /// Puts a key of its own with a lifetime, and waits until it goes.
+    /// Writes a private key with a lifetime and waits until the key expires.
     async fn watch_expiry(&self, id: u32) -> Option<()> {
         let directory = self.directory();
         let name = bytes::Bytes::from(format!("brief{id}"));

@@ -1,5 +1,5 @@
-//! The workload `links`: files get hard links on all shards, and are saved through them, while their names
-//! are moved, deleted, undeleted and purged. Each save adds one to the group id, so a look knows whether it
+//! The `links` workload: files get hard links on all shards and are saved through them, while their names are
+//! moved, deleted, undeleted and purged. Each save increments the group id, so a reader can tell whether it
 //! sees a version older than an acknowledged one (LN-4).
 
 use eggs_proto::names::{ANCHORED, stub};
@@ -14,9 +14,9 @@ use super::workload::{SHARED_NAMES, Workload};
 use crate::history::{Edge, Outcome};
 use crate::violation::Check;
 
-/// Few enough that most shared names are taken.
+/// The number of directories, small enough that most shared names are taken.
 const DIRECTORIES: usize = 4;
-/// In percent: clients that end between the two steps of a link across shards.
+/// The percentage of clients that stop between the two steps of a cross-shard link.
 const ENDS_BETWEEN: u32 = 10;
 
 impl Workload {
@@ -50,7 +50,7 @@ impl Workload {
         self.calls.write(InodeId(inode).shard(), vec![op], self.calls.patience()).await.ok()?.pop()
     }
 
-    /// Some file with a shared name, once all shards know links.
+    /// Returns a random file with a shared name, once all shards support links.
     async fn some_file(&self) -> Option<(Edge, pb::Attributes)> {
         self.calls.registry_remembers().then_some(())?;
         let (directory, saved) = (self.directory(), self.common.saved.borrow().clone());
@@ -84,7 +84,7 @@ impl Workload {
         self.hard_link(self.some_file().await?, self.shared_edge()).await
     }
 
-    /// Often leaves a file that has only deleted names.
+    /// Links a file and deletes both names, which often leaves the file with only deleted names.
     async fn link_and_delete(&self) -> Option<()> {
         let ((old, found), new) = (self.some_file().await?, self.shared_edge());
         self.hard_link((old.clone(), found), new.clone()).await;
@@ -119,7 +119,7 @@ impl Workload {
         self.write_at(link, Op::MarkLink(pb::MarkLink { link, named: false, at: died_at })).await.map(drop)
     }
 
-    /// Publishes the next version of a file as a mount does. It may get its first link meanwhile.
+    /// Publishes the next version of a file as a mount does. The file may get its first link in the meantime.
     async fn save(&self) -> Option<()> {
         let (edge, found) = self.some_file().await?;
         let (edge, expected) = match found.linked {

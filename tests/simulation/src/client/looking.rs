@@ -1,4 +1,4 @@
-//! What changes nothing, and attributes: walks, lists, reads, now and in the past.
+//! Attribute changes and read-only operations: walks, listings and reads, of both the present and history.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ use crate::history::{Claim, Edge, Expect, Outcome};
 use crate::kernel::MILLISECOND;
 use crate::violation::Check;
 
-/// A name is not told of an instant: its directory cannot be read then any more, or what had the name was
-/// purged.
+/// Returns the claim that a name cannot be resolved at an instant, because its directory is no longer
+/// readable at that instant or its target was purged.
 fn not_kept(edge: Edge, at: Time) -> Claim {
     Claim::AnyOf(vec![Claim::NotKept { directory: edge.directory, at }, Claim::Lost { edge, at }])
 }
 
 impl Workload {
-    /// Walks one name; what it found is a claim of its own.
+    /// Walks one name and records the result as a separate claim.
     pub(super) async fn walk(
         &self,
         edge: &Edge,
@@ -46,7 +46,7 @@ impl Workload {
         self.end_walk(id, edge, at, reply)
     }
 
-    /// Takes in what a walk of one name found.
+    /// Records the result of walking one name.
     fn end_walk(
         &self,
         id: u32,
@@ -75,7 +75,8 @@ impl Workload {
         (stopped.is_none()).then_some(reply)
     }
 
-    /// Looks at one name at every replica of its shard: who does not lead must not say what it thinks.
+    /// Looks up one name on every replica of its shard. A replica that is not the leader must not answer from
+    /// its own state.
     pub(super) async fn look_everywhere(&self, edge: &Edge) {
         let shard = edge.directory.shard();
         for node in self.calls.replicas_of(shard) {
@@ -86,7 +87,7 @@ impl Workload {
                 ..pb::Walk::default()
             });
             match self.calls.shard_at(node, shard, walk).await {
-                // What it says depends on the coordinator.
+                // The result depends on the coordinator.
                 Some(ShardAnswer::Walk(reply)) if reply.locked_by != 0 => {
                     self.end(id, Outcome::Refused, Vec::new());
                 }
@@ -94,7 +95,7 @@ impl Workload {
                     self.end_walk(id, edge, None, reply);
                 }
                 Some(other) => self.fail(id, &format!("answered {other:?}")),
-                // It does not lead, or is not there.
+                // The replica is not the leader, or is offline.
                 None => self.end(id, Outcome::Refused, Vec::new()),
             }
         }
@@ -115,7 +116,7 @@ impl Workload {
         let until = self.calls.patience();
         let attributes = match reply.attributes {
             Some(attributes) => attributes,
-            // Moved here from a shard of another host.
+            // The file was moved here from a shard on another host.
             None => {
                 let stat = pb::shard_request::Op::Stat(pb::Stat { inode: inode.0, ..pb::Stat::default() });
                 match self.calls.read(inode.shard(), stat, until).await {
@@ -140,7 +141,7 @@ impl Workload {
         }
     }
 
-    /// The inode was not there any more.
+    /// Ends the operation with the claim that the inode was purged.
     fn purged(&self, id: u32, inode: InodeId) {
         self.end(id, Outcome::Acknowledged, vec![Claim::PurgedInode(inode)]);
     }
@@ -175,7 +176,7 @@ impl Workload {
             directory: directory.0,
             limit: 1000,
             at: at.map_or(0, |at| at.0),
-            // Else it is refused when it cannot say all.
+            // Unless this is set, the shard rejects a listing that it cannot answer completely.
             goes_on: at.is_some() && self.port().chance(50),
             ..pb::List::default()
         };
@@ -185,7 +186,7 @@ impl Workload {
             Err(ShardError::NotFound) if at.is_none() => {
                 return self.end(id, Outcome::Acknowledged, vec![Claim::Gone(directory)]);
             }
-            // It was made after that instant, and the replica has not come so far.
+            // The directory was created after that instant, and the replica has not applied its creation yet.
             Err(ShardError::NotFound) => pb::ListReply::default(),
             Err(error) => match at.filter(|_| error == ShardError::Collected) {
                 Some(at) => {
@@ -212,7 +213,7 @@ impl Workload {
         self.end(id, Outcome::Acknowledged, names.into_iter().map(claim).collect());
     }
 
-    /// An instant that has been: mostly a recent one, sometimes any since the cluster was made.
+    /// Returns a past instant. It is usually recent, but may be any instant since the cluster was created.
     pub(super) fn past(&self) -> Time {
         let now = self.port().heard();
         let age = self.port().now().max(2);
@@ -229,7 +230,7 @@ impl Workload {
         self.walk(&edge, Some(self.past()), false).await;
     }
 
-    /// Several components, over as many hosts as it takes; the last edge is what is claimed.
+    /// Walks a path of several components, across as many hosts as needed. Only the last edge is claimed.
     pub(super) async fn walk_path(&self) {
         let start = if self.port().chance(70) { InodeId::ROOT } else { self.directory() };
         let path: Vec<Bytes> = (0..1 + self.port().below(4)).map(|_| self.name()).collect();
@@ -288,7 +289,7 @@ impl Workload {
 
     // ---- attributes ----
 
-    /// Sets the mode to the operation's number, or looks what it is or was.
+    /// Sets the mode of an inode to the operation's number, or reads its current or a past mode.
     pub(super) async fn attributes_of(&self) {
         let edge = self.used_edge();
         let Some(inode) = self.find(&edge).await else { return };
@@ -334,7 +335,7 @@ impl Workload {
                 };
                 self.end(id, Outcome::Acknowledged, vec![claim]);
             }
-            // It was made later, and the replica has not come so far.
+            // The inode was created after that instant, and the replica has not applied its creation yet.
             Ok(None) if at.is_some() => self.end(id, Outcome::Acknowledged, Vec::new()),
             Ok(None) => self.purged(id, inode),
             Err(Some(what)) => self.fail(id, &what),
@@ -342,14 +343,15 @@ impl Workload {
         }
     }
 
-    /// Whether the shard of an inode has the level at which it remembers what was. It may have it, and not
-    /// say so.
+    /// Returns whether the inode's shard is known to be at the level that keeps history. The result may be
+    /// false even if it is.
     pub(super) async fn has_past(&self, inode: InodeId, until: u64) -> bool {
         let found = self.attributes_at(inode, None, until).await;
         matches!(found, Ok(Some(attributes)) if attributes.changed_at != 0)
     }
 
-    /// `Ok(None)`: there is no such inode. An error without words: there was no answer.
+    /// Returns an inode's attributes, or `Ok(None)` if the inode does not exist. `Err(None)` means that there
+    /// was no reply.
     async fn attributes_at(
         &self,
         inode: InodeId,

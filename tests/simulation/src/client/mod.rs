@@ -1,8 +1,8 @@
-//! Clients: each is one task that runs a random workload, call by call, through the loop of `base/wire/core`
-//! and the machines of `client/core`.
+//! Simulated clients. Each is one task that runs a random workload, call by call, through the retry loop of
+//! `base/wire/core` and the state machines of `client/core`.
 //!
-//! The task is a future polled by the world whenever something came for it; there is no executor, no waker
-//! and no clock but the world's.
+//! The task is a future that the simulation polls whenever an event arrives for it. There is no executor or
+//! waker, and the only clock is the simulation's.
 
 pub(crate) mod access;
 mod alone;
@@ -57,7 +57,7 @@ use port::Port;
 
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Makes the task of a client for one of its lives.
+/// A factory that creates a client's task each time the client starts.
 pub(crate) type Program = Rc<dyn Fn(&NodeContext, Port) -> Task>;
 
 pub(crate) struct Client {
@@ -74,7 +74,7 @@ impl Client {
         Client { me, cluster, port, program, task: None }
     }
 
-    /// Begins a new life with this task.
+    /// Starts a new process lifetime with this task.
     pub fn begin(&mut self, kernel: &mut Kernel, task: impl FnOnce(Port) -> Task) {
         self.port = Port::new(&self.me, &self.cluster, kernel.rng.next_u64());
         self.port.set_now(kernel.now);

@@ -1,8 +1,9 @@
-//! A mount whose programs lock files, with the locks core that ships (MT-14).
+//! A simulated mount whose programs lock files, using the production locks core (MT-14).
 //!
-//! A file has a few cells. A program reads those that it has locked, and stamps them if its lock is
-//! exclusive. It may miss an earlier stamp only if that is never published, because its mount has died or
-//! lost its lease. Now and then a mount stands still for longer than its leases last. `jobs` is the shell.
+//! A file has a few cells. A program reads the cells that it has locked, and stamps them if its lock is
+//! exclusive. It may miss an earlier stamp only if that stamp is never published, because the writer's mount
+//! has died or lost its lease. Occasionally a mount stalls for longer than its leases last. `jobs` is the
+//! shell.
 
 mod jobs;
 
@@ -28,25 +29,26 @@ use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::Check;
 
-/// Of each `PERIOD` operations of all clients, this many in a row are mounts, so that they meet.
+/// The number of consecutive mount operations in every `PERIOD` operations of all clients. They are
+/// consecutive so that the mounts contend.
 const MOUNTS: usize = 3;
 const PERIOD: usize = 200;
 const CELLS: usize = 3;
 const PROGRAMS: u64 = 2;
 const CALLS: usize = 6;
-/// A call that waits for longer hangs: no fault lasts that long.
+/// A call that waits longer than this is considered hung, because no fault lasts that long.
 const HANGS_AFTER: u64 = 300 * SECOND;
 
 /// The stamp of each cell. The stamps of a cell count from 1.
 type Cells = [u32; CELLS];
-/// There is one file for each kind of lock.
+/// A stamp, identified by lock kind, cell and value. There is one file for each kind of lock.
 type Stamp = (LockKind, usize, u32);
 
-/// What the programs of all mounts have written.
+/// The stamps that the programs of all mounts have written.
 #[derive(Debug, Default)]
 pub(crate) struct Stamps {
     latest: BTreeMap<LockKind, Cells>,
-    /// The contents of versions, by the operations that have made them.
+    /// The contents of each version, keyed by the operation that created it.
     versions: BTreeMap<u32, Cells>,
     published: BTreeSet<Stamp>,
     missed: BTreeSet<Stamp>,
@@ -56,7 +58,7 @@ struct Mount {
     workload: Workload,
     core: RefCell<Locks>,
     files: RefCell<BTreeMap<Key, OpenFile>>,
-    /// Whether the calls have succeeded.
+    /// Whether each answered call has succeeded.
     answers: RefCell<BTreeMap<RequestId, bool>>,
     programs: Cell<u64>,
     spawned: RefCell<Vec<Task>>,
@@ -70,7 +72,7 @@ pub(super) fn is_due(workload: &Workload) -> bool {
         && workload.common.left.get() % PERIOD < MOUNTS
 }
 
-/// Mounts, and returns when the programs have ended and all locks are given back.
+/// Runs a mount until its programs have ended and all locks are released.
 pub(super) async fn run(workload: Workload) {
     let mount = Rc::new(Mount {
         workload,
@@ -141,7 +143,8 @@ impl Mount {
         self.workload.port().sleep(at.saturating_sub(self.now()).as_nanos() as u64).await;
     }
 
-    /// The locks of one file are on its own shard, and those of the other are not, as after a move.
+    /// Returns the lock identity of the file for `kind`. One file has its locks on its own shard. The other
+    /// has them on a different shard, as after a move.
     fn identity(&self, kind: LockKind) -> u64 {
         InodeId::new(InodeType::File, ShardId((kind as usize % self.workload.common.shards) as u8), 1 << 40).0
     }
@@ -162,8 +165,8 @@ impl Mount {
             let call = LockCall { action, range: self.range(kind), owner, pid: 1, node: NodeId(2), handle };
             self.lock_and_use(key, call).await;
             if port.chance(30) {
-                // It converts its lock, or adds one. It must not wait, since nothing finds deadlocks between
-                // hosts.
+                // Convert the lock or add another one. The program must not wait, because deadlocks between
+                // hosts are not detected.
                 self.lock_and_use(key, LockCall { action: Action::Try, range: self.range(kind), ..call })
                     .await;
             }

@@ -1,5 +1,5 @@
-//! Blocks and contents of published files are replaced, as the janitor does; and by clients, to see what
-//! comes of several who do it at once.
+//! Replaces blocks and contents of published files, as the janitor does. Clients do this too, to test
+//! concurrent replacements.
 
 use std::sync::Arc;
 
@@ -23,9 +23,11 @@ use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
 
 impl Calls {
-    /// Replaces blocks of a published span by copies elsewhere. The answer of PlaceReplacements comes first,
-    /// so whoever gets that far knows that the blocks were the span's then: `placed` is called. `outrun`: the
-    /// file's contents may be swapped between the copying and its end.
+    /// Replaces blocks of a published span with copies on other disks.
+    ///
+    /// `placed` is called once `PlaceReplacements` has succeeded, which proves that the blocks belonged to
+    /// the span at that point. If `outrun` is given, the file's contents may be swapped after the blocks are
+    /// copied and before the copies are swapped in.
     pub async fn replace_blocks(
         &self,
         file: InodeId,
@@ -51,7 +53,7 @@ impl Calls {
         placed();
         let error = match self.write_copies(&stored, there, &eden).await {
             Ok(proofs) => {
-                // Who repairs may stand still, and come back as if nothing had been.
+                // The repairer may stall and then continue as if nothing had happened.
                 if self.port.chance(25) {
                     self.port.sleep(self.port.below(2000) as u64 * MILLISECOND).await;
                 }
@@ -103,12 +105,13 @@ impl Calls {
         Ok(proofs)
     }
 
-    /// Writes what the file holds once more, cut in another way, and swaps it in.
+    /// Rewrites the file's contents with a different span layout and swaps them in.
     pub(super) async fn replace_contents(&self, file: &pb::StoredFile, until: u64) -> Result<(), FileError> {
         self.replace_contents_through(&Gate::default(), file, until).await
     }
 
-    /// The same, but the swap waits for `gate`. That time does not count.
+    /// Works like `replace_contents`, but the swap waits for `gate`. The wait does not count towards the
+    /// deadline.
     pub(super) async fn replace_contents_through(
         &self,
         gate: &Gate,
@@ -118,7 +121,7 @@ impl Calls {
         let inode = InodeId(file.file);
         let mut size = file.size;
         let mut crc = file.crc;
-        // Those are the sums of its own spans.
+        // The listed size and CRC cover only the file's own spans, so fetch the values for the whole file.
         if self.port.cluster.workload.has_loans() {
             let attributes = self.open(inode, until).await?.attributes.unwrap_or_default();
             (size, crc) = (attributes.size, attributes.crc());
@@ -147,7 +150,7 @@ impl Calls {
         refusal(&result).map_or(Ok(()), |error| Err(FileError::Refused(error, result.time)))
     }
 
-    /// Published files of a shard after one, in order.
+    /// Lists the published files of a shard in order, starting after `after_file`.
     pub async fn files_after(
         &self,
         shard: eggs_proto::ShardId,
@@ -165,7 +168,7 @@ impl Calls {
 }
 
 impl Workload {
-    /// A file of a random shard, whoever made it, living or dead.
+    /// Returns a living or dead file from a random shard, regardless of which client created it.
     pub(super) async fn any_file(
         &self,
         calls: &Calls,
@@ -214,7 +217,7 @@ impl Workload {
         moved
     }
 
-    /// Another cut for a random file.
+    /// Restripes a random file.
     pub(super) async fn restripe(&self) {
         let calls = self.calls.with_secret();
         let id = self.begin("restripe".to_owned(), Vec::new());
@@ -231,7 +234,7 @@ impl Workload {
         match outcome {
             Ok(()) => self.end(id, Outcome::Acknowledged, Vec::new()),
             Err(FileError::GaveUp | FileError::Blocks(_)) => self.gave_up(id),
-            // Purged, changed by another swap, or nowhere to go.
+            // The file was purged or changed by another swap, or no disk can take the blocks.
             Err(FileError::Refused(
                 ShardError::NotFound
                 | ShardError::Changed

@@ -1,9 +1,9 @@
-//! The workload `needs`: clients leave versions with a single need each, while others purge and restripe, and
-//! the collector runs.
+//! The `needs` workload: clients create versions that each have a single need, while other clients purge and
+//! restripe and the collector runs.
 //!
-//! Each case has two new directories. Its *home* keeps history for ever if the need relies on that. Its
-//! *scratch* directory keeps none, and any client may purge it at any time. A case ends without a [`Promise`]
-//! if one of its requests is not acknowledged.
+//! Each case has two new directories. Its *home* keeps history forever if the need relies on that. Its
+//! *scratch* directory keeps no history, and any client may purge it at any time. A case ends without a
+//! [`Promise`] if one of its requests is not acknowledged.
 
 use eggs_client_core::needs::Need;
 use eggs_proto::limits::{IN_USE, PAST_ATTRIBUTES_MAX};
@@ -23,9 +23,9 @@ use crate::check::needs::{Access, Promise};
 use crate::history::{Edge, Outcome, contents};
 use crate::kernel::SECOND;
 
-/// Enough for spans with copies and with parity.
+/// A file size large enough for both replicated spans and spans with parity.
 const FILE_BYTES_MAX: usize = 12_000;
-/// Purges mostly go to this many newest directories, whose cases are still under way.
+/// The number of newest directories that most purges target, because their cases are still running.
 const NEWEST: usize = 4;
 
 /// A version, the operation that has written it, and an instant at which it had its name.
@@ -55,7 +55,8 @@ impl Workload {
         };
     }
 
-    /// A run with the bug against a need has only that need, so no other can catch the bug.
+    /// Picks a need. If the planted bug targets a need, only that need is used, so that no other need can
+    /// catch the bug.
     fn some_need(&self) -> Need {
         let needs = Need::ALL.into_iter().filter(|&need| Bug::against(need).is_some()).collect::<Vec<_>>();
         let planted = needs.iter().find(|&&need| self.port().cluster.bug == Bug::against(need));
@@ -129,7 +130,8 @@ impl Workload {
         Some((Written { file, maker, at: Time::ZERO }, Access::Name(home.clone(), Time::ZERO)))
     }
 
-    /// The snapshot is made for an instant since which the mode has changed many times (SH-20).
+    /// Deletes a file that only a snapshot keeps. The file's mode changes many times after the snapshot's
+    /// instant (SH-20).
     async fn delete_pinned(&self, case: &Case) -> Option<(Written, Access)> {
         let written = self.write_new(&case.home).await?;
         let inode = written.file.0;
@@ -146,15 +148,15 @@ impl Workload {
         let written = self.write_new(&case.home).await?;
         let pin = self.pin_home(written, case, u64::MAX).await?;
         self.delete_anywhere(written, case).await?;
-        // The promise holds, however far the thief gets.
+        // The promise must hold no matter how far the attacker gets.
         self.steal(pin, [case.scratch.directory, case.home.directory]).await;
         Some((written, Access::Name(case.home.clone(), written.at)))
     }
 
-    /// Of two programs, one closes the file again.
+    /// Deletes a file that two programs have opened and only one has closed again.
     async fn delete_open(&self, case: &Case) -> Option<(Written, Access)> {
         let written = self.write_new(&case.home).await?;
-        // Clocks jump and drift.
+        // Use only half of the period, because clocks jump and drift.
         let until = self.port().now() + IN_USE.as_nanos() as u64 / 2;
         for (holder, release) in [(1, false), (2, false), (1, true)] {
             let op = pb::HoldFiles { files: vec![written.file.0], holder, release, is_written: false };
@@ -164,7 +166,7 @@ impl Workload {
         Some((written, Access::Open { until }))
     }
 
-    // ---- their steps ----
+    // ---- steps of the cases ----
 
     async fn name_in_new(&self, parent: InodeId, keep_ns: u64) -> Option<Edge> {
         let directory = self.make(self.trap_name(parent), DirectoryOpRoute::Any).await?;
@@ -252,7 +254,7 @@ impl Workload {
         Some(())
     }
 
-    // ---- what others do meanwhile ----
+    // ---- concurrent operations of other clients ----
 
     async fn purge_any(&self) -> Option<()> {
         let all = self.common.purgeable.borrow().len();

@@ -1,5 +1,5 @@
-//! The way of a client, or of a daemon as a client of others, into the world: calls go out, replies and
-//! timeouts come in. It is the link of [`ask`](eggs_wire_core::ask::ask), the loop that ships.
+//! Connects a client, or a daemon acting as a client, to the simulation: calls go out, and replies and
+//! timeouts come in. It is the link for [`ask`](eggs_wire_core::ask::ask), the production retry loop.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,14 +23,14 @@ use crate::bug::Bug;
 use crate::kernel::{Kernel, NodeId, Rpc, SECOND, Timer, wall};
 use crate::nodes::{Cluster, NodeContext, address, node_at};
 
-/// Nothing sleeps for longer.
+/// The maximum duration of a sleep.
 const SLEEP_MAX: u64 = 1 << 62;
 const PROBE_TIMEOUT: u64 = SECOND;
 
 struct Outgoing {
     tag: u64,
     timeout: u64,
-    /// `None`: only the timeout is wanted.
+    /// The message to send, or `None` if this is only a timer.
     message: Option<(NodeId, Rpc, Vec<Bytes>)>,
 }
 
@@ -40,24 +40,24 @@ struct Inner {
     clock: ClientClock,
     rng: ChaCha8Rng,
     outbox: Vec<Outgoing>,
-    /// `None`: asked, nothing came yet; then the reply, or that it took too long.
+    /// The state of each call: `None` while it is pending, then the reply, or `Some(None)` after a timeout.
     calls: BTreeMap<u64, Option<Option<Vec<Bytes>>>>,
-    /// Probes on their way, by tag.
+    /// The probes in flight, by tag.
     probes: BTreeMap<u64, Arc<str>>,
     next_tag: u64,
     lanes: Lanes,
     leaders: Leaders,
 }
 
-/// Cheap to clone; all clones are one.
+/// A client's connection to the simulation. Clones are cheap and share the same state.
 #[derive(Clone)]
 pub(crate) struct Port {
     inner: Rc<RefCell<Inner>>,
     pub cluster: Rc<Cluster>,
 }
 
-/// A call on its way, or a sleep. It gives the reply, or `None` if that takes too long. When it is dropped,
-/// nothing waits for the reply any more.
+/// A call in flight, or a sleep. It resolves to the reply, or to `None` after a timeout. Dropping it stops
+/// waiting for the reply.
 pub(crate) struct Call {
     port: Port,
     tag: u64,
@@ -128,7 +128,7 @@ impl Port {
             outbox: Vec::new(),
             calls: BTreeMap::new(),
             probes: BTreeMap::new(),
-            // No two lives of any node use the same.
+            // Tags are unique across all nodes and restarts.
             next_tag: (me.id.0 as u64) << 48 | me.life << 32 | 1,
             lanes: Lanes::default(),
             leaders: Leaders::new(&registries, seed as usize),
@@ -136,13 +136,13 @@ impl Port {
         Port { inner: Rc::new(RefCell::new(inner)), cluster: Rc::new(cluster.clone()) }
     }
 
-    // ---- the world's side ----
+    // ---- the simulation's side ----
 
     pub fn set_now(&self, now: u64) {
         self.inner.borrow_mut().now = now;
     }
 
-    /// Whether anybody waits for it.
+    /// Delivers a reply or a timeout. Returns whether a caller is waiting for it.
     pub fn arrived(&self, tag: u64, parts: Option<Vec<Bytes>>) -> bool {
         let mut inner = self.inner.borrow_mut();
         if let Some(address) = inner.probes.remove(&tag).filter(|_| parts.is_some()) {
@@ -157,7 +157,7 @@ impl Port {
         }
     }
 
-    /// Hands the network what was asked for.
+    /// Passes the queued calls and timers to the simulation.
     pub fn flush(&self, kernel: &mut Kernel, me: &NodeContext) {
         let outbox = std::mem::take(&mut self.inner.borrow_mut().outbox);
         for call in outbox {
@@ -174,13 +174,13 @@ impl Port {
         self.inner.borrow().now
     }
 
-    /// The cluster's time, as far as this client can tell.
+    /// Returns this client's estimate of the cluster's time.
     pub fn time(&self) -> Time {
         let inner = self.inner.borrow();
         inner.clock.now(Duration::from_nanos(inner.now)).unwrap_or_else(|| wall(inner.now, inner.skew))
     }
 
-    /// The latest time it has heard from servers: what requests carry.
+    /// Returns the latest time received from a server. Requests carry this time.
     pub fn heard(&self) -> Time {
         let inner = self.inner.borrow();
         match self.cluster.bug {
@@ -189,7 +189,7 @@ impl Port {
         }
     }
 
-    /// Lends the client's clock, with the time by its even one.
+    /// Calls `look` with the client's clock and the current monotonic time.
     pub fn clock<R>(&self, look: impl FnOnce(&mut ClientClock, Duration) -> R) -> R {
         let mut inner = self.inner.borrow_mut();
         let now = Duration::from_nanos(inner.now);
@@ -200,7 +200,7 @@ impl Port {
         choose(&mut self.inner.borrow_mut().rng)
     }
 
-    /// A number below `end`.
+    /// Returns a random number below `end`.
     pub fn below(&self, end: usize) -> usize {
         self.random(|rng| rng.random_range(0..end))
     }
@@ -209,13 +209,13 @@ impl Port {
         self.random(|rng| rng.random_range(0..100) < percent)
     }
 
-    /// The numbers of a new write.
+    /// Takes a session slot, which provides the session and sequence number for a new write.
     pub fn take_lane(&self) -> Lane {
         let inner = &mut *self.inner.borrow_mut();
         inner.lanes.take(|| inner.rng.next_u64())
     }
 
-    /// The write with these numbers was answered.
+    /// Releases the session slot of a write that was answered.
     pub fn answered(&self, lane: Lane) {
         let lane = match self.cluster.bug {
             Some(Bug::ReusedSequence) => Lane { sequence: lane.sequence - 1, ..lane },
@@ -224,12 +224,12 @@ impl Port {
         self.inner.borrow_mut().lanes.answered(lane);
     }
 
-    /// Sends a request; its reply, or a timeout, comes under the tag returned.
+    /// Sends a request. Returns the tag under which its reply or timeout is delivered.
     pub fn send(&self, to: NodeId, rpc: Rpc, parts: Vec<Bytes>, timeout: u64) -> u64 {
         self.ask(timeout, Some((to, rpc, parts)))
     }
 
-    /// A timeout comes under the tag returned.
+    /// Starts a timer. Returns the tag under which its timeout is delivered.
     pub fn alarm(&self, after: Duration) -> u64 {
         self.ask(after.as_nanos() as u64, None)
     }
@@ -243,13 +243,13 @@ impl Port {
         tag
     }
 
-    /// What has come of a call; `None`: nothing yet.
+    /// Takes the result of a call, or returns `None` if the call is still pending.
     pub fn take(&self, tag: u64) -> Option<Option<Vec<Bytes>>> {
         let mut inner = self.inner.borrow_mut();
         if matches!(inner.calls.get(&tag), Some(Some(_))) { inner.calls.remove(&tag).flatten() } else { None }
     }
 
-    /// The reply to one of the calls, whichever came; `None` for one that took too long.
+    /// Waits for any of the calls to finish. Returns its tag and its reply, which is `None` after a timeout.
     pub async fn any(&self, tags: &[u64]) -> (u64, Option<Vec<Bytes>>) {
         poll_fn(|_| {
             let come = tags.iter().find_map(|&tag| Some((tag, self.take(tag)?)));
@@ -262,7 +262,7 @@ impl Port {
         Call { port: self.clone(), tag: self.send(to, rpc, parts, timeout) }
     }
 
-    /// Nobody waits for these any more.
+    /// Stops waiting for these calls.
     pub fn forget(&self, tags: &[u64]) {
         let mut inner = self.inner.borrow_mut();
         for tag in tags {

@@ -1,4 +1,5 @@
-//! Probes the hosts whose blocks wait, as the client library does. [`Silences`], which ships, decides.
+//! Probes the hosts that block writes are waiting for, as the client library does. The production
+//! [`Silences`] makes the decisions.
 
 use std::cell::RefMut;
 
@@ -15,19 +16,19 @@ const PROBE_TIMEOUT: u64 = 2 * SECOND;
 #[derive(Default)]
 pub(crate) struct Probes {
     pub silences: Silences<NodeId>,
-    /// The probes on their way, by tag.
+    /// The probes in flight, by tag.
     sent: Vec<(u64, NodeId)>,
 }
 
 impl Calls {
-    /// The disks of silent hosts; none if fewer than `needed` others take blocks.
+    /// Returns the disks of unresponsive hosts, or no disks if fewer than `needed` other disks accept blocks.
     pub fn avoided(&self, needed: usize) -> Vec<u64> {
         let places = self.map.borrow();
         let disks = places.services.iter().filter(|(_, (_, bits))| needed == 0 || flags::writable(*bits));
         self.probes().silences.avoided(disks.map(|(id, (host, _))| (id.0, *host)), needed)
     }
 
-    /// Blocks have waited for these services since the last look.
+    /// Probes hosts as needed, given the services that blocks have waited for since the last check.
     pub(super) fn probe(&self, awaited: impl Iterator<Item = BlockServiceId>) {
         let (places, mut probes) = (self.map.borrow(), self.probes());
         let awaited: Vec<NodeId> = awaited.filter_map(|id| Some(places.services.get(&id)?.0)).collect();
@@ -37,7 +38,8 @@ impl Calls {
         }
     }
 
-    /// Takes in what has come of the probes. A client has one task here, so they do not go on by themselves.
+    /// Processes the results of finished probes. A simulated client has only one task, so probes make no
+    /// progress on their own.
     fn probes(&self) -> RefMut<'_, Probes> {
         let mut probes = self.probes.borrow_mut();
         let Probes { silences, sent } = &mut *probes;
@@ -56,7 +58,7 @@ impl Calls {
         probes
     }
 
-    /// The host refuses it, which is an answer.
+    /// Sends an invalid request as a probe. The host's rejection counts as a reply.
     fn send_probe(&self, host: NodeId) -> u64 {
         self.port.send(host, Rpc::FetchBlock, vec![encode(&pb::FetchBlockRequest::default())], PROBE_TIMEOUT)
     }

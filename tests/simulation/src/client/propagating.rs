@@ -1,5 +1,5 @@
-//! Totals go up to the root, as in `janitor/src/totals.rs`. This janitor also drops climbs halfway, and sends
-//! old reports again.
+//! Propagates totals up to the root, as in `janitor/src/totals.rs`. The simulated janitor also abandons
+//! propagations halfway and resends old reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::calls::{Calls, GaveUp};
 use crate::bug::Bug;
 
-/// In percent: waves after which a climb is dropped, and requests that are kept, and sent again in a later
-/// round.
+/// The percentage of waves after which a propagation is abandoned. `REPEATS` is the percentage of requests
+/// that are kept and resent in a later round.
 const DROPS: u32 = 5;
 const REPEATS: u32 = 20;
 const LATE_MAX: usize = 16;

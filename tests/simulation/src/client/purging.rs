@@ -1,8 +1,8 @@
-//! The purge of a directory without subdirectories, by a user who is admin only there.
-//! `eggs_client_core::needs` decides what it spares.
+//! Purges a directory without subdirectories, as a user who is an admin only for that directory.
+//! `eggs_client_core::needs` decides what the purge spares.
 //!
-//! The purges in `reviving` spare nothing, because they test what shards and the coordinator do with any
-//! request.
+//! The purges in `reviving` spare nothing, because they test how shards and the coordinator handle arbitrary
+//! requests.
 
 use eggs_client_core::needs::{DeadName, Destroyer, Version};
 use eggs_janitor_core::collect::{instants, takes_transaction};
@@ -20,7 +20,7 @@ use super::workload::Workload;
 use crate::bug::Bug;
 
 impl Workload {
-    /// `None`: a request has failed, and the rest was left.
+    /// Purges a directory. If a request fails, skips the remaining entries and returns `None`.
     pub(super) async fn purge_directory(&self, directory: InodeId) -> Option<()> {
         let living = pb::List { directory: directory.0, ..Default::default() };
         for entry in self.entries(living).await?.iter().filter(|entry| InodeId(entry.target).is_link()) {

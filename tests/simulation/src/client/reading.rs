@@ -1,8 +1,9 @@
-//! The workload `readers`: clients with shared holds look at a few directories again and again, and now and
-//! then change them.
+//! The `readers` workload: clients with read delegations repeatedly read a few directories and occasionally
+//! change them.
 //!
-//! The changes are those of the other workloads, and all requests pass through [`super::shared_holds`].
-//! Nothing here judges an answer: `check/readers` compares each one that came from memory with the shard.
+//! The changes come from the other workloads, and all requests pass through [`super::shared_holds`]. This
+//! module does not check replies: `check/readers` compares each reply that was served from memory with the
+//! shard's state.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,17 +18,16 @@ use super::workload::{MODE_BITS, SHARED_NAMES, Workload};
 use crate::history::{Edge, Outcome};
 use crate::kernel::{MICROSECOND, MILLISECOND, SECOND};
 
-/// Few enough that all readers come back to each.
+/// The number of directories, small enough that all readers revisit each one.
 const DIRECTORIES: usize = 5;
-/// Every third phase is without changes, so that recalled directories are granted again.
+/// The length of a phase. Every third phase has no changes, so that recalled delegations are granted again.
 const PHASE: u64 = 4 * SECOND;
-/// In percent: turns with a change, outside the quiet phases.
+/// The percentage of turns that make a change, outside the quiet phases.
 const CHANGES: u32 = 55;
-/// In percent: choices of the directory that all clients prefer during a phase. There grants, recalls and
-/// writes meet.
+/// The percentage of choices that pick the phase's hot directory, where grants, recalls and writes contend.
 const HOT: u32 = 60;
 const LOOKS_PER_TURN: usize = 16;
-/// A reader gives up soon, so that it goes on answering from memory while a shard is away.
+/// A short timeout, so that a reader keeps answering from memory while a shard is offline.
 const PATIENCE: u64 = 700 * MILLISECOND;
 
 impl Workload {
@@ -74,7 +74,7 @@ impl Workload {
         self.calls.read(at.shard(), request, self.port().now() + PATIENCE).await.ok()?.ok()
     }
 
-    /// The inode at which the walk has ended.
+    /// Walks a path and returns the inode at which the walk ended.
     async fn look_up(&self, start: InodeId, components: Vec<Bytes>) -> Option<InodeId> {
         let want_attributes = self.port().chance(80);
         let walk =
@@ -112,8 +112,8 @@ impl Workload {
         }
     }
 
-    /// Looks at a name while another client makes it. The directory is new, so no pause keeps the shard from
-    /// granting it.
+    /// Looks up a name while another client creates it. The directory is new, so no pause prevents the shard
+    /// from granting a delegation on it.
     async fn race(&self) -> Option<()> {
         let id = self.begin("race".to_owned(), Vec::new());
         let directory = self.own_directory(id).await?;
@@ -137,7 +137,8 @@ impl Workload {
         Some(())
     }
 
-    /// Changes what a reader sees of an inode, and no name. A missing name stands for its directory.
+    /// Changes an inode's attributes or policy without changing any name. If the chosen name does not exist,
+    /// its directory is changed instead.
     async fn change_attributes(&self) -> Option<()> {
         let edge = self.hot_edge();
         let inode = self.look_up(edge.directory, vec![edge.name]).await?;

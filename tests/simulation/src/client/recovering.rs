@@ -1,5 +1,5 @@
-//! What fsck does to the shards of a restored cluster. It would first make the loans that are missing, but no
-//! cut may lack one (BK-1).
+//! Simulates what fsck does to the shards of a restored cluster. The real fsck first creates missing loans,
+//! but no cut may lack a loan (BK-1).
 
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
@@ -19,7 +19,7 @@ impl Calls {
         self.write(shard, vec![Op::TrustLoans(pb::TrustLoans { unsure_since })], until).await.map(drop)
     }
 
-    /// Purges the files that have waited for that.
+    /// Purges the files that were waiting for the shard to trust its loans again.
     pub(super) async fn end_recovery(&self, shard: ShardId, until: u64) -> Result<(), GaveUp> {
         let mut op = pb::Check { limit_rows: 500, ..pb::Check::default() };
         loop {

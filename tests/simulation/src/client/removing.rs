@@ -1,5 +1,5 @@
-//! `rm -r` of one directory, as `Directory::remove_below` of the client library does it: one write removes
-//! its files and the directory. One of the files may be locked, and the answer may get lost.
+//! Runs `rm -r` on one directory, like the client library's `Directory::remove_below`: a single write removes
+//! the files and the directory. One of the files may be locked, and the reply may be lost.
 
 use eggs_client_core::single_shard::refusal;
 use eggs_proto::{ShardError, pb};
@@ -11,8 +11,8 @@ use super::workload::Workload;
 use crate::history::{Edge, Outcome};
 
 impl Workload {
-    /// `mv d/f . && rm -r d`, by somebody who has listed `d` before. The move is answered before its old name
-    /// is gone.
+    /// Runs `mv d/f . && rm -r d` as a client that has listed `d` earlier. The move is acknowledged before
+    /// its old name is gone.
     pub(super) async fn remove_with_files(&self) {
         if self.common.raised_at.get().is_none() {
             return;

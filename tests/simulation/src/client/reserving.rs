@@ -1,5 +1,5 @@
-//! Files of one span that are written to reserved places (CL-21, SH-27). Only the workloads `leases` and
-//! `readers` have them.
+//! Single-span files that are written to reserved block locations (CL-21, SH-27). Only the `leases` and
+//! `readers` workloads use them.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use super::files::{FileError, NewFile, one, policies, proof};
 use crate::WorkloadKind;
 
 impl Calls {
-    /// `None`: nothing has happened, and the file must be written in the usual way.
+    /// Writes a file to reserved locations. Returns `None` if the file was not published and must be written
+    /// in the usual way.
     pub(super) async fn write_reserved(
         &self,
         file: &NewFile<'_>,
@@ -30,8 +31,8 @@ impl Calls {
             return Ok(None);
         }
         let Some((kind, encoded)) = only_span(file) else { return Ok(None) };
-        // Here a client writes few files of one kind, so it waits for the places that the library would
-        // reserve for later ones.
+        // A simulated client writes few files of each kind, so it waits for the locations that the library
+        // would reserve for later files.
         let taken = match self.take_places(kind, file.directory, until).await? {
             None => self.take_places(kind, file.directory, until).await?,
             taken => taken,
@@ -48,7 +49,7 @@ impl Calls {
                 (_, Some(Written::Link(link))) => return Ok(Some((link, result.time))),
                 (_, Some(Written::Error(error))) if is_outdated(&error) => {}
                 (Some(error), _) => {
-                    // The refusal is known, whatever becomes of this.
+                    // The link is known to be rejected, regardless of the result of this cleanup.
                     let _ = self.write(kind.shard, abandon, until).await;
                     return Err(FileError::Refused(error, result.time));
                 }
@@ -88,7 +89,7 @@ impl Calls {
         Ok(())
     }
 
-    /// The proofs, if all blocks were written.
+    /// Returns the proofs if all blocks were written.
     async fn write_once_each(&self, blocks: Vec<WriteBlock>, span: &Encoded) -> Option<Vec<Bytes>> {
         let tags =
             blocks.iter().map(|block| self.send_pieces(block, span.slices(block.index))).collect::<Vec<_>>();
@@ -103,7 +104,7 @@ impl Calls {
     }
 }
 
-/// The file as one span in blocks, if it is that.
+/// Returns the encoded file if it fits in a single span that is stored in blocks.
 fn only_span(file: &NewFile<'_>) -> Option<(Kind, Encoded)> {
     let storage = Rules::new(&policies()).ok()?.storage(file.contents.len() as u32).ok()?;
     let Storage::Blocks { layout, .. } = storage else { return None };

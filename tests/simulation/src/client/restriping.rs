@@ -1,5 +1,5 @@
-//! The workload `offsite`. A restripe drops the copies of spans, so there only the janitor restripes, between
-//! the rounds of its bucket.
+//! The `offsite` workload. A restripe drops the bucket copies of spans, so in this workload only the janitor
+//! restripes, between the rounds of its bucket.
 
 use std::cell::Cell;
 
@@ -10,22 +10,22 @@ use super::workload::Workload;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, SECOND};
 
-/// How often those who wait look at a gate.
+/// The interval at which waiters poll a gate.
 const LOOK_INTERVAL: u64 = 20 * MILLISECOND;
-/// The files of each shard that [`all_shards`] restripes.
+/// The number of files per shard that [`all_shards`] restripes.
 const FILES_OF_SHARD: u32 = 3;
 
-/// The janitor's lock between restripes and the round of its bucket. Both end only with the janitor's
-/// process.
+/// The janitor's lock between restripes and the backup round of its bucket. Neither is cancelled unless the
+/// janitor's process ends.
 #[derive(Default)]
 pub(super) struct Gate {
     is_closed: Cell<bool>,
-    /// The restripes that are swapping.
+    /// The number of restripes that are currently swapping.
     inside: Cell<usize>,
 }
 
 impl Gate {
-    /// Does `work` while no restripe swaps.
+    /// Runs `work` while no restripe is swapping.
     pub async fn closed<T>(&self, port: &Port, work: impl Future<Output = T>) -> T {
         self.is_closed.set(true);
         while self.inside.get() > 0 {
@@ -36,7 +36,7 @@ impl Gate {
         outcome
     }
 
-    /// Swaps once the gate is open.
+    /// Runs `swap` once the gate is open.
     pub async fn pass<T>(&self, port: &Port, swap: impl Future<Output = T>) -> T {
         while self.is_closed.get() && port.cluster.bug != Some(Bug::RestripeWithinRound) {
             port.sleep(LOOK_INTERVAL).await;
@@ -48,8 +48,8 @@ impl Gate {
     }
 }
 
-/// Restripes the oldest files of every shard, while no janitor runs. The error is about an answer that cannot
-/// be.
+/// Restripes the oldest files of every shard while no janitor is running. Returns an error if a reply was
+/// invalid.
 pub(crate) async fn all_shards(port: Port) -> Result<(), String> {
     let calls = Calls::join(port).await.with_secret();
     for shard in calls.port.cluster.shards() {
@@ -66,7 +66,7 @@ pub(crate) async fn all_shards(port: Port) -> Result<(), String> {
 }
 
 impl Workload {
-    /// Files come, lend, move and go.
+    /// Runs one random operation, such as creating, borrowing from, moving or removing a file.
     pub(super) async fn one_of_offsite(&self) {
         match self.port().below(40) {
             0 => self.mkdir().await,

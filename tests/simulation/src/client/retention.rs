@@ -1,4 +1,4 @@
-//! Reads the facts by which the collector and purges decide, as `client/src/upkeep` does.
+//! Reads the facts on which the collector and purges base their decisions, as `client/src/upkeep` does.
 
 use eggs_client_core::needs::older::OlderSearch;
 use eggs_client_core::retention::Places;
@@ -10,7 +10,7 @@ use super::calls::{Calls, GaveUp};
 use crate::bug::Bug;
 
 impl Calls {
-    /// All places that decide about a directory.
+    /// Returns all locations that determine a directory's retention.
     pub(super) async fn places(&self, directory: InodeId, until: u64) -> Result<Places, GaveUp> {
         let mut places = Places::default();
         loop {
@@ -42,7 +42,7 @@ impl Calls {
         Ok(places)
     }
 
-    /// The dead entry that an inode had before this one, with its directory.
+    /// Returns the dead entry that an inode had before this one, with its directory.
     pub(super) async fn older_entry(
         &self,
         entry: &pb::Entry,
@@ -61,7 +61,7 @@ impl Calls {
         Ok(search.finish())
     }
 
-    /// The attributes of the inode that a listed entry owns.
+    /// Returns the attributes of the inode that a listed entry owns.
     pub(super) async fn owned_inode(
         &self,
         entry: &pb::Entry,

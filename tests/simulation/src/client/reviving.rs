@@ -1,4 +1,4 @@
-//! What is dead: brought back, or purged.
+//! Undeletes and purges dead entries.
 
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
@@ -11,7 +11,7 @@ use super::calls::{GaveUp, refusal};
 use super::workload::{SHARED_NAMES, Workload};
 use crate::history::{Claim, Death, Edge, Expect, Outcome};
 
-/// Why it was not done, whoever said so.
+/// The reason why a shard or the coordinator rejected an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Refused {
     NotFound,
@@ -42,7 +42,7 @@ impl Refused {
 }
 
 impl Workload {
-    /// Some death in some directory, mostly one that owns what died.
+    /// Returns a random dead entry of a random directory, usually one that owns its inode.
     async fn death(&self) -> Option<Death> {
         let directory = self.directory();
         let deaths = self.deaths(directory).await?;
@@ -53,7 +53,7 @@ impl Workload {
         (!deaths.is_empty()).then(|| deaths[self.port().below(deaths.len())].clone())
     }
 
-    /// Own names are changed by nobody else.
+    /// Returns whether this client may use the name. A client's own names are never changed by other clients.
     fn may_have(&self, edge: &Edge) -> bool {
         self.is_own(edge) || SHARED_NAMES.iter().any(|name| edge.name == name.as_bytes())
     }
@@ -87,7 +87,7 @@ impl Workload {
             let time = Time(result.time);
             match (refusal(&result), result.result) {
                 (None, Some(WriteAnswer::Link(link))) => (Ok(Time(link.created_at)), Some(time)),
-                // Answered "later" until the patience was over: it did not happen.
+                // The shard returned transient errors until the deadline, so the undelete did not happen.
                 (Some(ShardError::Locked), _) => return self.end(id, Outcome::Refused, Vec::new()),
                 (Some(error), _) => (Err((Refused::by_shard(error), format!("{error:?}"))), Some(time)),
                 (None, other) => return self.fail(id, &format!("answered {other:?}")),
@@ -132,7 +132,7 @@ impl Workload {
     pub(super) async fn purge(&self) {
         let Some(death) = self.death().await else { return };
         let target = death.target;
-        // Who made it is not to be learned afterwards.
+        // Read the inode's creator now, because that is impossible after the purge.
         let stat = pb::shard_request::Op::Stat(pb::Stat { inode: target.0, ..pb::Stat::default() });
         let until = self.calls.patience();
         let maker = match self.calls.read(target.shard(), stat, until).await {
@@ -185,7 +185,7 @@ impl Workload {
         self.refused(id, claim);
     }
 
-    /// The dead map of a directory; that it is so is claimed.
+    /// Lists the dead map of a directory and records its entries as claims.
     pub(super) async fn deaths(&self, directory: InodeId) -> Option<Vec<Death>> {
         let id = self.begin(format!("list dead {directory}"), Vec::new());
         let op = pb::List { directory: directory.0, limit: 1000, dead: true, ..pb::List::default() };

@@ -22,30 +22,32 @@ use crate::bug::Bug;
 use crate::check::readers::Remembered;
 use crate::kernel::{MILLISECOND, SECOND};
 
-/// Runs are short, so a lease is taken early.
+/// The number of reads before a lease is taken. It is low because runs are short.
 const READS_BEFORE: u32 = 4;
-/// Every fourth reader has memory for about three directories, and evicts others.
+/// A cache size of about three directories. Every fourth reader uses it, and therefore has to evict
+/// directories.
 const FEW_BYTES: usize = 8 << 10;
 const MANY_BYTES: usize = 1 << 20;
 const JOB_PATIENCE: u64 = 4 * SECOND;
-/// Of the last [`RECENT_MAX`] reads, one in [`AGAIN_STRIDE`] is repeated every [`AGAIN_EVERY`].
+/// The number of recent reads ([`RECENT_MAX`]) that are kept. One in [`AGAIN_STRIDE`] of them is repeated
+/// every [`AGAIN_EVERY`].
 const RECENT_MAX: usize = 32;
 const AGAIN_STRIDE: usize = 8;
 const AGAIN_EVERY: u64 = 40 * MILLISECOND;
 
 pub(crate) struct Reader {
     holds: RefCell<SharedHoldCache>,
-    /// These do not pass through the holds.
+    /// A client whose calls bypass the read delegations.
     calls: Calls,
     common: Rc<Common>,
     recent: RefCell<VecDeque<(ShardId, Op)>>,
-    /// By directory.
+    /// The write delegation token for each directory.
     tokens: RefCell<BTreeMap<u64, u64>>,
-    /// [`Bug::ReaderTrustsLonger`]: how long the last renewal has taken.
+    /// The duration of the last renewal, for [`Bug::ReaderTrustsLonger`].
     lag: Cell<Duration>,
 }
 
-/// Ends a write also if its future is dropped.
+/// A guard that ends a write even if its future is dropped.
 struct OnItsWay<'a>(&'a Reader, Option<InFlightWrite>);
 
 impl Drop for OnItsWay<'_> {
@@ -56,7 +58,7 @@ impl Drop for OnItsWay<'_> {
     }
 }
 
-/// The jobs under way, and the timer for the next.
+/// The running jobs, and the timer for the next job.
 #[derive(Default)]
 struct Jobs<'a> {
     running: Vec<Pin<Box<dyn Future<Output = ()> + 'a>>>,
@@ -85,7 +87,7 @@ impl Reader {
         self.calls.port.cluster.bug == Some(bug)
     }
 
-    /// Answers a request from memory, or sends it by `calls`.
+    /// Answers a request from memory, or sends it through `calls`.
     pub async fn send(
         &self,
         calls: &Calls,
@@ -105,8 +107,9 @@ impl Reader {
         Ok(answer.map(|(reply, _)| reply))
     }
 
-    /// A real client has one token for its exclusive holds, and all its reads show it. Here each held
-    /// directory has its own.
+    /// Adds the directory's token to a read and returns the token. A real client has one token for all its
+    /// write delegations and sends it with every read. In the simulation, each delegated directory has its
+    /// own token.
     fn show_token(&self, op: &mut Op) -> u64 {
         let (Op::Walk(pb::Walk { start: directory, token, .. })
         | Op::List(pb::List { directory, token, .. })) = op
@@ -120,7 +123,7 @@ impl Reader {
         *token
     }
 
-    /// Every answer from memory goes to the checker.
+    /// Answers a read from memory if possible, and passes every such answer to the checker.
     fn remember(&self, shard: ShardId, op: &Op) -> Option<Reply> {
         let now = self.now().saturating_sub(self.lag.get());
         let reply = self.holds.borrow_mut().answer(shard, op, now)?;
@@ -129,7 +132,8 @@ impl Reader {
         Some(reply)
     }
 
-    /// Asks the memory for recent reads again, as other threads do while one waits for a shard. Does not end.
+    /// Repeats recent reads from memory, as other threads do while one thread waits for a shard. Never
+    /// returns.
     async fn read_again(&self) {
         let port = &self.calls.port;
         loop {
@@ -161,7 +165,7 @@ impl Reader {
         let share = asked.as_ref().and_then(|asked| Some(pb::Share { token, ..asked.share.clone()? }));
         let answer = calls.shard_as_is(shard, (op.clone(), share), NO_IDS, until).await?;
         if self.has(Bug::OvertakenReplyKept) {
-            // The read counts as sent when its reply comes.
+            // Treat the read as if it had been sent when its reply arrived.
             asked = asked.and_then(|_| self.holds.borrow_mut().ask(shard, &op));
         }
         if let (Some(asked), Ok((reply, shared))) = (asked, &answer) {
@@ -210,8 +214,8 @@ impl Reader {
         }
     }
 
-    /// Runs the jobs beside `work`. Then half of the readers give their leases back, and the others just go
-    /// away.
+    /// Runs the jobs concurrently with `work`. Afterwards, half of the readers release their leases and the
+    /// others simply disappear.
     pub async fn beside(&self, work: impl Future<Output = ()>) {
         let mut jobs = Jobs::default();
         let mut work = pin!(work);

@@ -1,9 +1,9 @@
-//! What a janitor tells the registry and learns from it: its share, and which disks are empty.
+//! A janitor's exchange with the registry about its share and about which disks are empty.
 //!
-//! Shares change all the time, since janitors crash, are cut off, wait for shards, and say now and then that
-//! they are stuck. Whenever a janitor or the map calls a disk empty, no span may still have a block that was
-//! there before the first search (JA-11, RG-29). Later blocks do not count: a shard with an old map may place
-//! them.
+//! Shares change constantly, because janitors crash, are partitioned, wait for shards, and occasionally
+//! report that they are stuck. Whenever a janitor or the map reports a disk as empty, no span may still have
+//! a block that was on that disk before the first search (JA-11, RG-29). Later blocks do not count, because a
+//! shard with an old map may still place them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,21 +26,21 @@ use crate::bug::Bug;
 use crate::kernel::SECOND;
 use crate::violation::Check;
 
-/// How long a call may take.
+/// The timeout for a call.
 const PATIENCE: u64 = 3 * SECOND;
-/// In percent: heartbeats that say that the janitor is stuck.
+/// The percentage of heartbeats that report the janitor as stuck.
 const STUCK: u32 = 5;
-/// So short that most listings have several pages.
+/// The page size, small enough that most listings have several pages.
 const PAGE: u32 = 3;
 
-/// Disks with at most this many blocks are searched although they stay, because some share has nothing on
-/// them. A disk that is being emptied is in that state only for a moment.
+/// Disks with at most this many blocks are searched even if they are not being drained, because some share
+/// has nothing on them. A disk that is being drained is in that state only briefly.
 const FEW_BLOCKS: usize = 8;
 
-/// Spans by the id of a block of theirs.
+/// Maps a block id to the span that contains the block.
 type Blocks = BTreeMap<u64, SpanKey>;
 
-/// Whether a disk with garbage is empty.
+/// Whether garbage prevents a disk from counting as empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Garbage {
     Ignored,
@@ -55,12 +55,12 @@ pub(crate) struct Witnessed {
 }
 
 impl Witnessed {
-    /// Each block is checked once.
+    /// Removes and returns the blocks recorded for a disk, so that each block is checked only once.
     fn take(&self, disk: BlockServiceId) -> Blocks {
         self.blocks.borrow_mut().remove(&disk).unwrap_or_default()
     }
 
-    /// A restore has brought other spans back.
+    /// Forgets all recorded blocks, because a restore has brought back different spans.
     pub fn forget(&self) {
         self.blocks.take();
     }
@@ -84,7 +84,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Runs beside the janitor's rounds, and is dropped with them.
+    /// Runs the heartbeat loop. This task runs concurrently with the janitor's rounds and is dropped with
+    /// them.
     pub async fn run(self) {
         let boot = self.calls.port.random(RngCore::next_u64).max(1);
         let mut tasks = Vec::new();
@@ -145,11 +146,13 @@ impl Member {
         tasks
     }
 
-    /// A disk that works is not empty while its garbage waits for a backup (BK-2).
+    /// Searches a disk that is being drained. A working disk is not empty while its garbage is waiting for a
+    /// backup (BK-2).
     async fn search_drained(&self, disk: BlockServiceId, presence: Presence) -> (Search, u64) {
         let cluster = &self.calls.port.cluster;
         let cut = self.common.backups.borrow().latest_on_disks(cluster.id, self.common.bucket_id());
-        // A shard lists all its garbage only from level 4 on. The real janitor waits longer than that takes.
+        // A shard lists all its garbage only from level 4 on. The real janitor waits longer than the upgrade
+        // takes.
         let is_raised = self.common.raised_at.get().is_some();
         let Some(cut) = cut.filter(|_| is_raised && presence == Presence::Here) else {
             return self.search(disk, Garbage::Ignored).await;
@@ -165,7 +168,8 @@ impl Member {
         (search, own)
     }
 
-    /// Also returns how many files of its share the disk has.
+    /// Searches all shards for files on a disk. Also returns how many of those files belong to this janitor's
+    /// share.
     async fn search(&self, disk: BlockServiceId, garbage: Garbage) -> (Search, u64) {
         let mut search = Search::new(self.share.get());
         let mut own = 0;
@@ -217,7 +221,7 @@ impl Member {
         Ok(own)
     }
 
-    /// Looks whether the blocks that were on a disk have left their spans.
+    /// Checks that the blocks that were on a disk are no longer in their spans.
     async fn check_empty(&self, disk: BlockServiceId, blocks: Blocks, by: &str) {
         for (block, SpanKey { file, offset }) in blocks {
             let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false, knows_pieces: true };

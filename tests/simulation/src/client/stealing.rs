@@ -1,8 +1,9 @@
-//! A thief with an admin's login and a changed client attacks a locked snapshot (BK-7).
+//! An attacker with a stolen admin login and a modified client attacks a locked snapshot (BK-7).
 //!
-//! Real servers ask the registry about each of its purges, which reads the shards as a client. Here that
-//! client runs before the purge is sent, and its answer travels with the request. So the answer is older than
-//! a real one. Shards and the coordinator take it in by the code that ships.
+//! Real servers check each of the attacker's purges with the registry, which reads the shards as a client. In
+//! the simulation that client runs before the purge is sent, and its result travels with the request, so the
+//! result is older than a real one would be. Shards and the coordinator process the result with the
+//! production code.
 
 use eggs_client_core::needs::{DeadName, Destroyer, Version};
 use eggs_janitor_core::collect::{instants, takes_transaction};
@@ -20,7 +21,8 @@ use super::calls::Calls;
 use super::workload::Workload;
 
 impl Workload {
-    /// Tries to remove the snapshot, to end it early, and to purge all that was deleted in `directories`.
+    /// Tries to remove the snapshot, to end it early, and to purge everything that was deleted in
+    /// `directories`.
     pub(super) async fn steal(&self, pin: pb::Pin, directories: [InodeId; 2]) -> Option<()> {
         let pass = Pass {
             name: "thief".to_owned(),
@@ -44,7 +46,7 @@ impl Workload {
         Some(())
     }
 
-    /// The registry's answer to `CheckPurge` with `only_locks`.
+    /// Computes the registry's reply to `CheckPurge` with `only_locks`.
     async fn check_locks(&self, directory: InodeId, entry: &pb::Entry) -> Option<pb::PurgeCheck> {
         let until = self.calls.patience();
         let answer = self.calls.registry(RegistryOp::ListPins(pb::ListPins::default()), until).await.ok()?;
@@ -73,7 +75,7 @@ impl Workload {
     }
 }
 
-/// Spares nothing, and names no snapshot.
+/// Purges an entry without sparing anything or listing any snapshot.
 async fn purge(thief: &Calls, directory: InodeId, entry: pb::Entry) -> Option<()> {
     let is_transaction = takes_transaction(directory, &entry, LEVEL);
     let pb::Entry { name, died_at, target, owned, .. } = entry;

@@ -48,7 +48,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
         log.set_files(files);
         kernel.note(format_args!("{} has lost a file of its log", me.id));
-        // With the bug, the store has to start as if nothing were wrong.
+        // The planted bug requires the store to start as if nothing were wrong.
         self.spoiled = self.bug != Some(Bug::LossIsGap);
         true
     }

@@ -1,4 +1,4 @@
-//! Builds the cluster of a run: its seed and the options decide everything about it.
+//! Builds the cluster for a run, determined entirely by the seed and the options.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -27,15 +27,15 @@ use crate::trace::Trace;
 use crate::violation::{Check, Violation};
 use crate::{Options, Report, WorkloadKind};
 
-/// They share repair and scrub.
+/// Number of janitors, which share the repair and scrub work.
 const JANITORS: usize = 3;
 const BLOCK_HOSTS: usize = 5;
-/// The first of them also serve the bucket.
+/// Number of block hosts that also serve the bucket.
 const BUCKET_HOSTS: usize = 2;
 /// Disks on one host.
 const DISKS_PER_HOST: usize = 2;
 
-/// The release that has founded the cluster, and the one that its stores of shards begin with.
+/// Returns the release that founded the cluster, and the release that its shard stores start with.
 fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
     if options.workload.has_backups() {
         return (Release::Today, Release::Today);
@@ -51,14 +51,14 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
         };
         return (release, release);
     }
-    // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level
-    // in its first seconds.
+    // All programs were upgraded at the same time, as with `eggsctl up`. The cluster switches to the current
+    // level in its first few seconds.
     let at_once = (Release::V0_1, Release::Today);
-    // Clients change directories alone only after that switch.
+    // Clients change directories without the coordinator only after that switch.
     if !options.faults || options.bug.is_some_and(Bug::is_local_directory_bug) {
         return at_once;
     }
-    // These need today's level, so most of their runs have it from the start.
+    // These workloads need the current level, so most of their runs start with it.
     if matches!(options.workload, WorkloadKind::Needs | WorkloadKind::Versions)
         || (options.workload != WorkloadKind::Names && kernel.chance(800))
     {
@@ -84,7 +84,7 @@ impl World {
         kernel.rng.fill_bytes(&mut secret);
         let chosen = [1, 3, 3, 3, 3, 3, 3, 5].choose(&mut kernel.rng).copied().unwrap_or(3);
         let replicas = options.replicas.unwrap_or(chosen);
-        // As an hour is to a minute.
+        // Scaled down so that a simulated minute stands for an hour.
         let grace = if kernel.chance(750) { 3 * SECOND } else { 120 * SECOND };
         let keep = [0, 2 * SECOND, 10 * SECOND, 30 * SECOND].choose(&mut kernel.rng).copied().unwrap_or(0);
         let steps_lost = if options.bug.is_some_and(Bug::is_local_directory_bug) {
@@ -148,7 +148,7 @@ impl World {
         Ok(world)
     }
 
-    /// How the machines' clocks go: close together, but in some runs those of a minority are far off.
+    /// Sets up the machines' clocks. They are close together, except that in some runs a minority is far off.
     fn set_clocks(&mut self, machines: usize) {
         let replicas = self.cluster.replicas as usize;
         let drift_max = [100, 10_000, 40_000].choose(&mut self.kernel.rng).copied().unwrap_or(100);
@@ -191,7 +191,7 @@ impl World {
             let coordinator = Coordinator::new(&mut self.kernel, me, cluster.clone());
             self.add(Node::Coordinator(Box::new(coordinator)));
         }
-        // With no disk to spare, every one that goes or comes changes the layouts.
+        // The `drives` workload has no spare disks, so every disk that is lost or added changes the layouts.
         let block_hosts = if options.workload == WorkloadKind::Drives { 3 } else { BLOCK_HOSTS };
         for n in 0..block_hosts {
             let me = self.me(machines + n);
@@ -207,7 +207,7 @@ impl World {
                 Box::pin(workload::run(me.id.0, me.life, port, common))
             });
             if n == 1 {
-                // Its clock is wrong, by less than what servers do not believe.
+                // This client's clock is wrong, but not by enough for servers to reject it.
                 self.nodes[id.0].me().skew = CLIENT_AHEAD;
             }
         }

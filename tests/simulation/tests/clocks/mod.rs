@@ -1,7 +1,9 @@
-//! Hosts whose clocks leap, while they run or are off, with the clocks and the registry that ship (RG-43).
+//! Simulates hosts whose clocks jump while running or powered off, using the production clock and registry
+//! code (RG-43).
 //!
-//! No snapshot may end early, and no collector may run by a wrong time. Once the clocks are right, one
-//! command at most must bring the cluster's date back, and a cluster that was only off needs none.
+//! No snapshot may expire early, and no collector may run with a wrong time. Once the clocks are correct, at
+//! most one command may be needed to restore the cluster's date, and none if the cluster was only powered
+//! off.
 
 use std::time::Duration;
 
@@ -27,16 +29,16 @@ const TOLERANCE: Duration = Duration::from_secs(120);
 enum Bug {
     /// A store starts without the time of its last run.
     NoteLost,
-    /// Snapshots end by the instant, not by the date.
+    /// Snapshots expire based on the instant instead of the date.
     Undated,
     /// Stores ignore the registry's clock.
     AnswerIgnored,
-    /// Stores believe a long gap although no time service confirms it.
+    /// Stores trust a long gap without confirmation from a time service.
     GapUnconfirmed,
 }
 
 struct Host {
-    /// Of its wall clock, in seconds.
+    /// Error of the host's wall clock, in seconds.
     error: i64,
     clock: GuardedClock,
 }
@@ -48,7 +50,7 @@ struct World {
     hosts: Vec<Host>,
     table: MemoryTable,
     health: Health,
-    /// The true ends of the snapshots.
+    /// The true expiry times of the snapshots.
     ends: Vec<Time>,
     has_time_service: bool,
 }
@@ -83,7 +85,7 @@ impl World {
         world
     }
 
-    /// A host whose date is off from the others' does not lead (CO-12).
+    /// Returns the median clock, because a host whose date differs from the others' does not lead (CO-12).
     fn leader(&mut self) -> &mut GuardedClock {
         let mut clocks = self.hosts.iter_mut().map(|host| &mut host.clock).collect::<Vec<_>>();
         clocks.sort_by_key(|clock| clock.date());
@@ -178,7 +180,7 @@ impl World {
         self.health = Health::new(time(self.now), Duration::ZERO);
     }
 
-    /// This also deletes the rows of snapshots that are over.
+    /// Creates a locked snapshot. This also deletes the rows of expired snapshots.
     fn lock_snapshot(&mut self, seconds: i64) {
         let until = time(self.now + seconds);
         let pin = pb::Pin {
@@ -247,7 +249,7 @@ fn history(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         world.hosts[..wrong].iter_mut().for_each(|host| host.error = error);
         let off = *[None, Some(10), Some(3 * DAY)].choose(rng).unwrap();
         off.inspect(|&off| world.restart_after(off));
-        // A plausible clock that stays wrong is believed.
+        // Keep plausible errors short, because a plausible clock that stays wrong is eventually trusted.
         world.run_for(if error.abs() > 100 * DAY { 700 } else { 60 })?;
         world.lock_snapshot(DAY);
         world.hosts.iter_mut().for_each(|host| host.error = 0);
@@ -280,7 +282,7 @@ fn planted_bugs_of_clocks_are_caught() {
     }
 }
 
-/// The cluster follows such a clock, since it may have been off.
+/// The cluster follows such a clock, because the jump could be a period without power.
 #[test]
 fn a_plausible_clock_that_stays_ahead_ends_no_lock() {
     for (hosts, restarts) in [(1, false), (1, true), (3, false), (3, true)] {

@@ -1,7 +1,7 @@
-//! The keeper of quotas and its spenders, with slow shards, lost answers, new keepers and holders (QU-1 to
-//! QU-4).
+//! Simulates the quota keeper and its spenders with slow shards, lost replies, keeper changes and holders of
+//! write delegations (QU-1 to QU-4).
 //!
-//! The tree is only a number here. `shard/core` tests what operations add to it.
+//! The directory tree is modelled as a single number. `shard/core` tests how much each operation adds to it.
 
 use std::time::Duration;
 
@@ -20,9 +20,9 @@ const SEEDS: u64 = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// A new keeper counts at once.
+    /// A new keeper counts immediately, without waiting for credit granted by its predecessor.
     ForgetsFormerCredit,
-    /// A count does not wait for what slow shards have logged.
+    /// A count does not wait for changes that slow shards have logged.
     MissesSlowShards,
 }
 
@@ -34,19 +34,19 @@ struct Write {
     charge: Charge,
     purse: Purse,
     asked_at: Time,
-    /// The most that the tree has held since then.
+    /// Peak usage of the tree since `asked_at`.
     peak: u64,
-    /// What was wanted, its answer, and when that arrives.
+    /// The requested credit, the reply, and the reply's arrival time.
     answer: Option<(Vec<pb::WantedCredit>, pb::Credits, Time)>,
 }
 
 #[derive(Default)]
 struct Writer {
     write: Option<Write>,
-    /// Not 0: it has a hold.
+    /// The lease of the writer's write delegation, or 0 if it has none.
     lease: u64,
     renewed_at: Time,
-    /// It has sent a batch since it was told to stop.
+    /// Whether the writer has sent a batch since it was told to stop.
     has_stopped: bool,
 }
 
@@ -57,9 +57,9 @@ struct World {
     keeper: QuotaKeeper,
     spenders: [Spender; HOSTS],
     used: u64,
-    /// Changes that are logged: their instant, when they are applied, and their bytes.
+    /// Logged changes, each with its instant, the time at which it is applied, and its size in bytes.
     logged: Vec<(Time, Time, u64)>,
-    /// When each count began, and what it has found.
+    /// The start time of each count, and its result so far.
     counts: Vec<(Time, Option<u64>)>,
     refused: u32,
     queued: u32,
@@ -70,7 +70,7 @@ impl World {
         self.now.saturating_add(Duration::from_millis(self.rng.random_range(0..=ms)))
     }
 
-    /// Applies changes, ends counts, and deletes.
+    /// Advances time by one tick, applies the changes that are due, and completes counts.
     fn advance(&mut self) {
         self.now = self.now.saturating_add(TICK);
         let now = self.now;
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// A lost answer is an empty one.
+    /// Requests credit from the keeper. A lost reply is returned as an empty one.
     fn ask(&mut self, wanted: &[pb::WantedCredit], since: Time) -> pb::Credits {
         let op = pb::TakeCredit { since: since.0, wanted: wanted.to_vec(), ..Default::default() };
         let answer = self.keeper.ask(&op, self.now, self.now);
@@ -186,8 +186,8 @@ impl World {
     }
 }
 
-/// Even seeds have holders, and odd ones new keepers. A hold that is older than its keeper may exceed the
-/// ceiling.
+/// Runs one seed. Even seeds have holders of write delegations, and odd seeds have keeper changes. The two
+/// are not combined, because a delegation that is older than its keeper may exceed the ceiling.
 fn run(seed: u64, bug: Option<Bug>) -> Result<World, &'static str> {
     let now = Time(1 << 60);
     let mut world = World {

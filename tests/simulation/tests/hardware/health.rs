@@ -1,6 +1,6 @@
-//! Draws hardware and a history of its events, with the real registry, shard and janitor's gate, and compares
-//! `healthy`, `can lose` and `df` with the truth after each event (ADR 0090). The truth is found by trying
-//! all losses, and by writing.
+//! Generates random hardware and events, and runs them against the real registry, shard and janitor gate.
+//! After each event, it compares `healthy`, `can lose` and `df` with the truth (ADR 0090), which it finds by
+//! trying all losses and by writing files.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ use super::registry::Registry;
 use super::{LARGE, MIB, SLACK_BYTES, SMALL};
 
 const EVENTS: usize = 16;
-/// The rack has no real stores, and no backups.
+/// Findings about metadata. The test ignores them, because the rack has no real stores and no backups.
 const OF_METADATA: [Kind; 6] = [
     Kind::NoLeader,
     Kind::NotCreated,
@@ -49,18 +49,18 @@ fn health_is_true_after_every_event_of_the_hardware() {
     });
 }
 
-/// A rack in which each disk is a drive, and what an observer knows about it.
+/// A rack with one disk per drive, and the ground truth about it.
 struct Site {
     rack: Rack,
     /// The drives that the admin has not drained.
     intended: BTreeSet<u64>,
-    /// The least number of losses that the admin has asked for.
+    /// The minimum number of losses that the admin expects the cluster to survive.
     target: u32,
-    /// The blocks that their disks do not have, or have with wrong bytes.
+    /// Blocks that are missing from their disks or corrupt.
     broken: BTreeSet<u64>,
 }
 
-/// The losses of a new cluster, by the table in the manual.
+/// Returns the number of losses that a new cluster survives, according to the table in the manual.
 fn table(drives: usize) -> u32 {
     [0, 0, 1, 1].get(drives).copied().unwrap_or(2)
 }
@@ -123,7 +123,7 @@ impl Site {
         self.rack.disks.iter_mut().for_each(|disk| (disk.flags, disk.read_only) = (0, false));
     }
 
-    /// The blocks on a disk whose spans can do without them, with their files.
+    /// Returns the file and block id of each block on a disk that its span can afford to lose.
     fn expendable(&self, disk: u64) -> Vec<(u64, u64)> {
         let spans = self.rack.spans.iter().filter(|(_, span)| self.spare(span) > 0);
         let blocks = spans.flat_map(|(&file, span)| span.all_blocks().map(move |block| (file, block)));
@@ -133,7 +133,8 @@ impl Site {
             .collect()
     }
 
-    /// Nobody reports the missing blocks. Only the counter shows what has happened.
+    /// Rolls a disk back to an earlier state. The missing blocks are not reported, so only the disk's counter
+    /// reveals the rollback.
     fn roll_back(&mut self, disk: u64) {
         let opening = self.registry().counters.get(&disk).map_or(0, |counter| counter.opening);
         if self.rack.disks[disk as usize - 1].flags != 0 {
@@ -148,7 +149,7 @@ impl Site {
             .insert(disk, pb::DiskCounter { opening: opening + 1, at_opening: 1, value: 1 });
     }
 
-    /// A reader finds the damage.
+    /// Corrupts a block and reports it, as a reader would.
     fn corrupt(&mut self, disk: u64) {
         let Some((file, block)) = self.expendable(disk).into_iter().choose(&mut self.rack.rng) else {
             return;
@@ -251,7 +252,7 @@ impl Site {
             .unwrap();
     }
 
-    /// Returns the reports that are left.
+    /// Removes the given bad block reports, and returns the remaining ones.
     fn forget_reports(&mut self, forget: Vec<pb::BadBlock>) -> Vec<pb::BadBlock> {
         match self.registry().request(Op::ListBadBlocks(pb::ListBadBlocks { forget, lost: Vec::new() })) {
             Ok(Reply::ListBadBlocks(reply)) => reply.blocks,
@@ -259,7 +260,7 @@ impl Site {
         }
     }
 
-    /// How many more drives a span can lose. Each of its blocks has a drive of its own.
+    /// Returns how many more drives a span can lose. Each of its blocks is on a separate drive.
     fn spare(&self, span: &pb::Span) -> i64 {
         let good = span
             .all_blocks()
@@ -268,7 +269,7 @@ impl Site {
         drives.len() as i64 - i64::from(span.blocks.as_ref().unwrap().data)
     }
 
-    /// The map, with a janitor's report of the disks that are empty.
+    /// Returns the map, with a janitor report that lists the empty disks.
     fn map(&mut self) -> pb::ClusterMapReply {
         let map = self.rack.map();
         let task = |disk: &pb::BlockServiceInfo| pb::JanitorTask {
@@ -288,7 +289,7 @@ impl Site {
         CanStore::of(&self.map()).unwrap()
     }
 
-    /// Why the cluster is not healthy.
+    /// Returns the reasons why the cluster is not healthy.
     fn reasons(&mut self) -> BTreeMap<Kind, String> {
         let found = findings::of(&self.map()).into_iter();
         let found =
@@ -296,7 +297,8 @@ impl Site {
         found.map(|finding| (finding.kind, finding.text)).collect()
     }
 
-    /// Compares the claims with the truth, before and after two more files.
+    /// Compares the cluster's claims with the truth, then writes a file. Does this once for a small file and
+    /// once for a large one.
     fn check(&mut self) {
         for size in [SMALL, LARGE] {
             let is_healthy = self.reasons().is_empty();
@@ -317,7 +319,8 @@ impl Site {
         }
     }
 
-    /// Once all drives work again, the cluster heals without a command, and holds what `df` says.
+    /// Checks that once all drives work again, the cluster heals without a command and can store as much as
+    /// `df` reports.
     fn check_recovery(&mut self) {
         self.bring_all_back();
         self.let_janitor_work();

@@ -1,8 +1,8 @@
-//! Draws hardware and a history of adding, filling and losing, and compares what `can lose`, `may-stop` and
-//! `df` claim with the truth (ADR 0084). The truth is found by trying losses and by filling the drives,
-//! without the model.
+//! Generates random hardware and a history of adding, filling and losing drives, and compares the claims of
+//! `can lose`, `may-stop` and `df` with the truth (ADR 0084). The truth is found by trying losses and by
+//! filling the drives, independently of the model.
 //!
-//! `EGGS_TEST_SEED` replays one history, and `EGGS_TEST_ROUNDS` sets their number.
+//! `EGGS_TEST_SEED` replays one history, and `EGGS_TEST_ROUNDS` sets the number of histories.
 
 mod health;
 mod rack;
@@ -23,11 +23,11 @@ use self::rack::Rack;
 const MIB: u64 = 1 << 20;
 const LARGE: u32 = 1 << 20;
 const SMALL: u32 = 20_000;
-/// A directory that has less room than a block is full.
+/// Tolerance for capacity comparisons, because a directory with less free space than one block is full.
 const SLACK_BYTES: u64 = 6 * MIB;
 
 type Disk = pb::BlockServiceInfo;
-/// What is lost as one.
+/// Maps a disk to the unit that fails as a whole: its host, its device or the disk itself.
 type Part = fn(&Disk) -> String;
 const HOST: Part = |disk| disk.host.clone();
 const DEVICE: Part = |disk| disk.device.to_string();
@@ -81,7 +81,7 @@ fn history(seed: u64) {
 }
 
 impl Rack {
-    /// The first host is an `eggsctl up`.
+    /// Adds a drive to a host. The first host is set up like `eggsctl up`.
     fn add_drive(&mut self, host: u64, classes: &[u32]) {
         let device = (host + 1) << 32 | self.disks.len() as u64;
         let directories = *[1, 1, 1, 2, 3].choose(&mut self.rng).unwrap();
@@ -104,7 +104,7 @@ impl Rack {
         }
     }
 
-    /// Only if all files survive that.
+    /// Sets flags on the disks of a random host or device, but only if all files survive its loss.
     fn take_away(&mut self, part: Part, bits: u32) {
         let chosen = part(self.disks.choose(&mut self.rng).unwrap());
         let is_chosen = |disk: &Disk| part(disk) == chosen;
@@ -132,7 +132,8 @@ impl Rack {
         holders.filter(|disk| disk.flags == 0 && !is_lost(disk)).count() >= blocks.data as usize
     }
 
-    /// Tries all ways to lose this many of the parts that have a block.
+    /// Returns whether the blocks stay readable under every way of losing `count` of the units that store
+    /// them.
     fn survives(&self, blocks: &pb::Blocks, part: Part, count: u32) -> bool {
         let parts =
             Vec::from_iter(blocks.blocks.iter().map(|block| part(self.disk(block))).collect::<BTreeSet<_>>());
@@ -142,7 +143,8 @@ impl Rack {
         })
     }
 
-    /// What counts as a drive, how many of those a file should survive now, and how many hosts.
+    /// Returns the unit that counts as a drive, and the numbers of drive and host losses that a file should
+    /// currently survive.
     fn promise(&self) -> (Part, u32, u32) {
         let staying = || self.disks.iter().filter(|disk| disk.flags & flags::DECOMMISSIONED == 0);
         let drive = if staying().map(DEVICE).collect::<BTreeSet<_>>().len() > 1 { DEVICE } else { DISK };
@@ -160,7 +162,8 @@ impl Rack {
         self.survives(blocks, drive, drives) && self.survives(blocks, HOST, hosts)
     }
 
-    /// SH-32. A write fails only if the cluster is full, and says so.
+    /// Writes a file and checks SH-32. A write may fail only if the cluster is full, and the error must say
+    /// so.
     fn put_checked(&mut self, size: u32) -> Result<(), ()> {
         let blocks = self.put(size).map_err(|why| assert!(why.contains("the cluster is full"), "{why}"))?;
         assert!(self.keeps_promise(&blocks), "{blocks:?}");
@@ -197,7 +200,8 @@ impl Rack {
         }
     }
 
-    /// JA-17: the drives have room, so old files are as safe as new ones, and the cluster says so.
+    /// JA-17: with free space on the drives, old files must become as safe as new ones, and the cluster must
+    /// report that.
     fn check_goal(&mut self) {
         for blocks in self.all_blocks() {
             assert!(self.keeps_promise(blocks), "{blocks:?}");
@@ -224,9 +228,10 @@ impl Rack {
         assert!(has_finding(&self.map(), Kind::Full));
     }
 
-    /// No code stores more than is left after a loss that it survives. Stripes are at most 4+1, 4+2 or 6+3,
-    /// and a host has no more blocks of one than its parity. So after the loss of some drives, a share of any
-    /// host or of all that is left is still parity.
+    /// Returns an upper bound on the capacity. No erasure code can store more than remains after a loss that
+    /// it survives. Stripes are at most 4+1, 4+2 or 6+3, and a host stores no more blocks of a stripe than it
+    /// has parity blocks. After some drives are lost, a share of each host, and of the total that remains, is
+    /// therefore still parity.
     fn bytes_possible(&self) -> u64 {
         let (drive, parity, hosts) = self.promise();
         let mut sizes = BTreeMap::<(String, String), u64>::new();

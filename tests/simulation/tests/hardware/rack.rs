@@ -1,5 +1,5 @@
-//! Drawn hardware under one real shard, with the registry's view of it and the janitor's decisions. Blocks
-//! have sizes, and no bytes.
+//! Randomly generated hardware under one real shard, with the registry's view of it and the janitor's
+//! decisions. Blocks have sizes but no contents.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,12 +25,13 @@ const CRC: u32 = 77;
 
 pub struct Rack {
     pub rng: ChaCha8Rng,
-    /// As their hosts report them. `used_bytes` follows the spans.
+    /// The disks as their hosts report them. `used_bytes` is kept in sync with the spans.
     pub disks: Vec<pb::BlockServiceInfo>,
     pub losses: Option<u32>,
-    /// Each file has one.
+    /// The single span of each file.
     pub spans: BTreeMap<u64, pb::Span>,
-    /// Without a registry, the map has the flags of `disks`, and the default target for their drives.
+    /// The real registry, if used. Otherwise the map has the flags of `disks` and the default target for
+    /// their drives.
     pub registry: Option<RefCell<Registry>>,
     /// The blocks that the janitor knows to be missing or corrupt.
     pub bad: BTreeSet<(BlockServiceId, BlockId)>,
@@ -61,7 +62,8 @@ impl Rack {
         rack
     }
 
-    /// The whole map, once the shard has counted. The metadata is on other hosts.
+    /// Returns the full map, after letting the shard count its spans. The metadata is placed on separate
+    /// hosts.
     pub fn map(&mut self) -> pb::ClusterMapReply {
         let map = self.disk_map();
         let cluster = Cluster::from_map(&map);
@@ -93,7 +95,7 @@ impl Rack {
         pb::ClusterMapReply { block_services, layouts, level: LEVEL, ..Default::default() }
     }
 
-    /// Its number of directories, and its free bytes.
+    /// Returns a device's number of directories and its free bytes.
     pub fn device(&self, device: u64) -> (u64, u64) {
         let disks = || self.disks.iter().filter(|disk| disk.device == device);
         let capacity: u64 = disks().map(|disk| disk.capacity_bytes).sum();
@@ -104,7 +106,7 @@ impl Rack {
         &self.disks[block.block_service as usize - 1]
     }
 
-    /// Stores a file by the default policies, and returns its blocks.
+    /// Stores a file using the default policies, and returns its blocks.
     pub fn put(&mut self, size: u32) -> Result<pb::Blocks, String> {
         let policies = policy::of_root(&self.disk_map());
         let (_, usual) = policy::longest_span(&policies).unwrap();
@@ -229,7 +231,7 @@ impl Rack {
         Ok(pb::AddCopy { eden: eden.file, cookie: eden.cookie, certify })
     }
 
-    /// Garbage is erased at once.
+    /// Reloads a file's span and updates disk usage. Garbage counts as erased immediately.
     fn read_again(&mut self, file: u64) {
         let op = pb::shard_request::Op::GetSpans(pb::GetSpans { file, ..Default::default() });
         let Ok(pb::shard_reply::Result::GetSpans(mut page)) =

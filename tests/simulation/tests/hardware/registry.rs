@@ -1,4 +1,4 @@
-//! The real registry for a [`Rack`](super::rack::Rack). It applies immediately what it logs.
+//! The real registry for a [`Rack`](super::rack::Rack). Logged commands are applied immediately.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct Registry {
     table: MemoryTable,
     health: Health,
     now: Time,
-    /// That of all block services.
+    /// The boot number that all block services report.
     boot: u64,
     pub counters: BTreeMap<u64, pb::DiskCounter>,
 }
@@ -85,7 +85,7 @@ impl Registry {
         self.health.map(&self.table, self.now, true).unwrap()
     }
 
-    /// The error is the message of a refusal.
+    /// Sends a request. Returns the error message if it is refused.
     pub fn request(&mut self, op: Op) -> Result<Reply, String> {
         let reply = match self.health.request(&self.table, &op, self.now).unwrap() {
             Step::Answer(reply) => reply,

@@ -1,4 +1,4 @@
-//! Stands in for the API of Kubernetes. It knows the Secrets of one namespace, and one token.
+//! A mock Kubernetes API. It stores the Secrets of one namespace and accepts one token.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 pub const NAMESPACE: &str = "storage";
 pub const TOKEN: &str = "token-of-the-test";
 
-/// What happens to the requests with one method.
+/// A fault injected into all requests with a given HTTP method.
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
     Status(u16),
-    /// They have no effect, and get no answer.
+    /// The requests have no effect and get no reply.
     Silence,
 }
 
@@ -67,7 +67,7 @@ impl Api {
         self.state.lock().unwrap().fault = fault;
     }
 
-    /// How many requests have met [`Fault::Silence`].
+    /// Returns the number of requests left unanswered by [`Fault::Silence`].
     pub fn unanswered(&self) -> usize {
         self.state.lock().unwrap().unanswered.len()
     }

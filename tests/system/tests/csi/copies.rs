@@ -15,7 +15,8 @@ fn stored_bytes(driver: &Driver) -> u64 {
     disks.flat_map(|disk| stored_blocks(&disk.unwrap().path())).map(|block| u64::from(block.size)).sum()
 }
 
-/// Reads a file of a volume as its node would: with its login, at the path and instant of its context.
+/// Reads a file as the volume's node would, using the volume's login and the path and instant from its
+/// context.
 fn read(driver: &Driver, volume: &pb::Volume, file: &str) -> Vec<u8> {
     let source = volume::VolumeMountSource::of(&volume.volume_id, &volume.volume_context).unwrap();
     let at = source.at.map(|at| format!("--at {at}")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The controller is killed in the middle of its work. The stand-in for Kubernetes holds it at a known step.
+//! Kills the controller in the middle of an operation. The mock Kubernetes API blocks it at a known step.
 
 use eggs_csi::controller::call;
 use eggs_csi::grpc::{UnixGrpcClient, Code};
@@ -9,7 +9,7 @@ use eggs_tests::{TOO_LONG, until};
 use super::api::Fault;
 use super::{Driver, MIB, claim_from, deletion_of_snapshot};
 
-/// Kills the controller when it has made the volume's user, and before the login has reached a Secret.
+/// Kills the controller after it has created the volume's user, but before the login is stored in a Secret.
 fn cut_off(driver: &mut Driver, request: &pb::CreateVolumeRequest) {
     let before = driver.api.unanswered();
     driver.api.set_fault(Some(("POST", Fault::Silence)));
@@ -31,7 +31,7 @@ fn work_that_a_kill_cuts_off_is_finished_and_deletes_nothing_else() {
     driver.put("/volumes/a/below/file", b"contents");
     let snapshot = driver.snapshot("s", "volume:a");
 
-    // The snapshot stays for the copy that has begun.
+    // The snapshot is kept for a copy that has already started.
     let restore = claim_from("restored", &snapshot, Mode::SingleNodeWriter);
     cut_off(&mut driver, &restore);
     driver.call::<()>(call::DELETE_SNAPSHOT, &deletion_of_snapshot(&snapshot)).unwrap();

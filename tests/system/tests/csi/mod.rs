@@ -24,11 +24,11 @@ use api::Api;
 
 pub const MIB: i64 = 1 << 20;
 
-/// A closed cluster, a stand-in for the API of Kubernetes, and a controller for both.
+/// A closed cluster, a mock Kubernetes API, and a controller connected to both.
 pub struct Driver {
     controller: Process,
     api: Api,
-    /// An admin.
+    /// A client with admin rights.
     pub client: Client,
     pub runtime: Runtime,
     pub up: Up,
@@ -57,7 +57,7 @@ impl Driver {
         self.folder().join("controller.sock")
     }
 
-    /// Kills the controller, unless it is dead, and starts another.
+    /// Kills the controller if it is still running, and starts a new one.
     fn restart(&mut self) {
         if self.controller.is_running() {
             self.controller.kill();
@@ -73,7 +73,8 @@ impl Driver {
         self.runtime.block_on(UnixGrpcClient::new(&self.socket()).call(path, request))
     }
 
-    /// Makes a call twice, and once more after a kill. All three must succeed, with the same reply.
+    /// Makes a call twice, and a third time after killing the controller. All three must succeed with the
+    /// same reply.
     fn thrice<A: Message + Default + PartialEq>(&mut self, path: &'static str, request: &impl Message) -> A {
         let first: A = self.call(path, request).expect(path);
         assert_eq!(self.call::<A>(path, request).expect(path), first);
@@ -105,7 +106,7 @@ impl Driver {
         )
     }
 
-    /// What the kubelet would pass to the call that stages the volume.
+    /// Returns the secrets that the kubelet would pass when staging the volume.
     pub fn secrets(&self, volume: &pb::Volume) -> HashMap<String, String> {
         let (namespace, name) = volume.volume_context[volume::SECRET].split_once('/').unwrap();
         assert_eq!(namespace, api::NAMESPACE);
@@ -116,19 +117,20 @@ impl Driver {
         data.iter().map(|(key, value)| (key.clone(), decoded(value.as_str().unwrap()))).collect()
     }
 
-    /// `eggsctl` with the login of a volume.
+    /// Returns an `eggsctl` that uses a volume's login.
     pub fn user_of(&self, volume: &pb::Volume) -> Ctl {
         let file = self.folder().join(format!("{}.login", volume.volume_id));
         write_private(&file, &self.secrets(volume)[volume::LOGIN]);
         self.up.ctl().with_login(file).in_folder(self.folder())
     }
 
-    /// Runs one of the commands for operators.
+    /// Runs an operator command of `eggs-csi`.
     fn command(&self, words: &str) -> Outcome {
         run(program("eggs-csi").args(words.split(' ')).arg("--socket").arg(self.socket()), b"", TOO_LONG)
     }
 
-    /// Waits until the controller has exactly these records, which it removes after all else.
+    /// Waits until the controller has exactly these records. Removing a record is the last step of a
+    /// deletion.
     fn until_records(&self, ids: &[&str]) {
         let root = self.runtime.block_on(self.client.directory("/volumes")).unwrap();
         until(&format!("only {ids:?} are left"), TOO_LONG, || {
@@ -137,7 +139,7 @@ impl Driver {
         });
     }
 
-    /// The users that the controller has made.
+    /// Returns the users that the controller has created.
     fn users(&self) -> Vec<String> {
         let accounts = self.runtime.block_on(self.client.accounts()).unwrap();
         accounts.into_iter().map(|account| account.name).filter(|name| name.starts_with("csi-")).collect()
@@ -164,7 +166,7 @@ fn start_controller(folder: &Path, api: &Api) -> Process {
     controller
 }
 
-/// The request for an empty volume with ReadWriteMany.
+/// Returns a request for an empty ReadWriteMany volume.
 pub fn claim(name: &str, bytes: i64) -> pb::CreateVolumeRequest {
     pb::CreateVolumeRequest {
         name: name.to_owned(),
@@ -174,7 +176,7 @@ pub fn claim(name: &str, bytes: i64) -> pb::CreateVolumeRequest {
     }
 }
 
-/// The request for a volume with the contents and size of a snapshot or another volume.
+/// Returns a request for a volume with the contents and size of a snapshot or another volume.
 pub fn claim_from(name: &str, id: &str, mode: Mode) -> pb::CreateVolumeRequest {
     let source = if id.starts_with("snapshot:") {
         volume_content_source::Type::Snapshot(SnapshotSource { snapshot_id: id.to_owned() })

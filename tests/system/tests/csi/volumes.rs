@@ -1,4 +1,4 @@
-//! Empty volumes: their logins and quotas, wrong requests, and the commands for operators.
+//! Tests for empty volumes: logins, quotas, invalid requests and operator commands.
 
 use std::collections::HashMap;
 

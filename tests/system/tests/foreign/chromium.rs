@@ -9,7 +9,7 @@ use eggs_tests::{TOO_LONG, Up, checkout, run, scratch};
 fn drive(script: &str) {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--closed", "--disks", "7"]);
-    // The script runs `eggsctl` itself, with the environment that it has in all tests.
+    // The script runs `eggsctl` itself, so pass it the environment that `eggsctl` has in all tests.
     let eggsctl = up.ctl().command([""; 0]);
     let mut node = Command::new("node");
     for (name, value) in eggsctl.get_envs() {

@@ -1,4 +1,4 @@
-//! Buckets and the caches of peers, against real servers behind a proxy that delays and fails.
+//! Tests for buckets and peer caches, against real servers behind a proxy that injects delays and failures.
 
 mod attributes;
 mod backups;
@@ -27,11 +27,11 @@ use eggs_tests::{Ctl, Outcome, Process, TOO_LONG, Up, bytes, rng, run, scratch};
 use rand::Rng as _;
 
 const MIB: usize = 1 << 20;
-/// The janitor and the collector look often.
+/// Options that make the janitor and the collector run frequently.
 const QUICK: [&str; 4] =
     ["--tier-interval=200ms", "--export-interval=300ms", "--collect-interval=200ms", "--garbage-interval=1s"];
 
-/// A bucket, and a folder for all that a test has.
+/// A bucket, and a scratch directory for the test's files.
 struct Cloud {
     server: BucketServer,
     proxy: Proxy,
@@ -53,7 +53,7 @@ impl Cloud {
         self.server.variables(self.proxy.address())
     }
 
-    /// The option that makes a part of the bucket a disk.
+    /// Returns the option that adds a prefix of the bucket as a disk.
     fn disk(&self) -> String {
         format!("--disk={}:CLOUD", self.server.url("flat"))
     }
@@ -76,18 +76,19 @@ impl Cloud {
         (up, ctl)
     }
 
-    /// A cluster that has the bucket as a disk.
+    /// Starts a cluster that uses the bucket as a disk.
     fn up(&self) -> (Up, Ctl) {
         self.up_with(&[&self.disk()], &[])
     }
 
-    /// With the credentials, and without the cache of whoever runs the tests.
+    /// Returns `ctl` with the bucket's credentials, isolated from the cache of the user who runs the tests.
     fn ctl(&self, ctl: &Ctl) -> Ctl {
         let no_cache = [("EGGS_CACHE_DIR", self.path("no-cache").display().to_string())];
         ctl.in_folder(self.folder.path()).with_variables(&self.variables()).with_variables(&no_cache)
     }
 
-    /// It goes past the proxy. A word that begins with `:` is a path in the bucket.
+    /// Runs rclone directly against the server, bypassing the proxy. An argument that starts with `:` is a
+    /// path in the bucket.
     fn rclone(&self, words: &str) -> Outcome {
         let words = words
             .split(' ')
@@ -95,7 +96,7 @@ impl Cloud {
         run(self.server.rclone().current_dir(self.folder.path()).args(words), b"", TOO_LONG)
     }
 
-    /// The keys below a prefix, in order.
+    /// Returns the keys below a prefix, sorted.
     fn keys(&self, prefix: &str) -> Vec<String> {
         let mut keys = self
             .rclone(&format!("lsf -R --files-only :{prefix}"))
@@ -107,12 +108,12 @@ impl Cloud {
         keys
     }
 
-    /// Compares every byte.
+    /// Asserts that a prefix matches a local directory byte for byte.
     fn assert_has(&self, prefix: &str, folder: &str) {
         drop(self.rclone(&format!("check --download {folder} :{prefix}")).code(0));
     }
 
-    /// From now on, three requests in ten meet a fault.
+    /// Makes the proxy inject a fault into 30% of requests.
     fn misbehave(&self) {
         let mut rng = rng("faults");
         let late = Fault::Late(std::time::Duration::from_millis(300));
@@ -126,13 +127,13 @@ impl Cloud {
     }
 }
 
-/// Writes a file, and makes its folders.
+/// Writes a file, creating its parent directories.
 fn write(path: &Path, contents: impl AsRef<[u8]>) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, contents).unwrap();
 }
 
-/// Files that are empty, inline, mirrored, coded, and of several parts.
+/// Creates empty, inline, mirrored, erasure-coded and multipart files.
 fn make_files(folder: &Path) {
     for (n, size) in [0, 1, 4097, 300_000, 2 * MIB, 17 * MIB + 5].into_iter().enumerate() {
         write(&folder.join(format!("d{}/size-{size}", n % 2)), bytes(size, n as u64));

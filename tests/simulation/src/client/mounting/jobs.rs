@@ -1,5 +1,5 @@
-//! The shell of a simulated mount: its leases, and the jobs of the locks core. Each file has a lease of its
-//! own, which is left to expire.
+//! The shell of a simulated mount, which manages its leases and runs the jobs of the locks core. Each file
+//! has its own lease, which is left to expire.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub(super) struct OpenFile {
 
 struct Lease {
     id: u64,
-    /// `None`: it has ended.
+    /// The validity period of the lease, or `None` if the lease has ended.
     tenure: Cell<Option<Tenure>>,
     sequence: Cell<u64>,
 }
@@ -154,7 +154,7 @@ impl Mount {
         }
     }
 
-    /// The newest version of a file, if it has one, and its contents.
+    /// Returns the newest version of a file, if it has one, and its contents.
     pub(super) async fn newest(&self, kind: LockKind) -> Result<(Option<InodeId>, Cells), Errno> {
         let (calls, Edge { directory, name }) = (&self.workload.calls, edge(kind));
         let walk = pb::Walk {
@@ -178,7 +178,7 @@ impl Mount {
         let calls = &self.workload.calls;
         let directory = edge(key.kind).directory;
         if let Some(at) = grant.filter(|_| directory.shard() != shard_of(key.identity)) {
-            // A shard that has answered for this instant refuses the publications of earlier holders.
+            // Once a shard has served a read at this instant, it rejects publications from earlier holders.
             let settle = Read::Stat(pb::Stat { inode: directory.0, at });
             let answer = calls.read(directory.shard(), settle, calls.patience()).await;
             answer.ok().and_then(Result::ok).ok_or(Errno::IO)?;

@@ -1,4 +1,5 @@
-//! What exports, syncs and imports carry beside the bytes, with servers that store different parts of it.
+//! Tests the attributes that exports, syncs and imports preserve, against servers that support different
+//! subsets of them.
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, Client, Metadata};
@@ -86,7 +87,7 @@ fn assert_says(ctl: &Ctl, ends: &str, words: &str) {
     assert!(said.contains(words), "{ends}: {said}");
 }
 
-/// Needs the directories `a` and `e`, and the export.
+/// Requires the directories `a` and `e` and the export to exist.
 async fn assert_sends_objects_beside_directories(cloud: &Cloud, ctl: &Ctl, client: &Client, is_minio: bool) {
     let files = [(b"a\x01\xff", "a"), (b"e\x01\xff", "")];
     for (name, contents) in files {
@@ -132,7 +133,7 @@ fn there_and_back(software: Software) {
     let is_minio = matches!(software, Software::Minio);
     runtime.block_on(assert_sends_objects_beside_directories(&cloud, &ctl, &client, is_minio));
 
-    // Nothing but attributes changes, also in a directory whose parent stays as it is.
+    // Change only attributes, also on a directory whose parent does not change.
     runtime.block_on(set(&client, "/data/e/empty", 0o711, &[("user.a", b"2")]));
     runtime.block_on(set(&client, "/data/page.js", 0o640, &[(TAGS, br#"{"other":"tag"}"#)]));
     runtime.block_on(set(&client, "/data/odd", 0o604, &[]));
@@ -141,7 +142,7 @@ fn there_and_back(software: Software) {
     runtime.block_on(set(&client, "/data/odd", 0o4755, &[("user.long", &[b'x'; 9000])]));
     assert_says(&ctl, &format!("eggs:/data {synced}"), "/data/odd: not kept: some extended");
     assert_says(&ctl, &format!("{synced} eggs:/synced"), "/synced/odd: not kept: the owners or perm");
-    // As with the objects of 0.3.0, the original has more than its object.
+    // Give the original more attributes than its object has, as is the case for objects written by 0.3.0.
     runtime
         .block_on(client.set_attributes(
             "/data/a/b",
@@ -166,7 +167,7 @@ fn there_and_back(software: Software) {
     up.stop();
 }
 
-/// Other programs use our names for other things.
+/// Checks the import of objects from other programs, which use our metadata names with different meanings.
 fn assert_imports_foreign_metadata(cloud: &Cloud, ctl: &Ctl, stat: impl Fn(&str) -> Metadata) {
     write(&cloud.path("theirs/f"), "f");
     let metadata = [("crc32", "12345678"), ("mode", "1"), ("uid", "4711")];

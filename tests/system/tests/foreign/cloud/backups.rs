@@ -1,4 +1,4 @@
-//! The whole site is lost, and an encrypted bucket alone brings the cluster back (BK-2, BK-5, BK-6).
+//! Restores a cluster from only an encrypted bucket, after the whole site is lost (BK-2, BK-5, BK-6).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use super::tiers::{put, until_all_in};
 
 const TOP: &str = "/confidential";
 const CODED: usize = 300_000;
-/// The files below [`TOP`] at first, and their sizes.
+/// The initial files below [`TOP`], and their sizes.
 const FILES: [(&str, usize); 7] = [
     ("inline", 100),
     ("mirrored", 5000),
@@ -42,7 +42,8 @@ fn start(cloud: &Cloud) -> (Up, Ctl) {
     cloud.up_with(&[&cloud.disk()], &with_key(KEY))
 }
 
-/// Starts a cluster with [`FILES`], and gives the bucket its first backup. Returns the instant of that, too.
+/// Starts a cluster with [`FILES`] and makes the first backup to the bucket. Also returns the instant of that
+/// backup.
 fn start_site(cloud: &Cloud) -> (Up, Ctl, Time) {
     let (up, ctl) = start(cloud);
     until_hard_links_are_allowed(&up);
@@ -71,7 +72,7 @@ fn tree(up: &Up, at: Time) -> BTreeMap<String, Shown> {
     runtime().block_on(async { read_trees(&up.client().await.at(at), &["/"]).await })
 }
 
-/// The name, size, hash and time of each object.
+/// Lists the name, size, hash and time of each object.
 fn objects(cloud: &Cloud) -> String {
     cloud.rclone("lsf -R --files-only --format psht :flat").code(0).text()
 }
@@ -80,8 +81,8 @@ fn restore(cloud: &Cloud, ctl: &Ctl, options: &str) -> Outcome {
     ctl.restore(&[cloud.server.url("flat")], &cloud.path("data"), options)
 }
 
-/// The backups on the disks are not encrypted, so the same search finds names and contents there, but no key
-/// either.
+/// Asserts that the bucket contains no plaintext names, contents or keys. The unencrypted backups on the
+/// disks serve as a control: the same search finds names and contents there, but still no keys.
 fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
     let key = (0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()).collect::<Vec<_>>();
     let secret = Secret::load(&up.data().join("secret")).unwrap().to_array();
@@ -96,14 +97,14 @@ fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
     in_bucket.extend(cloud.rclone("lsjson -R --metadata :flat").code(0).stdout);
     assert_eq!(found_in(&in_bucket), ([false; 4], false, false));
     let places = default_disks(up.data()).into_iter().filter(|disk| has_backup(disk));
-    // The janitor replaces files meanwhile.
+    // Ignore read errors, because the janitor replaces files concurrently.
     let runs = places.flat_map(|disk| backup_files(&disk, "run")).filter_map(|file| fs::read(file).ok());
     assert_eq!(found_in(&runs.flatten().collect::<Vec<_>>()), ([true, true, false, false], false, false));
 }
 
-/// A restripe drops the copy that the first backup has made. The next round copies the file again, and two
-/// files are written meanwhile: after the instant to which the bucket is complete, and before the cut.
-/// Returns that instant.
+/// Restripes a file, which drops the copy made by the first backup, and then backs up again. While that round
+/// copies the file, two more files are written, after the instant up to which the bucket is complete but
+/// before the cut. Returns that instant.
 fn back_up_after_a_restripe(cloud: &Cloud, ctl: &Ctl) -> Time {
     until_all_in("both", ctl, &path("restriped/file"));
     drop(ctl.run(["policy", "set", &path("restriped"), "span=4K:inline,64M:2+2"]).code(0));
@@ -130,7 +131,8 @@ fn a_wrong_key_changes_nothing(cloud: &Cloud, ctl: &Ctl) {
     assert!(!cloud.path("data").exists());
 }
 
-/// It tries to write a backup and copies, to remove the backups, and to erase every object.
+/// Makes the old cluster try to write a backup and copies, remove the backups, and erase every object.
+/// Asserts that the bucket is unchanged.
 fn the_old_cluster_changes_nothing(cloud: &Cloud) {
     let before = objects(cloud);
     let (mut up, ctl) = start(cloud);
@@ -141,7 +143,7 @@ fn the_old_cluster_changes_nothing(cloud: &Cloud) {
     up.process().wait_for("the refusal", TOO_LONG, |line| line.contains("are not removed yet").then_some(()));
     ctl.ok(&format!("rm -r {TOP}"));
     until("the blocks on its disks are erased", TOO_LONG, || {
-        // It spares files until the janitor has removed the snapshot of the backup.
+        // The purge skips files until the janitor has removed the backup's snapshot.
         ctl.run(["purge", "--yes", "/"]);
         (blocks(&up) == 0).then_some(())
     });
@@ -194,7 +196,7 @@ fn an_older_backup_has_what_was_purged_since() {
     let (up, ctl, older) = start_site(&cloud);
     let expected = tree(&up, older);
     ctl.ok(&format!("rm {TOP}/coded {TOP}/borrower"));
-    // The snapshot of the first backup keeps them until the next one.
+    // The first backup's snapshot keeps the deleted files until the next backup.
     ctl.back_up();
     let stored = blocks(&up);
     ctl.ok(&format!("purge --yes {TOP}"));
@@ -210,14 +212,14 @@ fn an_older_backup_has_what_was_purged_since() {
     let (up, ctl) = start(&cloud);
     assert_same_shown(&expected, &tree(&up, Time::ZERO));
 
-    // The restored cluster goes on with the bucket, until people end that.
+    // The restored cluster keeps backing up to the bucket until an operator stops it.
     put(&ctl, &path("new"), &text(100_000));
     ctl.back_up();
     until_all_in("both", &ctl, &path("new"));
     assert!(ctl.ok("snapshot ls").text().contains("backup-"));
     ctl.ok("backup rm --yes");
     until("the backups are removed", TOO_LONG, || cloud.keys("flat/backup").is_empty().then_some(()));
-    // The old cluster's snapshot stays until an admin has looked at the restore.
+    // The old cluster's snapshot is kept until an admin has reviewed the restore.
     let accepted = ctl.run(["gc", "run"]).code(0).stderr;
     assert!(accepted.contains("has changes that this cluster lacks"), "{accepted}");
     until("their snapshots are removed", TOO_LONG, || {

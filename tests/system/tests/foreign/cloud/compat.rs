@@ -1,5 +1,5 @@
-//! A cluster of 0.3.0 that has a bucket as a disk, and an export, and the backups that later releases made of
-//! the same files. Each archive has the data of its MinIO.
+//! Compatibility tests: a 0.3.0 cluster with a bucket as a disk and an export, and the backups that later
+//! releases made of the same files. Each archive includes its MinIO data.
 
 use std::path::Path;
 
@@ -9,8 +9,8 @@ use eggs_tests::{Ctl, TOO_LONG, bytes, checkout, reserve_port, scratch, unpack, 
 use super::Cloud;
 use super::encrypted::with_key;
 
-/// The SHA-256 of what was stored. `/direct` was written to the bucket, `/copied` is on the disks too, and
-/// `/moved` has left them.
+/// The SHA-256 of each stored file. `/direct` was written directly to the bucket, `/copied` is also on the
+/// disks, and `/moved` was moved off the disks.
 const FILES: [(&str, &str); 7] = [
     ("/direct/small", "c7e20398bfea4b9a858aba3fc93aaa8abd22d76696604660d7144ed3c401bdc7"),
     ("/direct/large", "e5d773a7653ee363f08f33798046df1facb12075883fc29b2187bcce2e3365cd"),

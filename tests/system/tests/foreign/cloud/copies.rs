@@ -1,4 +1,4 @@
-//! A copy of a cluster changes nothing in the buckets of its original (BL-4, BL-13, TI-4).
+//! Tests that a copy of a cluster cannot modify the original's buckets (BL-4, BL-13, TI-4).
 
 use std::fs;
 use std::process::Command;
@@ -16,14 +16,14 @@ fn put(ctl: &Ctl, path: &str, contents: &[u8]) -> eggs_tests::Outcome {
     ctl.run_with(["put", "-", path], contents)
 }
 
-/// Lets `data` and `other` change places.
+/// Swaps the directories `data` and `other`.
 fn swap_clusters(cloud: &Cloud) {
     for (from, to) in [("data", "aside"), ("other", "data"), ("aside", "other")] {
         fs::rename(cloud.path(from), cloud.path(to)).unwrap();
     }
 }
 
-/// Makes a stopped cluster with `/c/old` in the bucket, and its copy in `other`.
+/// Creates a stopped cluster with `/c/old` in the bucket, and a copy of that cluster in `other`.
 fn make_twins(cloud: &Cloud, prepare: impl Fn(&Ctl)) {
     let (up, ctl) = cloud.up();
     ctl.ok("mkdir /c");
@@ -35,7 +35,7 @@ fn make_twins(cloud: &Cloud, prepare: impl Fn(&Ctl)) {
         .ok();
 }
 
-/// An admin overrules the cluster's own guard, so only that of the bucket remains.
+/// Overrides the cluster's own guard as an admin, so that only the bucket's guard remains.
 fn end_doubt(ctl: &Ctl) {
     drop(ctl.run(["gc", "run"]).code(0));
 }
@@ -45,7 +45,7 @@ fn until_listed(ctl: &Ctl, words: &str) {
     until(words, TOO_LONG, || ctl.ok("export ls --json").text().contains(words).then_some(()));
 }
 
-/// Purges `/c/old`, and stops the cluster when its garbage collection has met the blocks.
+/// Purges `/c/old`, and stops the cluster once garbage collection has found that it cannot erase the blocks.
 fn purge_in_vain(mut up: Up, ctl: &Ctl) {
     until("the status explains", TOO_LONG, || {
         ctl.run(["status"]).text().contains("another copy of this cluster").then_some(())
@@ -99,8 +99,8 @@ fn a_copy_that_starts_first_only_reads() {
     original.stop();
 }
 
-/// The copy takes itself for the owner, as the image of a machine does, and gives out the id of a block of
-/// the original.
+/// Checks that a block is not overwritten when the copy believes that it owns the bucket, as a machine image
+/// would, and allocates a block id that the original has used.
 fn a_block_that_both_write_stays(software: Software, size: usize) {
     let cloud = Cloud::start(software);
     make_twins(&cloud, |_| ());
@@ -115,7 +115,8 @@ fn a_block_that_both_write_stays(software: Software, size: usize) {
     };
     let (copy, ctl) = give_bucket_to_other();
     drop(put(&ctl, "/c/new", &bytes(size, 3)).code(1));
-    // The conflict holds although `owner` names the copy, as after a late claim by another of its hosts.
+    // The conflict persists although `owner` names the copy, as it would after a late claim by another of the
+    // copy's hosts.
     assert!(cloud.rclone("cat :flat/owner").text().contains("registry"));
     purge_in_vain(copy, &ctl);
 

@@ -1,4 +1,4 @@
-//! An encrypted bucket, with blocks and files of backups (BL-14), and its fence (BK-5).
+//! Tests an encrypted bucket that stores blocks and backup files (BL-14), and its fence (BK-5).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +24,7 @@ pub(super) fn with_key(key: &str) -> Vec<(&'static str, String)> {
     vec![("EGGS_BUCKET_KEY", key.to_owned())]
 }
 
-/// No two lines are the same.
+/// Returns text of the given length in which no two lines are the same.
 pub(super) fn text(bytes: usize) -> Vec<u8> {
     (0..).flat_map(|line: u32| format!("{WORDS} {line}\n").into_bytes()).take(bytes).collect()
 }
@@ -37,7 +37,7 @@ fn name(number: u64) -> String {
     BackupFileName::Manifest(number).to_string()
 }
 
-/// The cluster's bucket as a place, and whether it is reported as encrypted.
+/// Returns the cluster's bucket as a backup place, and whether it is reported as encrypted.
 async fn place_of(up: &Up) -> (ServedPlace, bool) {
     let secret = ClusterSecret::new(Secret::load(&up.data().join("secret")).unwrap().to_bytes());
     let client =
@@ -47,7 +47,7 @@ async fn place_of(up: &Up) -> (ServedPlace, bool) {
     (Upkeep::new(&client).backup_place(BlockServiceId(bucket.id)), bucket.is_encrypted)
 }
 
-/// Leaves files 1 and 2.
+/// Checks that backup files cannot be overwritten. Leaves files 1 and 2 in the place.
 async fn files_never_change(place: &ServedPlace) {
     let long = Bytes::from(text(200_000));
     let short = Bytes::from(text(100));
@@ -66,7 +66,7 @@ fn an_encrypted_bucket_shows_nothing_and_needs_its_key() {
     let cloud = Cloud::start(Software::Minio);
     let runtime = runtime();
     let (mut up, ctl) = cloud.up_with(&[&cloud.disk()], &with_key(KEY));
-    // The first answer to each block is lost, so it is sent again.
+    // Drop the first reply for each block, so that the block is sent again.
     let mut sent = BTreeSet::new();
     cloud.proxy.set_rule(move |asked| {
         let is_block = asked.method == "PUT" && asked.target.contains("blocks/");
@@ -76,7 +76,7 @@ fn an_encrypted_bucket_shows_nothing_and_needs_its_key() {
     ctl.ok("mkdir /a");
     ctl.ok("policy set /a cloud=1s local=1s");
     files.iter().for_each(|(path, contents)| put(&ctl, path, contents));
-    // Spans leave the disks only if the size and the noted CRC of their objects are right.
+    // Spans leave the disks only if their objects have the right size and recorded CRC.
     files.iter().for_each(|(path, _)| until_all_in("bucket", &ctl, path));
     cloud.behave();
     let (place, is_encrypted) = runtime.block_on(place_of(&up));
@@ -139,7 +139,7 @@ fn a_plain_prefix_stays_plain_until_it_is_taken_over(cloud: &Cloud) {
     assert!(!is_encrypted);
     runtime.block_on(files_never_change(&place));
 
-    // As a restore writes it. The very next change is refused.
+    // Rewrite the identity as a restore would. The very next change must be refused.
     let identity = cloud.rclone("cat :plain/identity").code(0).text();
     let owner = format!("owner {} 1\n", "7".repeat(32));
     fs::write(cloud.path("identity"), identity.replace("bucket 1", "bucket 2") + &owner).unwrap();

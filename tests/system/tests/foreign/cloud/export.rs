@@ -1,4 +1,4 @@
-//! Exports: a finished one equals the tree at its instant (TI-4).
+//! Tests that a completed export equals the tree at the export's instant (TI-4).
 
 use std::fs;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -33,7 +33,7 @@ fn a_bucket_follows_its_tree_through_renames_faults_and_kills() {
     ctl.ok("export add /data s3://eggs/mirror");
     assert_mirrors(&cloud, &ctl);
     for round in 0..rounds(2) {
-        // The kill comes while a part of this round is in the bucket.
+        // Kill the cluster while this round is only partly in the bucket.
         let (mut left, (sender, is_stuck)) = (rng.random_range(0..4_u32), std::sync::mpsc::channel());
         cloud.proxy.set_rule(move |_| match left.checked_sub(1) {
             Some(fewer) => {
@@ -46,7 +46,7 @@ fn a_bucket_follows_its_tree_through_renames_faults_and_kills() {
         ctl.ok(&format!("mv /data/d{} /data/d{}", round + 1, round + 2));
         is_stuck.recv_timeout(TOO_LONG).unwrap();
         ctl.ok("rm /data/short-lived");
-        // A directory and a file change places.
+        // Replace a directory with a file of the same name.
         ctl.ok(&format!("mv /data/d0 /data/was-{round}"));
         ctl.run_with(["put", "-", "/data/d0"], &bytes(70_000, round.into())).ok();
         up.kill();
@@ -99,7 +99,8 @@ fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
     up.stop();
 }
 
-/// Only directories are left, as after an `rm -r` that may not remove one of them.
+/// Checks that the export keeps its objects when only directories are left, as after an `rm -r` that is not
+/// allowed to remove one of them.
 fn assert_keeps_the_objects_of_an_emptied_tree(cloud: &Cloud, ctl: &Ctl) {
     ctl.ok("rm /data/link /data/plain");
     until_complete(ctl);
@@ -121,7 +122,7 @@ fn assert_keeps_the_objects_of_an_emptied_tree(cloud: &Cloud, ctl: &Ctl) {
     assert_eq!(cloud.keys("mirror"), ["foreign", "new"]);
 }
 
-/// The export after two more rounds, the last of which has found no change.
+/// Returns the export's status after two more rounds, the last of which found no changes.
 fn when_idle(ctl: &Ctl) -> Value {
     until_complete(ctl);
     until_complete(ctl);
@@ -142,7 +143,7 @@ fn assert_lists_what_it_leaves_out(ctl: &Ctl) {
     assert_eq!(export["links_left_out"], json!({"count": 1, "paths": ["/link"]}));
     assert!(is_noted());
 
-    // The last name was only counted so far, and its directory does not change.
+    // The last name has only been counted so far, not listed, and its directory does not change.
     ctl.ok("rm -r /data/many");
     assert_eq!(when_idle(ctl)["names_left_out"], json!({"count": 1, "paths": ["/one/odd\\x01name"]}));
     assert!(ctl.ok("export ls").text().contains("/data/one/odd\\x01name"));
@@ -159,8 +160,8 @@ fn assert_lists_what_it_leaves_out(ctl: &Ctl) {
 
 const FILES: usize = 60;
 
-/// Removes `/a/data` as `rm -r` in a mount does, over the time of many rounds. Returns false if the machine
-/// has stalled for so long that the removal may have seemed to be over.
+/// Removes `/a/data` slowly, over many export rounds, like `rm -r` in a mount. Returns false if the machine
+/// stalled for so long that the removal may have appeared finished.
 async fn remove_slowly(up: &Up) -> bool {
     let client = up.client().await;
     let mut times = vec![Instant::now()];
@@ -225,14 +226,14 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
     ctl.ok("mv /a/back /a/data");
     assert_eq!(when_idle(&ctl)["path"], "/a/data");
 
-    // The new tree has no directory that could take the export over.
+    // The new tree has no directory that could take over the export.
     ctl.run(["publish", "/next", "/a"]).code(0).says(&["/a/data", "export"]);
     until_lost();
     cloud.assert_has("mirror", "tree");
     up.stop();
 }
 
-/// An image has the same directories with older contents.
+/// An older disk image of the cluster has the same directories, but outdated contents.
 #[test]
 fn an_older_image_leaves_the_bucket_alone_until_it_takes_the_export_over() {
     let cloud = Cloud::start(Software::Minio);

@@ -1,4 +1,4 @@
-//! A mount that lives, and whose queue waits for a frozen bucket, loses its holds (HO-6).
+//! Tests that a live mount loses its write delegations when its queue is blocked by a frozen bucket (HO-6).
 
 use std::fs::{self, File};
 use std::thread;
@@ -22,7 +22,8 @@ fn a_stuck_holder_does_not_lock_others_out() {
     let contents = bytes(100_000, 1);
     let bucket = Pid::from_raw(cloud.server.process_id().try_into().unwrap()).unwrap();
 
-    // On a busy machine, the directory may not be held in time. Then the close waits for the bucket.
+    // A busy machine may not grant the directory's delegation in time. The close then waits for the bucket,
+    // so retry.
     let queued_in = (0..20).find(|round: &u64| {
         let directory = top.join(round.to_string());
         fs::create_dir(&directory).unwrap();
@@ -45,7 +46,7 @@ fn a_stuck_holder_does_not_lock_others_out() {
     });
     let directory = format!("/w/{}", queued_in.expect("a write that was queued"));
 
-    // It gives up long before the mount gives up on the bucket.
+    // The listing times out long before the mount gives up on the bucket.
     let listing = ctl.run(["ls", &directory]);
     kill_process(bucket, Signal::CONT).unwrap();
     assert!(listing.code(0).text().contains('4'));

@@ -15,9 +15,9 @@ use super::{Cloud, MIB, QUICK, write};
 const JANITORS: usize = 3;
 const COPIED: &str = "eggs_janitor_copied_to_bucket_bytes_total";
 const EXPORTED: &str = "eggs_janitor_exported_bytes_total";
-/// Files that are stored at a time.
+/// Number of files stored per batch.
 const BATCH: usize = 12;
-/// With these, a janitor gets none in one run of 700,000.
+/// Number of exports, chosen so that a janitor gets none in only one run in 700,000.
 const EXPORTS: usize = 36;
 
 struct Janitor {
@@ -63,7 +63,7 @@ impl Cluster {
         self.janitors.iter().all(|janitor| metric(janitor.address, counter, "") > 0.0)
     }
 
-    /// All shares change with it.
+    /// Kills the chosen janitor, which changes the shares of all janitors.
     fn kill_chosen(&mut self) {
         let chosen = self.ctl.ok("repairs --json").json()["janitor"].to_string();
         let index = self.janitors.iter().position(|janitor| chosen.contains(&janitor.host)).unwrap();
@@ -145,7 +145,7 @@ fn each_janitor_has_exports_and_the_others_take_over() {
         write(&file(tree, "comes"), tree);
         fs::remove_file(file(tree, "goes")).unwrap();
     }
-    // The rounds for these changes are under way at the kill.
+    // The export rounds for these changes are in progress when the janitor is killed.
     ctl.ok("sync --delete tree eggs:/data");
     cluster.kill_chosen();
     for tree in &trees {

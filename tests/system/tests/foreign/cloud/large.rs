@@ -1,5 +1,5 @@
-//! An export and the collector follow a few changes in a large directory, and do not list all of it (SH-28,
-//! GC-16).
+//! Tests that an export and the collector process a few changes in a large directory without listing all of
+//! it (SH-28, GC-16).
 
 use eggs_client::{Client, ListOptions, Replace, SmallFile};
 use eggs_proto::limits::INDEXED_ENTRIES_MIN;
@@ -10,9 +10,9 @@ use super::Cloud;
 use super::export::until_complete;
 use super::tiers::put;
 
-/// With two versions of each, the directory has an index.
+/// Number of files. With two versions of each, the directory is large enough to have an index.
 const FILES: u64 = INDEXED_ENTRIES_MIN / 2 + 50;
-/// The first looks list everything, until the index reaches back far enough.
+/// Number of attempts. The first passes list everything, until the index reaches back far enough.
 const TRIES: usize = 8;
 
 async fn fill(client: &Client, contents: &'static str) {
@@ -26,7 +26,7 @@ async fn fill(client: &Client, contents: &'static str) {
     assert!(directory.put_many((0..FILES).map(file).collect()).await.iter().all(Result::is_ok));
 }
 
-/// Counts the dead entries whose names begin so.
+/// Counts the dead entries whose names start with `prefix`.
 async fn deaths(client: &Client, prefix: &'static str) -> u64 {
     let directory = client.resolve("/data").await.unwrap();
     let options = ListOptions { dead: true, prefix: prefix.into(), ..ListOptions::default() };
@@ -72,7 +72,7 @@ fn an_export_and_the_collector_read_only_what_has_changed() {
     assert_eq!(in_snapshot.as_array().unwrap().len() as u64, FILES);
     assert_eq!(ctl.ok(&format!("cat /data/f1 --at {at}")).text(), "old");
     ctl.ok("snapshot rm before /data");
-    // What was read a moment ago is held for an hour.
+    // Recently read files are kept alive for an hour.
     until("its files are collected", TOO_LONG, || (dead("f") <= 2 * TRIES as u64 + 1).then_some(()));
     ctl.assert_clean();
     up.stop();

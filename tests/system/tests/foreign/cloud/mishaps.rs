@@ -1,4 +1,5 @@
-//! Each mishap against each thing that destroys, with disks, a bucket and an export (RG-43, BK-8, BK-9).
+//! Tests every kind of accident against every process that deletes data, with disks, a bucket and an export
+//! (RG-43, BK-8, BK-9).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +17,7 @@ use super::Cloud;
 use super::tiers::put;
 
 const SIZE: usize = 200_000;
-/// Several times what the janitor needs to destroy, with the intervals of these tests.
+/// Several times as long as the janitor needs to delete data, with the intervals that these tests use.
 const TEMPTED_FOR: Duration = Duration::from_secs(6);
 
 /// A cluster whose clock the test can set.
@@ -85,7 +86,7 @@ impl Site {
         self.up.take().unwrap().stop();
     }
 
-    /// That folder of each host.
+    /// Returns the directory with this name on each host.
     fn parts(&self, name: &str) -> Vec<PathBuf> {
         let data = self.cloud.path("data");
         let hosts = (1..=3).map(|host| data.join(format!("host-{host}"))).chain([data.clone()]);
@@ -127,21 +128,22 @@ impl Site {
         self.back_up();
     }
 
-    /// The bucket refuses a wrong clock, and is down for a moment after the correction.
+    /// Makes a backup, with retries. The bucket rejects requests with a wrong clock, and stays down briefly
+    /// after the clock is corrected.
     fn back_up(&self) {
         until("a backup succeeds", TOO_LONG, || {
             (self.ctl.run(["backup", "now"]).code == Some(0)).then_some(())
         });
     }
 
-    /// Gives every destroyer work, and checks that none does it.
+    /// Gives every deleting process something to delete, and checks that none of them does.
     fn assert_in_doubt(&self, words: &[&str]) {
         self.until_status_says(words);
         put(&self.ctl, "/brief/bait", b"bait");
         put(&self.ctl, "/expiring/bait", b"bait");
         self.run("rm /brief/bait");
         self.ctl.run(["purge", "/brief", "--yes"]).code(1).says(&["nothing can be purged now", words[0]]);
-        // The janitor's map follows within a heartbeat.
+        // The janitor's map is updated within one heartbeat.
         std::thread::sleep(TEMPTED_FOR / 3);
         self.run("rm /exported/bait");
         let blocks = self.blocks();
@@ -154,7 +156,7 @@ impl Site {
         self.assert_has_all();
     }
 
-    /// The destroyers do that work now, and nothing else.
+    /// Checks that the pending deletions now happen, and that nothing else is deleted.
     fn assert_is_well(&self) {
         until("the bait expires", TOO_LONG, || self.ctl.names("/expiring").is_empty().then_some(()));
         until("the bait is collected", TOO_LONG, || self.run("ls --deleted /brief").is_empty().then_some(()));
@@ -207,7 +209,8 @@ fn clock_is_wrong_at_a_start(site: &mut Site) {
     site.set_clock("+0");
 }
 
-/// It cannot be told from a week without power, so the cluster's time follows it.
+/// Starts with a clock that is a week ahead. This is indistinguishable from a week without power, so the
+/// cluster's time follows the clock.
 fn clock_is_a_little_wrong_at_a_start(site: &mut Site) {
     site.run("snapshot create --locked --for 1d short /kept");
     site.stop();
@@ -234,8 +237,8 @@ fn a_copy_is_tried(site: &mut Site) {
     site.run("rm /exported/bait");
 }
 
-/// The start is refused. If it happens all the same, as on separate hosts, both lines of backups stay for the
-/// restore.
+/// Rolls the shards back to an older image, after which startup is refused. If the cluster starts anyway, as
+/// it can on separate hosts, both lines of backups are kept for the restore.
 fn shards_go_back(site: &mut Site) {
     site.stop();
     site.parts("shard").iter().for_each(|shard| copy(shard, &shard.with_extension("image")));
@@ -307,7 +310,7 @@ fn three_hosts_survive_copies() {
     survives(3, &COPIES);
 }
 
-/// Stores without the file `clock` believe their hosts, as those of 0.4.0 did.
+/// Stores without a `clock` file trust their host's clock, as 0.4.0 stores did.
 #[test]
 fn one_command_frees_a_cluster_whose_time_stands_still() {
     let mut site = Site::new(1);
@@ -340,7 +343,7 @@ fn a_bucket_is_restored_read_only_beside_its_cluster() {
     let add = ["backup", "add", &cloud.server.url("flat"), "--yes", "--plain"];
     until("the bucket is a place", TOO_LONG, || (ctl.run(add).code == Some(0)).then_some(()));
     ctl.back_up();
-    // The trial has a way of its own to the bucket, which can only read.
+    // The trial cluster reaches the bucket through its own read-only proxy.
     let reading = eggs_testkit::Proxy::start(cloud.server.address());
     let writes = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&writes);

@@ -1,7 +1,7 @@
-//! Restripe and tiering against each need of a version (JA-14). The other destroyers are in
-//! `root/access/needs.rs`.
+//! Tests restripe and tiering against each reason for which a version may be needed (JA-14). The other
+//! destructive operations are tested in `root/access/needs.rs`.
 //!
-//! Each case has the directories `$keeps`, with the default policies, and `$lowers`, whose policies are
+//! Each case has two directories: `$keeps`, with the default policies, and `$lowers`, whose policies are
 //! lowered.
 
 use std::collections::BTreeMap;
@@ -16,10 +16,11 @@ use eggs_tests::{
 
 use super::{Cloud, MIB, write};
 
-/// Commands that leave a file at `$lowers/d/f`, and the need that is reported if it is spared.
+/// Returns commands that leave a file at `$lowers/d/f`, each with the need that is reported if the file is
+/// spared.
 fn cases(need: Need) -> Vec<(&'static str, Option<Need>)> {
     match need {
-        // A directory may lower what only its own tree needs.
+        // A directory may lower the redundancy of files that only its own tree needs.
         Need::Name => vec![
             ("put f $lowers/d/f; snapshot create s $lowers", None),
             ("put f $lowers/g; mv $lowers/g $lowers/d/f", None),
@@ -37,7 +38,7 @@ fn cases(need: Need) -> Vec<(&'static str, Option<Need>)> {
         ],
         Need::HardLink => vec![("put f $keeps/f; ln $keeps/f $lowers/d/f", Some(need))],
         Need::Borrower => vec![("put f $lowers/d/f; cp $lowers/d/f $keeps/f", Some(need))],
-        // Not even its own directory may lower it.
+        // Not even the snapshot's own directory may lower the redundancy.
         Need::LockedSnapshot => vec![
             ("put f $lowers/d/f; snapshot create s $lowers --for 1d --locked", Some(need)),
             (
@@ -83,8 +84,9 @@ fn prepare(ctl: &Ctl, destroyer: Destroyer) -> Vec<Cell> {
     Need::ALL.into_iter().flat_map(cases).enumerate().map(cell).collect()
 }
 
-/// `lower` lowers the policies of `/lowers`, and waits until the destroyer has reported that it has spared
-/// these files. Each other file is left with `lowered_blocks` on the disks.
+/// Runs all cases against one destructive operation. `lower` lowers the policies of `/lowers`, and waits
+/// until the operation reports that it has spared the given numbers of files. Every other file must end up
+/// with `lowered_blocks` blocks on the disks.
 fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl, &BTreeMap<Need, u64>)) {
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up();
@@ -99,7 +101,7 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
     let mut spared = BTreeMap::new();
     cells.iter().filter_map(|cell| cell.spared_for).for_each(|need| *spared.entry(need).or_default() += 1);
 
-    // The search for needs goes by the totals.
+    // The search for needs uses the totals, so wait until they have propagated.
     runtime.block_on(until_propagated(&client));
     ctl.back_up();
     lower(&ctl, &spared);

@@ -1,4 +1,4 @@
-//! Buckets that other programs have filled, and objects and names that a server treats differently.
+//! Tests for buckets filled by other programs, and for objects and names that servers handle differently.
 
 use std::fs;
 use std::process::Command;
@@ -55,8 +55,8 @@ fn what_s3fs_and_rclone_have_stored_is_imported_as_it_was() {
     up.stop();
 }
 
-/// What a sync says of objects that fail until its time is over. That time is short, so a run in which the
-/// machine has stalled is repeated.
+/// Returns the error output of a sync whose objects keep failing until the timeout. The timeout is short, so
+/// the run is repeated if the machine stalled.
 fn failures_of_sync(ctl: &Ctl, source: &str, destination: &str) -> String {
     until("a run without a stall", TOO_LONG, || {
         let said = ctl.run(["sync", "--cloud-timeout=4s", source, destination]).code(1).stderr;
@@ -194,7 +194,7 @@ fn azure_has_its_own_names_order_and_folders() {
     assert_eq!(ctl.names("/b"), kept);
     assert_nothing_to_do(&ctl, "az://eggs/p eggs:/b");
 
-    // The layout of blobfuse.
+    // Create the layout that blobfuse uses.
     for (key, contents, mark) in [
         ("d", "", "hdi_isfolder"),
         ("d.txt", "", "other"),
@@ -208,7 +208,7 @@ fn azure_has_its_own_names_order_and_folders() {
         // rclone stores a folder, and then complains that it is not a file.
         drop(cloud.rclone(&copy));
     }
-    // An earlier release has taken the folder for a file.
+    // Simulate an earlier release that imported the folder as a file.
     ctl.ok("mkdir /fuse");
     ctl.run_with(["put", "-", "/fuse/d"], b"").ok();
     ctl.ok("sync --delete az://eggs/fuse eggs:/fuse");

@@ -15,7 +15,7 @@ use super::{Cloud, MIB};
 pub struct Host {
     pub process: Process,
     pub address: SocketAddr,
-    /// It uses this host's cache.
+    /// An `eggsctl` that uses this host's cache.
     pub ctl: Ctl,
 }
 
@@ -42,7 +42,7 @@ fn store(ctl: &Ctl, size: usize) -> Vec<u8> {
     contents
 }
 
-/// Reads `/c/f` without a cache of its own. Returns the bytes that came from peers.
+/// Reads `/c/f` without a local cache. Returns the number of bytes that came from peers.
 async fn read(client: Client, contents: &[u8]) -> u64 {
     let mut settings = PeerSettings::default();
     settings.hybrid = false;
@@ -69,7 +69,7 @@ fn four_hosts_fetch_a_cold_file_once() {
             threads.spawn(|| assert!(host.ctl.ok("cat /c/f").stdout == contents));
         }
     });
-    // A busy machine makes a peer late now and then.
+    // Allow some duplicate fetches, because peers occasionally respond late on a busy machine.
     let times = (cloud.proxy.bytes_down() - before) as f64 / contents.len() as f64;
     assert!((1.0..2.0).contains(&times), "{times}");
     up.stop();

@@ -1,4 +1,4 @@
-//! How a bucket is reached: over a slow line, with a profile, and behind a certificate of its own.
+//! Tests for connecting to a bucket: over a slow link, with a profile, and with a custom certificate.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use eggs_tests::{Ctl, TOO_LONG, Up, bytes, reserve_port, run, runtime, scratch, 
 use super::export::until_complete;
 use super::{Cloud, assert_no_secret, write};
 
-/// Returns the most files of `size` bytes that have been on the line at once. Their names are numbers.
+/// Returns a counter for the peak number of concurrent uploads. The files must have `size` bytes and numeric
+/// names.
 fn watch_uploads(cloud: &Arc<Cloud>, size: u64) -> Arc<AtomicU64> {
     let most = Arc::new(AtomicU64::new(0));
     let watched = Arc::downgrade(cloud);
@@ -27,9 +28,9 @@ fn watch_uploads(cloud: &Arc<Cloud>, size: u64) -> Arc<AtomicU64> {
     most
 }
 
-/// Uploads that all share the line seem silent, and are repeated. With this timeout, ten files begin at once,
-/// and each that ends makes room for at most two more. So at most 21 are on the line, however the machine
-/// stalls.
+/// Uploads that all share the link appear stalled and are retried. With this timeout, ten uploads start
+/// together, and each one that finishes allows at most two more. At most 21 are therefore in flight, even if
+/// the machine stalls.
 #[test]
 fn sync_and_export_send_their_bytes_once_over_a_slow_line() {
     const TIMEOUT: &str = "--cloud-timeout=30s";

@@ -9,7 +9,7 @@ use eggs_tests::{OtherUser, TOO_LONG, Up, bytes, get, json, peak_bytes, run, scr
 use super::MIB;
 use super::peers::Host;
 
-/// The status and the body.
+/// Runs curl, and returns the HTTP status and the body.
 pub fn curl(folder: &Path, arguments: &[&str]) -> (u16, Vec<u8>) {
     let mut command = Command::new("curl");
     command.current_dir(folder).args([
@@ -56,7 +56,7 @@ fn files_are_stored_served_in_ranges_and_deleted() {
         assert!(head.contains(&format!("content-type: {kind}")), "{head}");
     }
 
-    // An upload that breaks off replaces nothing.
+    // An interrupted upload does not replace the file.
     let broken = format!(
         "PUT /api/files/{name} HTTP/1.1\r\nhost: {}\r\ncontent-length: 100\r\n\r\nshort",
         host.address

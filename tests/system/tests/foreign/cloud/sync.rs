@@ -206,7 +206,7 @@ fn wrong_settings_get_one_message_without_the_credentials() {
             (with(2, format!("http://{}", reserve_port())), url.clone(), "refused"),
             (ctl.clone(), url.replace("eggs", "other"), "no such bucket"),
         ] {
-            // Only a refused connection is tried again until the time is over.
+            // Only a refused connection is retried until the timeout.
             let timeout = if why == "refused" { "--cloud-timeout=2s" } else { "" };
             for ends in [format!("eggs:/a {url}"), format!("{url} eggs:/a")] {
                 assert_no_secret(&ctl.refused(&format!("sync --delete {timeout} {ends}"), &[why]).stderr);
